@@ -4,7 +4,10 @@ __version__: str
 
 
 def __getattr__(name: str) -> str:
-    """Compute `__version__` lazily, because in a checkout it runs git, which is slower than some commands."""
+    """Compute `__version__` on first access.
+
+    In a source checkout, detecting the version runs git, which would dominate the run time of quick commands.
+    """
     if name != "__version__":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from shardlift.version import detect_version  # noqa: PLC0415 - deferred to speed up startup

@@ -1,7 +1,8 @@
-"""Agencies, the named permission profiles that allow specific actions in a project.
+"""Agencies: named permission profiles that allow specific actions in a project.
 
-A project without agencies accepts any well-formed agency name, because CSS clients send their own. Once a project has
-an agency, each request must specify one that exists and allows the requested action.
+Clients of Huawei's Cloud Search Service (CSS) send agency names of their own, so a project without agencies accepts any
+well-formed name. Once a project has an agency, each request must specify one that exists and allows the requested
+action.
 """
 
 from __future__ import annotations

@@ -36,8 +36,8 @@ T = TypeVar("T")
 class _Cache(Generic[T]):
     """A cache whose entries expire after 300 seconds, or when any process commits to the database.
 
-    Revoking a key therefore takes effect as quickly as without a cache. Between commits, a request needs neither a
-    transaction nor decryption.
+    Revoking an access key is a commit, so the cache never delays a revocation. A cache hit saves a database transaction
+    and a decryption.
     """
 
     def __init__(self) -> None:
@@ -161,9 +161,10 @@ class KeyService:
         return await self._store.revoke(ak, project_id, last=last)
 
     async def _normalize_access_key(self, ak: str) -> str:
-        """Convert an access key to uppercase if only that spelling exists in the database.
+        """Correct a generated access key that was typed in lowercase.
 
-        Generated access keys are uppercase, but user-chosen ones may contain lowercase letters.
+        Generated access keys are uppercase, but user-chosen ones may contain lowercase letters. The key is therefore
+        converted only if it does not exist as typed and its uppercase form does.
         """
         mistyped = (
             ak != ak.upper()

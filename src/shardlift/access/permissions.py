@@ -102,7 +102,10 @@ _level: ContextVar[AccessLevel | None] = ContextVar("shardlift_level", default=N
 
 @contextmanager
 def use_access_level(level: AccessLevel = AccessLevel.ANYBODY) -> Iterator[None]:
-    """Enforce the given access level in this context, including background tasks that outlive it."""
+    """Set the caller's access level for the duration of the `with` block.
+
+    Background tasks started inside the block inherit the level, and keep it after the block exits.
+    """
     token = _level.set(level)
     try:
         yield
@@ -158,8 +161,8 @@ def deny_by_default(part: type[T]) -> type[T]:
 def authorize_as(method: Callable[..., object] | Permission) -> Callable[[T], T]:
     """Return a decorator that makes a route require the same permission as a service method.
 
-    A read-only route passes a permission instead. An unauthorized caller then gets a 403 before the route reads the
-    body or looks up a cluster; a 400 or 404 would reveal what exists.
+    For a read-only route, pass a `Permission` instead of a method. The permission is checked before the route reads the
+    body or looks up a cluster, so an unauthorized caller gets a 403. A 400 or 404 would reveal which resources exist.
     """
 
     def decorator(route: T) -> T:

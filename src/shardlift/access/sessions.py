@@ -40,7 +40,10 @@ class Role(IntEnum):
 
     @classmethod
     def from_level(cls, level: AccessLevel) -> Role:
-        """Return the role that corresponds to the access level of a key or of the owner."""
+        """Return the web UI role that corresponds to an access level.
+
+        `level` must be the level of an access key or of the state directory's owner.
+        """
         return next(role for role in cls if _LEVELS[role] is level)
 
 
@@ -83,7 +86,8 @@ class SessionUser:
     def principal(self) -> str:
         """The access key or account that this user signed in with.
 
-        The user name is only a last resort, because callers can choose it.
+        If there is neither, the project ID and user name are used. They are less reliable, because callers can choose
+        their own name.
         """
         return self.ak or self.account or f"{self.project_id} {self.name.removeprefix(_GUEST_PREFIX)}"
 
@@ -99,7 +103,8 @@ class SessionUser:
     def can_revoke_all_links(self) -> bool:
         """Whether the user can list and revoke links shared by other users.
 
-        Always false after signing in with an access key. Such an administrator can only revoke the other user's key.
+        This is true only for administrators who did not sign in with an access key. An administrator who did must
+        revoke the other user's access key instead.
         """
         return self.role >= Role.ADMINISTRATOR and not self.key
 
@@ -107,7 +112,8 @@ class SessionUser:
 def format_user_name(name: str, ak: str, name_max: int = _NAME_MAX) -> str:
     """Return the user name to show in the web UI and the audit log.
 
-    Callers choose their own name, so the start of their access key, if any, is appended.
+    Callers can choose any name, so the name alone does not identify them. If the caller has an access key, its first
+    characters are appended.
     """
     key = f" (key {ak[:_KEY_PREFIX_LENGTH]})"
     return f"{name.removesuffix(key)[:name_max]}{key}" if ak else name
@@ -115,9 +121,10 @@ def format_user_name(name: str, ak: str, name_max: int = _NAME_MAX) -> str:
 
 @dataclass(frozen=True, slots=True)
 class SharedLink:
-    """A shared link, which may have expired while its sessions are still active.
+    """A sign-in link that a user has shared with guests.
 
-    `until` is None once the link has expired. `guests` is the number of guests signed in with it.
+    Guest sessions can outlive the link. `until` is the link's expiration time, or None if it has already expired.
+    `guests` is the number of guests signed in with it.
     """
 
     id: str

@@ -1,4 +1,7 @@
-"""Registry of background loops. A server runs all of them; the emulator, the CLI and trials run a subset."""
+"""Registry of background loops.
+
+A server runs all loops. The emulator, the CLI and fault injection trials each run a subset.
+"""
 
 from __future__ import annotations
 
@@ -30,10 +33,10 @@ _Work = Callable[[], Coroutine[Any, Any, None]]
 class Loops(Flag):
     """Flags that select which background loops to run.
 
-    RUNNER: tasks and jobs.
-    SNAPSHOTS: automatic snapshots.
-    SCAN: the scan for work that no job tracks.
-    RECORDS: notifications, time series, audit log export and history pruning.
+    RUNNER: runs tasks and jobs.
+    SNAPSHOTS: takes automatic snapshots.
+    SCAN: finds index rebuilds and upgrade paths that no job tracks.
+    RECORDS: sends notifications, records time series, exports the audit log and prunes the task history.
     """
 
     RUNNER = auto()
@@ -44,7 +47,10 @@ class Loops(Flag):
 
 
 async def build_loops(service: Service, runner: Runner, wanted: Loops) -> dict[str, _Work]:
-    """Return the selected loops by name. Each site's loops run in only one process at a time."""
+    """Return the selected background loops, keyed by name.
+
+    Some loops, such as automatic snapshots, exist once per site. Only one process at a time runs the loops of a site.
+    """
     loops: dict[str, _Work] = {"upgrades": runner.run} if Loops.RUNNER in wanted else {}
     site_loops: list[Callable[[str | None], Coroutine[Any, Any, None]]] = []
     if Loops.SNAPSHOTS in wanted:
@@ -96,7 +102,8 @@ async def run_all_loops(
 def import_slow_libraries() -> None:
     """Preload the modules that are needed to operate on a real cluster.
 
-    An import blocks lease renewal, so this must happen before any work starts.
+    Call this before running any task or job. An import blocks the event loop, which would delay the renewal of cluster
+    leases.
     """
     for module in (
         "hosts.ssh.ssh_connection",

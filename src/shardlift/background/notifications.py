@@ -53,9 +53,10 @@ _log = structlog.get_logger(__name__)
 
 
 def iter_task_events(task: Task, now: datetime, *, returned: bool = False) -> Iterator[tuple[str, str]]:
-    """Yield the task's notification events, each as a kind and a key that is unique within the task.
+    """Yield a (kind, key) pair for each of the task's notification events.
 
-    `returned`: the task failed, and Shardlift started its rollback automatically.
+    Each key is unique within the task. Set `returned` if the task failed and Shardlift started its rollback
+    automatically.
     """
     phase = get_task_phase(task)
     if task.status is TaskStatus.RUNNING:
@@ -206,7 +207,10 @@ async def post_signed_request(settings: Settings, url: str, body: bytes, content
 
 
 def _read_signing_secret(file: str) -> bytes:
-    """Read the signing secret. Content that decodes as printable text is converted to UTF-8; other bytes are not."""
+    """Read the webhook signing secret from a file.
+
+    A printable text secret is re-encoded as UTF-8. A binary secret is not re-encoded.
+    """
     content = read_file_or_stdin(file, "SHARDLIFT_NOTIFY_SECRET_FILE")
     try:
         text = decode_text(content)

@@ -75,7 +75,10 @@ _GROUPS["adopt"] = "cluster"
 
 
 class _LazyCommandGroup(TyperGroup):
-    """Imports a command's module only when that command runs, because the imports take most of a command's time."""
+    """A command group that imports each command's module on demand.
+
+    This speeds up the CLI, because imports account for most of a command's run time.
+    """
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         if (group := _GROUPS.get(_normalize_token(args[0]))) and not ctx.resilient_parsing:
@@ -232,9 +235,10 @@ def main() -> None:
 
 
 def _save_traceback(error: BaseException, session: Session) -> Path:
-    """Append the traceback to shardlift.log in the state directory, or else write it to a temporary file.
+    """Save the traceback to a file, and return the file's path.
 
-    Neither follows a symlink: the log is opened with O_NOFOLLOW, and the temporary name is unpredictable.
+    The traceback is appended to shardlift.log in the state directory, with a temporary file as the fallback. To prevent
+    symlink attacks, the log is opened with O_NOFOLLOW and the temporary file has an unpredictable name.
     """
     from shardlift.config.state_dir import PRIVATE_FILE_MODE, impersonate_owner  # noqa: PLC0415 - as above
 

@@ -1,4 +1,4 @@
-"""Bookkeeping of which requests were compared, and why the others were skipped."""
+"""Tracking of compared and skipped requests, including the reason for each skip."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ _VOLATILE = "it depends on the time or on random values, so only its status and 
 class ComparisonTracker:
     """The counts of compared and skipped requests.
 
-    `if_unused` maps a stored object's label to the reason why it did not run. The reason is not reported if a compared
-    request uses the object.
+    `if_unused` maps the label of a stored object, such as a script or pipeline, to the reason why it could not be
+    tested directly. That reason is reported only if none of the compared requests uses the object.
     """
 
     if_unused: dict[str, str] = field(default_factory=dict)
@@ -79,7 +79,8 @@ class ComparisonTracker:
     def _add_without_baseline(self, case: ComparisonCase, reason: str) -> None:
         """Record a query that has no usable result on the current version.
 
-        Generated queries guess at syntax and at how to call a stored object, so a rejected guess is not counted.
+        A generated query may use unsupported syntax or call a stored object incorrectly. If the engine rejects such a
+        query, it is ignored instead of being counted as skipped.
         """
         query = case.query
         rejected = any(run.known and run.error for run in case.old.runs)

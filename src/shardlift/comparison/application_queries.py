@@ -43,7 +43,10 @@ def make_repeatable(query: Query, now: datetime) -> Query:
 
 
 def compute_shape_key(query: Query) -> str:
-    """Return a key that is equal for queries that differ only in values, pagination and digits in index names."""
+    """Return a key for grouping queries that have the same structure.
+
+    The key ignores values, pagination and digits in index names.
+    """
     body = {key: value for key, value in extract_query_shape(query).items() if key not in {"from", "size"}}
     return json.dumps([sorted({_DIGITS.sub("", index) for index in query.indices}), body])
 
@@ -72,9 +75,10 @@ def _freeze_range_time(clause: Mapping[str, Any], moment: str) -> dict[str, Any]
 
 
 def _normalize_range(clause: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert a range clause from the engine's output syntax to the syntax that clients use.
+    """Convert a range clause from the engine's serialized form to the syntax that clients use.
 
-    The engine prints `gte` as `from` and `include_lower`, which would cause a warning that no client receives.
+    The engine serializes `gte` as `from` and `include_lower`. Replaying that form would trigger a warning that the
+    application's original query does not.
     """
 
     def convert_bounds(bounds: dict[str, Any]) -> dict[str, Any]:

@@ -46,11 +46,11 @@ class VersionResults:
 class QueryDifference:
     """A single difference between the results of a query on two versions.
 
-    `old`, `new`: descriptions that contain no user data.
-    `values`: the same with user data, if that adds information.
-    `said`: the new engine's unmasked message.
-    `kind`: distinguishes different causes of the same change.
-    `reordered`: whether hits changed position, possibly only among tied scores.
+    `old` and `new` describe the two results without revealing user data.
+    `values` holds both descriptions with user data included, if that adds information.
+    `said` is the new version's unmasked message.
+    `kind` distinguishes different causes of the same type of change.
+    `reordered` is true if hits changed position, even if only among tied scores.
     """
 
     change: Change
@@ -138,9 +138,10 @@ def _build_value_difference(change: Change, name: str, before: Any, after: Any, 
 
 
 def detect_slowdown(old: VersionResults, new: VersionResults, usual_factor: float) -> QueryDifference | None:
-    """Return a difference if even the fastest run on the new version is much slower.
+    """Return a difference if the query is much slower on the new version, otherwise None.
 
-    `usual_factor` is the slowdown of most queries. It raises the threshold on a busy host.
+    The fastest runs of both versions are compared. `usual_factor` is the typical slowdown across all queries. The
+    threshold is scaled by it to avoid false positives on a busy host.
     """
     before = old.fastest_ms
     after = new.fastest_ms

@@ -32,7 +32,7 @@ class Field:
 
     @property
     def kind(self) -> str:
-        """A key that is equal for fields that handle queries the same way."""
+        """A key for grouping fields that have the same search behavior."""
         search_options = {key: value for key, value in self.mapping.items() if key not in _INDEX_TIME_ONLY}
         return json.dumps([search_options, bool(self.nested)], sort_keys=True)
 

@@ -94,10 +94,10 @@ def _identify_cause(query: Query, seen: QueryDifference, names: Collection[str])
 
 
 def _get_rejection_key(query: Query, seen: QueryDifference, names: Collection[str]) -> tuple[str, ...]:
-    """Return a grouping key for a failed generated query: its label and the keywords that the error mentions.
+    """Return a key that groups failed generated queries by cause.
 
-    The key is empty if the error mentions none. The engine rejects one keyword with different messages, for example for
-    one shard and for several.
+    The key consists of the query's label and the keywords in the error message, and is empty if there are no keywords.
+    The full message is not used because it varies for the same cause, for example with the number of shards.
     """
     if seen.change is not Change.FAILS or not query.label or query.objects:
         return ()
@@ -108,7 +108,8 @@ def _get_rejection_key(query: Query, seen: QueryDifference, names: Collection[st
 def _summarize_score_changes(group: Sequence[tuple[Query, QueryDifference]]) -> _Cause:
     """Summarize all score differences as a single cause.
 
-    Only observations are reported, because the order of tied scores in the sandbox proves nothing about the cluster.
+    The summary reports only what was observed in the sandbox and predicts nothing, because hits with tied scores may be
+    ordered differently in the real cluster.
     """
     factors = Counter(
         difference.kind for _, difference in group if difference.change is Change.SCORES and difference.kind

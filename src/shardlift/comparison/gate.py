@@ -1,4 +1,4 @@
-"""Decides whether a comparison passes, given the findings that the operator has selected."""
+"""The pass or fail decision for a comparison, based on the finding types that the operator selected."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ def parse_selectors(words: Iterable[str], field: str = "fail_on") -> tuple[str, 
 
 
 def list_gate_failures(selectors: Collection[str], outcome: Outcome) -> list[str]:
-    """Return the reasons why the comparison fails. If no source is selected, check the application's requests."""
+    """Return the reasons why the comparison fails, or an empty list if it passes.
+
+    If `selectors` includes no query source, only the application's requests are considered.
+    """
     sources = {source for source in Source if source in selectors}
     total = outcome.sum_tallies(sources | APPLICATION if "application" in selectors or not sources else sources)
     counts = {

@@ -39,9 +39,10 @@ _FALLBACK_TEXT = "The quick brown Fox's 2 e-mails"
 
 
 class Coverage:
-    """A limit on how many fields of the same kind each generated query runs on, across the whole comparison.
+    """Limits the number of similar fields that each generated query is run against.
 
-    Generated queries test the engine, so a few fields are enough.
+    The limit applies across the whole comparison. Generated queries test the engine's behavior rather than the data, so
+    a few fields of each kind are enough.
     """
 
     def __init__(self) -> None:
@@ -104,7 +105,10 @@ def _build_aggregation(aggregation: Body, **more: Any) -> Body:
 
 
 def _wrap_in_nested(nested: str, body: Body) -> Body | None:
-    """Wrap a search body for a field under a nested path. Return None if a `nested` wrapper is not enough."""
+    """Wrap a search body in a `nested` query or aggregation for the given path.
+
+    Return None if the body cannot be wrapped, for example because it has a composite aggregation.
+    """
     if not nested:
         return body
     if body.keys() == {"query"}:

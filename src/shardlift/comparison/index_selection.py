@@ -80,7 +80,7 @@ def compute_disk_budget(room: SandboxCapacity, settings: ClusterSettings) -> int
 
 
 def describe_capacity_problem(room: SandboxCapacity, settings: ClusterSettings) -> str:
-    """Return why the host cannot fit a sandbox, or an empty string if it can."""
+    """Describe the host's lack of capacity for a sandbox. Return an empty string if it has enough."""
     if room.problem:
         return room.problem
     if room.memory_bytes < (needed := _HEAP_MIN_MIB * _MEMORY_PER_HEAP * MIB):
@@ -117,7 +117,8 @@ def _get_logical_name(index: str) -> str:
 class IndexCatalog:
     """The indices that a comparison may copy.
 
-    `shapes` maps each index to a digest that is equal for indices that handle queries the same way.
+    `shapes` maps each index to its shape, a digest of its mappings and search-related settings. Indices with the same
+    shape handle queries the same way.
     """
 
     shapes: dict[str, str] = field(default_factory=dict)
@@ -148,7 +149,10 @@ class IndexCatalog:
         }
 
     def resolve_to_copies(self, patterns: Sequence[str], copied: Collection[str]) -> tuple[str, ...]:
-        """Resolve patterns to copied indices. An index that was not copied is replaced by one of the same shape."""
+        """Resolve index patterns to the indices that were copied to the sandbox.
+
+        If a matching index was not copied, a copied index with the same mappings and search settings is used instead.
+        """
         matched = self.resolve_patterns(patterns)
         matched_copies = matched.intersection(copied)
         lacking = {self.shapes[index] for index in matched} - {self.shapes[index] for index in matched_copies}
@@ -160,8 +164,8 @@ class IndexCatalog:
 class IndexSelection:
     """The indices selected for a comparison.
 
-    `whole`: the indices that fit the budget when fully restored from a snapshot.
-    `left_out`: the reason for each omitted index.
+    `whole` contains the indices that are small enough to restore in full from a snapshot. `left_out` maps each omitted
+    index to the reason for omitting it.
     """
 
     indices: tuple[str, ...]
@@ -172,9 +176,10 @@ class IndexSelection:
 def select_indices(
     seen: Observation, catalog: IndexCatalog, patterns: Sequence[str], queried: Collection[str], disk_bytes: int
 ) -> IndexSelection:
-    """Select all indices that match `patterns`, or by default one index of each shape.
+    """Select the indices to copy to the sandbox.
 
-    Indices in `queried`, which the operator's queries refer to, are preferred.
+    If `patterns` is given, select all matching indices. Otherwise select one index for each distinct combination of
+    mappings and search settings. `queried` lists the indices that the operator's queries use, which take priority.
     """
     sizes = defaultdict[str, int](int)
     for copy in seen.shards:
@@ -216,7 +221,10 @@ def select_indices(
 
 
 def describe_index_exclusion(index: ObservedIndex, patterns: Sequence[str] = ()) -> str:
-    """Return why the index must not be copied, or an empty string. `patterns` is the value of `--indices`."""
+    """Return the reason for excluding the index from a comparison, or an empty string.
+
+    `patterns` is the value of `--indices`.
+    """
     if is_private_index(index):
         return "system indices are never copied"
     if index.name.startswith(_PLUGIN_LOGS) and not any(
@@ -229,9 +237,10 @@ def describe_index_exclusion(index: ObservedIndex, patterns: Sequence[str] = ())
 
 
 def _interleave_series(names: Iterable[str]) -> list[str]:
-    """Interleave the index series, such as `logs-*`, newest index first.
+    """Order the indices round-robin across series such as `logs-*`, newest first.
 
-    Daily indices have many shapes, so one series could otherwise use up the budget.
+    The daily indices of one series often have many different mappings. Without interleaving, they could use up the size
+    budget before any other index is selected.
     """
     series = defaultdict[str, list[str]](list)
     for name in sorted(names, reverse=True):
@@ -240,7 +249,10 @@ def _interleave_series(names: Iterable[str]) -> list[str]:
 
 
 def build_sample_index_body(index: IndexMetadata) -> dict[str, Any]:
-    """Build the create-index request body for a sample. The sample has two shards if the original has several."""
+    """Build the create-index request body for a sampled copy of the index.
+
+    The copy has at most two shards.
+    """
     settings = {key: value for key, value in index.settings.items() if key.startswith(_SAMPLE_SETTINGS)}
     shards = min(int(index.settings.get("index.number_of_shards", 1)), 2)
     mappings = {key: value for key, value in index.mappings.items() if key != "_data_stream_timestamp"}
@@ -248,7 +260,10 @@ def build_sample_index_body(index: IndexMetadata) -> dict[str, Any]:
 
 
 def group_omissions(reasons: Iterable[tuple[Any, str]]) -> tuple[Omission, ...]:
-    """Group names or line numbers by the reason for their omission. Line 0 is counted but not listed."""
+    """Group omitted items, given as names or line numbers, by the reason for their omission.
+
+    An item with line number 0 has no source line, so it is counted but not listed.
+    """
     groups = defaultdict[str, list[Any]](list)
     for name, reason in sorted(reasons):
         groups[str(reason)].append(name)

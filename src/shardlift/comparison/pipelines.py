@@ -28,11 +28,11 @@ _READ_IN_SCRIPT = re.compile(r"ctx\??(?:\.|\[['\"])([A-Za-z@]\w{0,200})\b(?!['\"
 def select_pipeline_input(
     definitions: Iterable[Body], hits: Mapping[str, Sequence[Body]], users: Collection[str]
 ) -> list[Body]:
-    """Select documents for `_simulate` that contain fields that the pipeline reads.
+    """Select sample documents as input for an ingest pipeline's `_simulate` request.
 
-    `definitions`: the pipeline and every pipeline that it calls.
-    `hits`: sample documents by index.
-    `users`: the indices that use the pipeline.
+    Each document must contain a field that the pipeline reads. `definitions` holds the pipeline and every pipeline that
+    it calls. `hits` maps index names to sample documents. `users` lists the indices that use the pipeline, whose
+    documents are preferred.
     """
     fields = [Field(path, path, {}) for path in set(_iter_input_fields(list(definitions), set()))]
     ranked = [
@@ -73,7 +73,7 @@ def filter_usable_input(documents: Sequence[Body], trial: Body) -> list[Body]:
 
 
 def _iter_input_fields(part: Any, written: set[str], parent: str = "") -> Iterator[str]:
-    """Yield the fields that processors read, unless an earlier one has set them."""
+    """Yield the input fields of a pipeline, excluding fields that an earlier processor sets."""
     for item in part if isinstance(part, list) else ():
         yield from _iter_input_fields(item, written, parent)
     for key, value in part.items() if isinstance(part, Mapping) else ():

@@ -1,7 +1,7 @@
-"""Masking of document and query values in engine messages, and descriptions of values that do not reveal them.
+"""Redaction of user data from engine messages and value descriptions.
 
-Only words that are known not to be user data remain: identifiers from the mappings (`names`) and from the query's
-structure.
+Document and query values are masked. A word is kept only if it is known not to be user data: an identifier from the
+index mappings (the `names` parameter) or from the query's structure.
 """
 
 from __future__ import annotations

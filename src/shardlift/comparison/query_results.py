@@ -91,7 +91,9 @@ def build_query_request(query: Query, *, may_write: bool = False) -> Request:
     """Build the HTTP request for a query.
 
     Searches use GET, because a version without mapping types would store a POST to `_doc/_search` as a document.
-    Without `may_write`, the engine parses a document and then rejects it as a duplicate, so no segment changes.
+
+    Unless `may_write` is true, writes use `op_type=create`. The engine then parses the document but rejects it as a
+    duplicate, which leaves the index segments unchanged.
     """
     if query.creates_index:
         return Request("PUT", build_query_path(query))
@@ -187,7 +189,8 @@ def _parse_pipeline_simulation(reply: Reply) -> QueryResult:
 def _flatten_pipeline_output(document: Mapping[str, Any]) -> dict[str, Any]:
     """Flatten a document that an ingest pipeline produced.
 
-    A rounded ingest timestamp is replaced with the exact one, so that it varies between runs and is ignored as noise.
+    A rounded ingest timestamp could be equal across runs on one version, and then be reported as a difference between
+    versions. It is replaced with the exact timestamp, which varies between runs and is therefore ignored as noise.
     """
     now = document.get("_ingest", {}).get("timestamp")
     fields = flatten_dict(document.get("_source", {}))
@@ -204,8 +207,8 @@ def deduplicate_result(result: QueryResult, earlier: QueryResult) -> QueryResult
 def format_engine_error(error: Any) -> str:
     """Format an engine error as its root cause, followed by the innermost cause if that adds information.
 
-    The cause of a script error can contain any value that the script read, so it is omitted unless it refers to the
-    code.
+    The innermost message of a script error can reveal user data that the script read. It is therefore included only if
+    it describes a problem in the script's source code.
     """
     if not isinstance(error, dict):
         return str(error or "")

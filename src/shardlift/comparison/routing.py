@@ -20,7 +20,8 @@ _ALIASES_PER_SHAPE = 3  # some clusters have one for each tenant
 class QueryRouter:
     """Rewrites queries to use the sandbox's indices and aliases.
 
-    `filters` maps each filtered alias to its filter for each copied index. None matches all documents.
+    `filters` describes the filtered aliases as `{alias: {copied index: filter}}`. A filter of None matches all
+    documents.
     """
 
     def __init__(self, catalog: IndexCatalog, copied: Collection[str], objects: StoredObjects, now: datetime) -> None:
@@ -52,7 +53,10 @@ class QueryRouter:
         return replace(repeatable, volatile=repeatable.volatile or volatile)
 
     def choose_aliases(self, queries: Iterable[Query]) -> list[str]:
-        """Return the filtered aliases that these queries use, and a few others of each shape."""
+        """Select the filtered aliases for the sandbox.
+
+        These are the aliases that the queries use, plus a few examples of each distinct filter structure.
+        """
         used = {name for query in queries for name in query.indices}
         shapes = Counter[str]()
         chosen = []
@@ -81,7 +85,8 @@ class QueryRouter:
     def _get_default_pipeline_params(self, query: Query) -> dict[str, str]:
         """Return the request parameter that applies the default search pipeline of the queried indices.
 
-        The copies have no default pipeline, so that a failing one cannot mask the results of generated queries.
+        The sandbox indices have no default pipeline, because a failing pipeline would hide the results of generated
+        queries. Application queries must therefore specify it explicitly.
         """
         if "_search" not in query.endpoint or "search_pipeline" in query.body or query.logged:
             return {}

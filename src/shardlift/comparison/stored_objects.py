@@ -65,7 +65,8 @@ class StoredObjects:
     def build_sandbox_body(self, key: Key) -> Body:
         """Build the request body that creates the object in the sandbox.
 
-        A template matches only its test index there, so that it conflicts with no other template or copied index.
+        A template's index patterns are narrowed to its test index, to avoid conflicts with other templates and with the
+        copied indices.
         """
         body = dict(build_creation_body(key[0], self.get_body(key), typeless=True))
         if key[0] is ObjectKind.LEGACY_TEMPLATE:  # the engine merges all legacy templates that match an index
@@ -101,9 +102,9 @@ class StoredObjects:
         return Query(Origin.MADE, (), {}, endpoint, label=f"the {label}", objects=(label,), creates_index=True)
 
     def build_script_query(self, key: Key, fields: Mapping[str, Collection[str]]) -> Query | None:
-        """Build a search that runs a stored script on an index that has the fields it reads.
+        """Build a search that runs a stored script.
 
-        `fields` maps each index to its field names.
+        The search targets an index that has every field the script reads. `fields` maps each index to its field names.
         """
         script = self.get_body(key)["script"]
         read = sorted({quoted or plain for quoted, plain in _DOC_FIELD.findall(script["source"])})

@@ -1,4 +1,7 @@
-"""A systemd-compatible EnvironmentFile parser, so that root's commands and the service see the same settings."""
+"""A systemd-compatible EnvironmentFile parser.
+
+It lets CLI commands that run as root read the same settings as the systemd service.
+"""
 
 from __future__ import annotations
 

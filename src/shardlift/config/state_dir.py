@@ -81,7 +81,8 @@ _ERRNO_REMEDIES = {
 def get_default_state_dir() -> Path:
     """Return the default state directory, which is normally the user's data directory.
 
-    Root and the service user get the system-wide directory, which the engines' users can reach.
+    Root and the service user get the system-wide directory instead, because it is accessible to the system users that
+    run the engines.
     """
     if os.geteuid() == 0 or (SYSTEM_STATE_DIR.exists() and SYSTEM_STATE_DIR.stat().st_uid == os.geteuid()):
         return SYSTEM_STATE_DIR
@@ -210,7 +211,8 @@ def make_dirs(path: Path, mode: int = TRAVERSABLE_DIR_MODE) -> None:
 def impersonate_owner(state_dir: Path) -> Iterator[None]:
     """Temporarily drop root privileges to those of the state directory's owner.
 
-    The owner could replace any file there with a link. Does nothing unless root is using another user's directory.
+    This prevents symlink attacks, since the owner can replace any file in the directory with a link. Does nothing
+    unless root is using another user's directory.
     """
     owner = _find_non_root_owner(state_dir)
     if owner is None:
@@ -283,10 +285,12 @@ def make_state_dir_error(state_dir: Path, error: OSError) -> UsageError:
 
 
 def find_database_traces(state_dir: Path, *, of_project: bool) -> tuple[str, ...]:
-    """List the files that show that a database existed here or, with `of_project`, that it had a project.
+    """List the files that indicate that the state directory has had a database.
 
-    Call this before inspecting the database. Otherwise a state directory that another process is still initializing
-    appears to have lost its database.
+    If `of_project` is true, list the files that indicate that the database had a project.
+
+    Call this before inspecting the database, to avoid a race. In the opposite order, another process could initialize
+    the directory between the two checks, and the database would appear to be lost.
     """
     patterns = _AFTER_PROJECT if of_project else _AFTER_START
     return tuple(
@@ -302,8 +306,8 @@ def retire_database(database: Path, now: datetime) -> None:
 def make_missing_database_error(database: Path, existing_files: tuple[str, ...], *, shared: bool = False) -> UsageError:
     """Build the error for a previously used state directory whose database is missing or empty.
 
-    `existing_files`: the files that show earlier use.
-    `shared`: the database is in PostgreSQL and has no project.
+    `existing_files` lists the files that indicate earlier use. Set `shared` for a PostgreSQL database, which counts as
+    empty if it has no project.
     """
     state_dir = database.parent
     start_over = f"to start over without the old clusters, move the old state directory: mv {state_dir} {state_dir}.old"
@@ -364,7 +368,10 @@ def _restrict_all_permissions(state_dir: Path, wanted: int) -> None:
 
 
 def _is_dedicated_dir(state_dir: Path) -> bool:
-    """Return whether only Shardlift uses the directory. Other users may need to list a shared one such as /srv."""
+    """Return whether the directory contains only Shardlift's files.
+
+    The permissions of a shared directory such as /srv must not be tightened, because other users may need to list it.
+    """
     names = {path.name for path in state_dir.iterdir()}
     shared = state_dir.stat().st_mode & stat.S_ISVTX
     return (
@@ -390,9 +397,10 @@ def _restrict_mode(path: Path, max_mode: int) -> None:
 
 
 def _is_too_permissive(path: Path, max_mode: int) -> bool:
-    """Return whether we own the path and it grants other users more permissions than the given mode.
+    """Return whether the current user owns the path and its group or other permissions exceed `max_mode`.
 
-    Symlinks and hard-linked files are excluded, because an archive can be a hard link to the user's own copy.
+    Always false for symlinks and hard-linked files. An archive can be a hard link to the user's original file, whose
+    mode must not change.
     """
     try:
         file_stat = path.lstat()

@@ -35,9 +35,8 @@ class ClientRequest:
 class RequestResult:
     """The result of an HTTP request, including its retries.
 
-    `status`: 0 if there was no response.
-    `errors`: one line per failed attempt, oldest first.
-    `unsent`: the first attempt's connection was refused, so none of it reached the cluster.
+    `status` is 0 if there was no response. `errors` has one line per failed attempt, oldest first. `unsent` is true if
+    the first attempt never reached the cluster because the connection was refused.
     """
 
     status: int
@@ -60,9 +59,9 @@ class RequestResult:
 class ClusterClient:
     """An HTTP client that sends each request to any responsive node of a cluster.
 
-    An attempt fails on a broken connection, a timeout, a 429 or 5xx status, or a response that `good` rejects. The next
-    attempt goes to the next node, with a growing delay after each round. `deadline_s` limits the total time. `login`
-    (username and password) and `tls` are for secured clusters.
+    An attempt fails on a broken connection, a timeout, a 429 or 5xx status, or a response that the `good` callback
+    rejects. The client then tries the next node, and backs off after each pass through all nodes. `deadline_s` limits
+    the total time. `login` (username and password) and `tls` are for secured clusters.
     """
 
     def __init__(
@@ -96,7 +95,10 @@ class ClusterClient:
         await self._http.close()
 
     async def send_request(self, call: ClientRequest, *, good: Callable[[Any], bool] | None = None) -> RequestResult:
-        """Send a request, retrying until the deadline and on each node at least once. The result lists all errors."""
+        """Send a request, retrying until the deadline.
+
+        Every node is tried at least once before the request fails. The result lists the errors of all attempts.
+        """
         errors: list[str] = []
         unsent = False
         pause_s = _PAUSE_S
@@ -147,9 +149,12 @@ async def _send_without_retry(
 
 
 def _is_retryable(status: int, call: ClientRequest) -> bool:
-    """Return whether a retry may help: after no response, an overload or a server error.
+    """Return whether a failed request should be retried.
 
-    A conflict on an ID that only this request uses is also retried. If a primary stops during a create, the engine
-    resends it to the next primary, which may already have the document. The retry with `retry_path` then succeeds.
+    Requests are retried after a missing response, an overload or a server error.
+
+    A 409 conflict is also retried if the request has a `retry_path`, since no other request uses its document ID. If a
+    primary shard stops during a create, the engine resends the request to the new primary, which may already have the
+    document. The retry with `retry_path` then succeeds.
     """
     return status == 0 or status in _RETRIED_STATUS or (status == HTTPStatus.CONFLICT and call.retry_path is not None)

@@ -55,7 +55,7 @@ class CssClient:
         await self._http.aclose()
 
     async def start_upgrade(self, cluster_id: str, image_id: str) -> str:
-        """Start upgrading all nodes, and return the upgrade type under which the image is offered."""
+        """Start upgrading all nodes, and return the CSS upgrade type: `same`, `cross` or `cross-engine`."""
         for upgrade_type in ("same", "cross", "cross-engine"):
             offered = await self._send_request("GET", f"{cluster_id}/target/{upgrade_type}/images")
             if any(image["id"] == image_id for image in offered["imageInfoList"]):

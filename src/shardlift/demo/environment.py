@@ -173,7 +173,10 @@ async def _open_cluster(
 
 
 async def _remove_cluster(service: Service, cluster: Cluster) -> None:
-    """Remove the cluster even if a task is unfinished, because its state directory is removed too."""
+    """Delete the demo cluster, even if it has an unfinished task.
+
+    The task could never be resumed, because the demo also deletes its state directory.
+    """
     try:
         await service.delete_cluster(cluster.id)
     except ShardliftError:
@@ -185,7 +188,10 @@ async def _remove_cluster(service: Service, cluster: Cluster) -> None:
 async def run_under_load(
     stage: DemoEnvironment, act: Callable[[], Awaitable[T]], echo: Echo, rates: Rates | None = None
 ) -> LoadTestResult[T]:
-    """Run `act` while the probe writes and searches, then read all documents back. Raises the errors of `act`."""
+    """Run the `act` callback under write and search load, then verify the written documents.
+
+    Exceptions from the callback propagate to the caller.
+    """
     async with ClusterClient(stage.urls) as client:
         probe = Probe(client, INDICES, rates)
         stop = asyncio.Event()

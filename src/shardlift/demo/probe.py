@@ -91,8 +91,9 @@ class ProbeDocument:
 class Probe:
     """A client that writes and searches at fixed rates until it is stopped.
 
-    Each write has a unique ID. The first attempt creates the document, and may succeed even if its response is lost, so
-    retries put the same content under the same ID. A write counts as acknowledged only after a successful response.
+    Each write has a unique document ID. The first attempt creates the document, and may succeed even if its response is
+    lost. Retries are therefore idempotent: they write the same content under the same ID. A write counts as
+    acknowledged only after a successful response.
     """
 
     def __init__(self, client: ClusterClient, indices: Sequence[str], rates: Rates | None = None) -> None:
@@ -164,7 +165,7 @@ class Probe:
 
 
 def _is_complete_response(response: Any) -> bool:
-    """Return whether all shards responded to the search. Otherwise documents may be missing."""
+    """Return whether all shards responded to the search, so that its results are complete."""
     shards = response.get("_shards", {}) if isinstance(response, dict) else {}
     return bool(shards.get("total")) and shards.get("failed") == 0 and not response.get("timed_out")
 

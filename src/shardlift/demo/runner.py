@@ -35,9 +35,10 @@ TERMINATED = 143
 
 
 def run_demo(options: DemoOptions, remark: Callable[[str, str], None], *, as_json: bool) -> int:
-    """Run the demo and show its result. Returns 0 if no document was lost and every node runs the target, else 1.
+    """Run the demo, print its report and return the exit code.
 
-    `remark`: prints a message with a timestamp prefix.
+    The exit code is 0 if no document was lost and every node runs the target version, otherwise 1. The `remark`
+    callback prints a message with a timestamp prefix.
     """
     start = time.monotonic()
     os.environ.setdefault("SHARDLIFT_JVM_OPTIONS", QUICK_BOOT)  # the demo's server inherits this too
@@ -63,7 +64,10 @@ async def _set_up_and_upgrade(options: DemoOptions, echo: Echo) -> DemoReport:
 
 
 async def cancel_on_sigterm(work: Awaitable[T]) -> T:
-    """Let SIGTERM cancel the work, as Ctrl-C does, so that the demo can still stop its engines."""
+    """Await `work`, and cancel it if the process receives SIGTERM.
+
+    As with Ctrl-C, the cancellation lets the demo stop its engines before it exits.
+    """
     task = asyncio.current_task()
     assert task is not None
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)

@@ -34,8 +34,9 @@ class WriteVerification:
 
 
 async def verify_probe(client: ClusterClient, urls: Sequence[str], probe: Probe) -> WriteVerification:
-    """Read back the probe's writes from every node. Each node prefers its own copies, so every copy is read.
+    """Read back the probe's writes from every node.
 
+    Each node serves the reads from its local shard copies where possible, so querying all nodes covers every copy.
     Raises EngineError if a node does not respond, because data loss then cannot be ruled out.
     """
     indices = sorted({w.index for w in (*probe.acknowledged, *probe.doubtful)})

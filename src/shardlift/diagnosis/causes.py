@@ -1,4 +1,4 @@
-"""The reasons why a node does not start, from its files and from its log. Performs no I/O."""
+"""Detection of the causes of a node's startup failure, based on its files and log. Performs no I/O."""
 
 from __future__ import annotations
 
@@ -47,7 +47,10 @@ class CauseKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class StartProblem:
-    """One cause. `is_in_files` is false if only the log shows it, which may be older than the last repair."""
+    """A problem that prevents a node from starting.
+
+    `is_in_files` is false if the problem appears only in the log. It may then have been fixed since it was logged.
+    """
 
     kind: CauseKind
     description: str
@@ -124,7 +127,11 @@ _VERSION_CAUSES = frozenset({CauseKind.NEWER_DATA, CauseKind.SKIPPED_VERSION, Ca
 
 
 def find_causes(node: NodeEvidence) -> tuple[StartProblem, ...]:
-    """Return the problems in the node's files, followed by the logged one if they do not account for it."""
+    """Return the problems that prevent the node from starting.
+
+    Problems found in the node's files come first. The error in its log is appended unless one of them already explains
+    it.
+    """
     causes = [*(_check_release(node, node.installed) if node.installed else ()), *_check_host(node)]
     kinds = {cause.kind for cause in causes}
     logged = classify_log_cause(node)
@@ -136,7 +143,10 @@ def find_causes(node: NodeEvidence) -> tuple[StartProblem, ...]:
 
 
 def classify_log_cause(node: NodeEvidence) -> StartProblem | None:
-    """Return the logged problem, unless it comes from a release that is no longer installed."""
+    """Classify the startup error in the node's log.
+
+    Return None if there is no error, or if it was logged by a release that is no longer installed.
+    """
     if not node.log_cause or node.is_untried:
         return None
     for kind, pattern, description in _LOG_PATTERNS:

@@ -1,4 +1,4 @@
-"""Whether a release can use a node's data and configuration. Performs no I/O."""
+"""Compatibility checks between a release and a node's data and configuration. Performs no I/O."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ def find_version_problem(source: NodeRelease, target: NodeRelease) -> str | None
 def list_old_indices(node: NodeEvidence, release: NodeRelease) -> list[ObservedIndex]:
     """Return the node's indices that the release cannot open.
 
-    An index is omitted if even the release that last wrote the data cannot open it, because it is then a dangling
-    directory outside the cluster state.
+    Indices that are also incompatible with the release that last wrote the data are omitted. They must be dangling
+    directories that are not part of the cluster state.
     """
     if not is_supported(release):
         return []
@@ -48,7 +48,7 @@ def list_old_indices(node: NodeEvidence, release: NodeRelease) -> list[ObservedI
 
 
 def has_old_indices(node: NodeEvidence, release: NodeRelease) -> bool:
-    """Return whether an index is too old for the release, even one that has no shard on this node."""
+    """Return whether any index is too old for the release, including indices with no shard on this node."""
     if list_old_indices(node, release):
         return True
     # The commit does not tell whether its oldest index is read-only.
@@ -61,7 +61,10 @@ def has_old_indices(node: NodeEvidence, release: NodeRelease) -> bool:
 
 
 def can_open_data(node: NodeEvidence, release: NodeRelease) -> bool:
-    """Return whether the release is known to open the node's data, through an upgrade that the vendor supports."""
+    """Return whether the release can open the node's data.
+
+    This is true only if compatibility is known and the vendor supports the upgrade.
+    """
     written_by = node.written_by
     if written_by is None or release.engine is not written_by.engine:
         return False
@@ -100,7 +103,10 @@ def needs_java_agent(release: NodeRelease) -> bool:
 
 
 def needs_other_jvm_options(node: NodeEvidence, release: NodeRelease) -> bool:
-    """Return whether jvm.options lacks the Java agent that OpenSearch 3 needs, or has it for an older release."""
+    """Return whether the Java agent option in jvm.options must be added or removed for the release.
+
+    OpenSearch 3 requires the agent, and older releases must not have it.
+    """
     if release.engine is not EngineKind.OPENSEARCH or node.jvm_options is None:
         return False
     return bool(_AGENT_OPTION.search(node.jvm_options)) != needs_java_agent(release)
@@ -113,6 +119,10 @@ def has_unreadable_keystore(node: NodeEvidence, release: NodeRelease) -> bool:
 
 
 def needs_legacy_layout(node: NodeEvidence, release: NodeRelease) -> bool:
-    """Return whether a failed start of Elasticsearch 8 has moved the data out of this release's reach."""
+    """Return whether the data must be moved back to `nodes/0` for this release.
+
+    Elasticsearch 8 moves the data out of that directory even if it then fails to start, and older releases look only
+    there.
+    """
     is_before_8 = release.engine is EngineKind.ELASTICSEARCH and release.version < _FIRST_FLAT_LAYOUT
     return is_before_8 and any(path.has_flat_layout for path in node.data_paths)

@@ -1,4 +1,7 @@
-"""Planning of the file edits that give the services of a Compose project their target releases. Changes no file."""
+"""Planning of the file edits that switch a Compose project's services to their target releases.
+
+This module does not modify any files.
+"""
 
 from __future__ import annotations
 
@@ -22,10 +25,11 @@ Targets = Sequence[tuple[ContainerEvidence, NodeRelease]]
 
 @dataclass(frozen=True, slots=True)
 class ProjectEdits:
-    """One edit for each file.
+    """The planned changes to a Compose project, with one edit per file.
 
-    `images`: the images that the nodes then need. `built`: the services whose images must be built instead.
-    `dashboards`: the Kibana or Dashboards services that get the nodes' version.
+    `images` lists the images that the nodes need after the edits.
+    `built` lists the services whose images must be built instead of pulled.
+    `dashboards` lists the Kibana or Dashboards services whose version changes along with the nodes.
     """
 
     edits: tuple[FileEdit, ...] = ()
@@ -35,7 +39,10 @@ class ProjectEdits:
 
 
 async def plan_project_edits(project: ProjectFiles, targets: Targets) -> ProjectEdits:
-    """Raise DriverError if the files cannot be resolved, or cannot be edited for these services alone."""
+    """Plan the file edits that switch each node to its target release.
+
+    Raises DriverError if the Compose files cannot be resolved, or cannot be edited without affecting other services.
+    """
     sources = await project.load()
     changes = {}
     edits: list[FileEdit] = []
@@ -64,9 +71,10 @@ async def plan_project_edits(project: ProjectFiles, targets: Targets) -> Project
 async def _plan_image_edits(
     project: ProjectFiles, sources: Sources, changes: dict[str, ImageChange], targets: Targets
 ) -> tuple[Sequence[FileEdit], tuple[str, ...]]:
-    """Return the edits, and the Dashboards services that they also change.
+    """Return the image version edits, and the names of the Dashboards services that they also affect.
 
-    A shared variable is edited only if that changes no other service, such as a node that is already upgraded.
+    A shared version variable is edited only if that affects no other service, such as an already upgraded node.
+    Otherwise each service's image is pinned individually.
     """
     needed = {
         name: change for name, change in changes.items() if any(value.old != value.new for value in change.values)

@@ -31,7 +31,10 @@ _SHORT_ID = 12
 
 
 class ComposeRunbook:
-    """The recovery steps of a project's nodes that are down. `stamp` makes the names of their backups unique."""
+    """Builds the recovery steps for the nodes of a Compose project that are down.
+
+    `stamp` is a suffix that makes backup names unique.
+    """
 
     def __init__(self, services: Services, stamp: str) -> None:
         self._services = services
@@ -100,7 +103,7 @@ class ComposeRunbook:
         yield from steps.iter_manual_fixes(node, target)
 
     def _make_restart_step(self, node: ContainerEvidence, decision: RecoveryDecision) -> RecoveryStep:
-        """Return a step that starts the existing container, whose version is known."""
+        """Return a step that starts the existing container without recreating it, so its version is unchanged."""
         text = f"Start {node.service}"
         if not steps.is_only_stopped(node, decision):
             text += ". If you have changed its definition, recreate it with the same image instead"
@@ -128,7 +131,10 @@ class ComposeRunbook:
         return [*recovery_steps, self._make_recreation_step(targets, plan)]
 
     def _make_recreation_step(self, targets: Targets, plan: ProjectEdits) -> RecoveryStep:
-        """Return a step that creates the containers, and starts them only if they have the right version and data."""
+        """Return a step that recreates and starts the containers.
+
+        The step verifies each container's engine version and data before starting it.
+        """
         names = [node.service for node, _ in targets]
         commands = [self._require_backups(node for node, _ in targets), command("cd {}", self._project.directory)]
         if plan.built:
@@ -167,7 +173,10 @@ class ComposeRunbook:
         )
 
     def _get_backup_dir(self, node: ContainerEvidence) -> str:
-        """Return the quoted path. It is outside the project, which may be a Git checkout or a build context."""
+        """Return the shell-quoted path of the node's backup directory.
+
+        Backups are kept outside the project directory, which may be a Git checkout or a Docker build context.
+        """
         return command("~/{}", f"backup-{node.container.name}-{self._stamp}")
 
     def _require_backups(self, nodes: Iterable[ContainerEvidence]) -> str:
@@ -199,7 +208,11 @@ class ComposeRunbook:
 
 
 def _iter_expected_files(node: ContainerEvidence, target: NodeRelease) -> Iterator[str]:
-    """Yield the engine and the node metadata. Edited Compose files could give the new container an empty volume."""
+    """Yield the paths that must exist in a recreated container before it is started.
+
+    The engine JAR confirms the version. The node metadata files confirm that the data is mounted, since edited Compose
+    files could give the container an empty volume.
+    """
     yield f"{node.home}/lib/{target.engine}-{target.version}.jar"
     for path in node.data_paths:
         directory = f"{path.path}/nodes/0" if path.has_flat_layout and needs_legacy_layout(node, target) else path.path

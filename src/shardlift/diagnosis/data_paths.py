@@ -1,4 +1,4 @@
-"""Interpretation of what `hosts/agent/shell/evidence.sh` reads from a node's data paths."""
+"""Parsing of the data path evidence collected by `hosts/agent/shell/evidence.sh`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ FetchIndexPage = Callable[[str], Awaitable[AgentResponse]]
 async def add_data_evidence(
     node: Evidence, paths: Sequence[str], response: AgentResponse, fetch_page: FetchIndexPage
 ) -> Evidence:
-    """Return the node with its data paths and indices. `fetch_page` takes the number of indices to skip."""
+    """Return a copy of the node's evidence with its data paths and indices added.
+
+    `fetch_page` fetches one page of index metadata, given the number of indices to skip.
+    """
     indices, gap = await _fetch_indices(fetch_page)
     data_paths = tuple(_parse_data_path(path, str(number), response, indices) for number, path in enumerate(paths))
     if any(path.written_by for path in data_paths):
@@ -44,7 +47,7 @@ async def add_data_evidence(
 
 
 def decode_content(encoded: str) -> bytes:
-    """Decode a Base64 value from the host. An invalid value is empty."""
+    """Decode a Base64 value from the host. Return an empty value if it is invalid."""
     try:
         return b64decode(encoded)
     except ValueError:
@@ -56,7 +59,10 @@ def decode_text(encoded: str) -> str:
 
 
 async def _fetch_indices(fetch_page: FetchIndexPage) -> tuple[tuple[ObservedIndex, ...], str]:
-    """Return the indices, and why the list is incomplete if it is."""
+    """Fetch the metadata of the node's indices.
+
+    Return the indices and a message that explains any omissions. The message is empty if the list is complete.
+    """
     indices = []
     unreadable = 0
     skip = "0"
@@ -114,9 +120,10 @@ def _require_node_metadata(path: DataPath) -> DataPath:
 
 
 def _add_node_metadata(data_path: DataPath, files: Mapping[str, bytes], indices: Sequence[ObservedIndex]) -> DataPath:
-    """Find the release that last wrote the data. Raises FormatError.
+    """Return a copy of the data path with the release that last wrote its data.
 
-    An older commit is never a fallback for an unreadable one, because it could name an older release.
+    Raises FormatError if the metadata cannot be read. There is no fallback to an older Lucene commit, because it could
+    report an outdated release.
     """
     if len({name.partition("/")[0] for name in files}) > 1:
         raise FormatError("it exists in both _state and nodes/0/_state")

@@ -1,7 +1,8 @@
-"""The choice of how each node recovers, given the other nodes of its cluster. Performs no I/O.
+"""Selection of a recovery strategy for each node of a cluster. Performs no I/O.
 
-The preferred target is always the release that last wrote the node's data, because starting it is not an upgrade.
-Shardlift can then check and rehearse the real upgrade. No target is ever older than that release.
+The preferred target is always the release that last wrote the node's data, because starting that release does not
+upgrade the data. Once the node is running, Shardlift can check and rehearse the actual upgrade. The target is never
+older than that release.
 """
 
 from __future__ import annotations
@@ -39,7 +40,10 @@ _WAITING = {
 
 
 class WayOut(StrEnum):
-    """How a node recovers. `back` installs an older release, and `repair` keeps the one that wrote the data."""
+    """The recovery strategy for a node.
+
+    BACK installs an older release. REPAIR keeps the installed release, which is the one that last wrote the data.
+    """
 
     NONE = "none"
     REPAIR = "repair"
@@ -51,7 +55,10 @@ class WayOut(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class RecoveryDecision:
-    """The way out for one node. `target` is the release to start, or None if the node must not be started."""
+    """The recovery strategy chosen for one node.
+
+    `target` is the release to start, or None if the node must not be started.
+    """
 
     way_out: WayOut
     reason: str = ""
@@ -70,7 +77,7 @@ def list_cluster_members(node: NodeEvidence, nodes: Sequence[NodeEvidence]) -> l
 
 
 def has_unexamined_members(members: Sequence[NodeEvidence]) -> bool:
-    """Return whether the discovery settings refer to a node that is not known to be among the members."""
+    """Return whether the discovery settings suggest that the cluster has nodes outside `members`."""
     seed_hosts = {host for node in members for host in node.seed_hosts}
     has_unmatched = not all(any(_has_address(node, host) for node in members) for host in seed_hosts)
     return has_unmatched or any("discovery.seed_providers" in node.settings for node in members)
@@ -79,7 +86,11 @@ def has_unexamined_members(members: Sequence[NodeEvidence]) -> bool:
 def protect_shared_installations(
     nodes: Sequence[NodeEvidence], decisions: Sequence[RecoveryDecision]
 ) -> Iterator[RecoveryDecision]:
-    """Withdraw each change of the installed release that would also affect a node with a different target."""
+    """Yield the decisions, replacing those that conflict over a shared installation.
+
+    Nodes on one host can run from the same installation directory. If changing its release would affect a node with a
+    different target, the decision becomes UNKNOWN.
+    """
     pairs = list(zip(nodes, decisions, strict=True))
     for node, decision in pairs:
         affected = [
@@ -96,7 +107,10 @@ def protect_shared_installations(
 
 
 def decide_recovery(node: NodeEvidence, members: Sequence[NodeEvidence], *, is_complete: bool) -> RecoveryDecision:
-    """Decide how the node recovers. `is_complete`: `members` are all nodes of the cluster."""
+    """Choose the recovery strategy for a node.
+
+    Set `is_complete` if `members` contains every node of the cluster.
+    """
     if node.state is ServiceState.RUNNING:
         return RecoveryDecision(WayOut.NONE)
     if node.state in _WAITING:
@@ -116,7 +130,10 @@ def decide_recovery(node: NodeEvidence, members: Sequence[NodeEvidence], *, is_c
 
 
 def _find_obstacle(node: NodeEvidence, causes: Sequence[StartProblem]) -> RecoveryDecision | None:
-    """Return a decision without a target if the evidence does not allow any release to be started."""
+    """Check for conditions that make it unsafe to start the node with any release.
+
+    Return a decision that explains the problem and has no target release, or None if there is no such problem.
+    """
     if _is_data_unusable(node):
         return RecoveryDecision(WayOut.SNAPSHOT, "No release can open this data. Keep it until you have recovered.")
     kinds = {cause.kind for cause in causes}
@@ -147,7 +164,10 @@ def _find_obstacle(node: NodeEvidence, causes: Sequence[StartProblem]) -> Recove
 
 
 def _is_data_unusable(node: NodeEvidence) -> bool:
-    """Return whether the log and the files both show that even the release that wrote the data cannot open it."""
+    """Return whether no release can open the node's data, not even the one that wrote it.
+
+    Both the log and the data files must confirm the problem.
+    """
     logged = classify_log_cause(node)
     written_by = node.written_by
     if logged is None:
@@ -201,7 +221,11 @@ def _decide_unfinished_upgrade(
 
 
 def _can_finish_upgrade(members: Sequence[NodeEvidence], target: NodeRelease) -> bool:
-    """Return whether every node can reach the target, and the steps remove every cause where it is installed."""
+    """Return whether the unfinished upgrade to `target` can be completed.
+
+    The target release must be able to open every node's data. On nodes that already have it installed, the recovery
+    steps must be able to fix every startup problem.
+    """
     pending = [node for node in members if node.state.is_down and node.installed == target]
     # Moved data without a new commit shows that the target has rejected the metadata, even if the log is gone.
     if any(node.written_by and needs_legacy_layout(node, node.written_by) for node in pending):

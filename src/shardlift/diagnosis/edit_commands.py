@@ -1,4 +1,7 @@
-"""Shell commands that apply a planned edit to a file without printing its other content, which can be secret."""
+"""Generation of shell commands that apply a planned file edit.
+
+The commands do not include the rest of the file, which may contain secrets.
+"""
 
 from __future__ import annotations
 
@@ -16,25 +19,38 @@ _TOKEN = re.compile(r"[\w.]+|.", re.DOTALL)
 
 
 def build_edit_commands(path: str, before: str, after: str) -> tuple[str, str]:
-    """Return a command that fails if the file has changed, and the one that edits it. Raises DriverError."""
+    """Return a (check, edit) pair of shell commands that change a file from `before` to `after`.
+
+    The check fails if the file has changed since it was read. Raises DriverError if the edit cannot be expressed
+    safely.
+    """
     file = command("{}", path)
     return build_content_check(file, before), f"{build_sed_command(path, before, after)} -i --follow-symlinks {file}"
 
 
 def build_content_check(quoted_path: str, content: str) -> str:
-    """Return a command that fails unless the file has this content. The edits depend on its line numbers."""
+    """Return a shell command that fails unless the file still has the given content.
+
+    Edits refer to line numbers, so they must not be applied to a modified file.
+    """
     digest = hashlib.sha256(encode_config(content)).hexdigest()[:_DIGEST_LENGTH]
     failure = '{ echo "the file has changed: run shardlift diagnose again"; exit 1; }'
     return f"sha256sum <{quoted_path} | grep -q {digest} || {failure}"
 
 
 def build_sed_command(path: str, before: str, after: str) -> str:
-    """Return sed and its expressions. Raises DriverError if they would show a password, or sed would misread them."""
+    """Build the sed command that changes `before` to `after`, without the file argument.
+
+    Raises DriverError if the command would reveal a password, or if sed would misinterpret an expression.
+    """
     return " -e ".join(("sed", *map(_quote_expression, _iter_expressions(path, before, after))))
 
 
 def _quote_expression(expression: str) -> str:
-    """Prefer double quotes, which stay readable when the caller quotes the whole command."""
+    """Quote a sed expression for the shell.
+
+    Double quotes are used where possible, because they need no escaping when the caller quotes the whole command.
+    """
     return f'"{expression}"' if re.fullmatch(r"[\w\[\]./,]+", expression, re.ASCII) else command("{}", expression)
 
 
@@ -58,7 +74,10 @@ def _iter_expressions(path: str, before: str, after: str) -> Iterator[str]:
 
 
 def _build_substitution(old: str, new: str) -> str:
-    """Return an expression that replaces one word of a line, or an empty string if that is not enough."""
+    """Return a sed expression that changes the old line to the new one by replacing a single word.
+
+    Return an empty string if the lines differ in any other way.
+    """
     old_tokens = _TOKEN.findall(old)
     new_tokens = _TOKEN.findall(new)
     changes = [pair for pair in zip(old_tokens, new_tokens, strict=False) if pair[0] != pair[1]]

@@ -1,4 +1,4 @@
-"""The facts that are collected about a node. None always means unknown."""
+"""Data classes for the evidence collected about a node. A value of None always means unknown."""
 
 from __future__ import annotations
 
@@ -41,7 +41,10 @@ class NodeRelease:
 
 
 class ServiceState(StrEnum):
-    """The state of a unit or container. `restarting` is a restart loop, and `held` means that a task stopped it."""
+    """The state of a systemd unit or container.
+
+    RESTARTING means that it is in a restart loop. HELD means that a Shardlift task stopped it.
+    """
 
     RUNNING = "running"
     STARTING = "starting"
@@ -65,7 +68,10 @@ class Keystore:
 
 @dataclass(frozen=True, slots=True)
 class InstalledPlugin:
-    """A plugin. `is_bundled`: the package or image contains it, and replaces it with each release."""
+    """A plugin installed on a node.
+
+    `is_bundled` is true if the plugin ships with the package or image, and is therefore upgraded along with the engine.
+    """
 
     name: str
     built_for: Version
@@ -76,11 +82,11 @@ class InstalledPlugin:
 class DataPath:
     """One data path of a node.
 
-    `entries`: the engine's own files and directories in it.
-    `metadata_file`: the relative path of the file that `written_by` comes from. Each start of an engine replaces it.
-    `is_upper_bound`: the release stores no version, so an earlier one than `written_by` may have written the data.
-    `foreign_owners`: the user IDs that own files which the engine cannot access.
-    `problem`: why `written_by` is unknown.
+    `entries` lists the files and directories that belong to the engine.
+    `written_by` is the release that last wrote the data. If it is unknown, `problem` holds the reason.
+    `metadata_file` is the relative path of the file that identifies that release. Every engine start replaces it.
+    `is_upper_bound` is true if no version is stored, so the actual release may be older than `written_by`.
+    `foreign_owners` holds the UIDs of the owners of files that the engine cannot access.
     """
 
     path: str
@@ -97,25 +103,25 @@ class DataPath:
 
     @property
     def has_flat_layout(self) -> bool:
-        """Whether the data is directly in the path, as since Elasticsearch 8, instead of in `nodes/0`."""
+        """Whether the data is stored directly in the path (Elasticsearch 8 and later) instead of in `nodes/0`."""
         return self.metadata_file.startswith("_state/")
 
 
 @dataclass(frozen=True, slots=True)
 class NodeEvidence:
-    """Everything that was read about one node.
+    """The evidence collected about one node.
 
-    `host`: empty for this machine.
+    `host`: the node's host, or an empty string for this machine.
     `service`: the systemd unit or the Compose service.
-    `kind`: deb, rpm, archive or compose.
-    `aliases`: other names and addresses of its host or container.
-    `shared_home`: the directory of its programs, if other nodes on the host can use the same one.
-    `log_cause`: why the last start failed, according to the logs.
-    `settings`: from the settings file, the command line and the environment. They can contain passwords.
-    `is_config_known`: the version, the settings and the keystore could all be read.
-    `settings_problem`: why the settings file is invalid.
-    `is_untried`: the engine was installed after its last start.
-    `gaps`: why parts of the evidence are missing.
+    `kind`: the installation type (deb, rpm, archive or compose).
+    `aliases`: other names and addresses of the host or container.
+    `shared_home`: the installation directory, if other nodes on the host can share it.
+    `log_cause`: the logged error from the last failed start.
+    `settings`: the settings from the settings file, command line and environment. They can contain passwords.
+    `is_config_known`: whether the version, the settings and the keystore could all be read.
+    `settings_problem`: the error message if the settings file is invalid.
+    `is_untried`: whether the installed release has not been started yet.
+    `gaps`: messages that explain any missing evidence.
     """
 
     host: str

@@ -24,7 +24,11 @@ from shardlift.model.access import ComposeProject
 
 @dataclass(frozen=True, slots=True)
 class Examination:
-    """One diagnosis. `stamp` makes the names of its backups unique, and `images` are the stops of an upgrade path."""
+    """A single diagnosis run.
+
+    `stamp` is a suffix that makes backup names unique. `images` lists the releases that a suggested upgrade path can
+    use.
+    """
 
     login: SshAccess
     scope: DiagnosisScope
@@ -33,9 +37,10 @@ class Examination:
     settings: Settings = field(repr=False)
 
     async def diagnose_units(self, units: Sequence[tuple[str, str | None]]) -> Diagnosis:
-        """Diagnose pairs of a host and a unit. None selects all engines of the host.
+        """Diagnose the systemd units given as (host, unit) pairs.
 
-        An inaccessible host is reported as unknown. Raises DriverError if all of them are.
+        A unit of None selects all engine units on the host. An inaccessible host is reported as unknown. Raises
+        DriverError if all hosts are inaccessible.
         """
         agents = HostAgents(self.login, self.settings)
         errors = []

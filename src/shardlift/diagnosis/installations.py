@@ -1,4 +1,4 @@
-"""Interpretation of what `hosts/agent/shell/evidence.sh` reads from a node's programs and configuration."""
+"""Parsing of the installation and configuration evidence collected by `hosts/agent/shell/evidence.sh`."""
 
 from __future__ import annotations
 
@@ -31,7 +31,10 @@ def add_installation_evidence(
     overrides: Mapping[str, str],
     is_bundled: Callable[[str], bool],
 ) -> Evidence:
-    """Return the node with its version, plugins, keystore and settings. `overrides` replace the file's settings."""
+    """Return a copy of the node's evidence with its version, plugins, keystore and settings added.
+
+    Values in `overrides` take precedence over the settings file.
+    """
     gaps = []
     jars = (_JAR.match(decode_text(name)) for name in response.get_values("jar"))
     versions = {Version.parse(jar[1]) for jar in jars if jar}
@@ -69,7 +72,11 @@ def add_installation_evidence(
 
 
 def classify_live_process(node: NodeEvidence, ports: Collection[int]) -> ServiceState:
-    """Return the state of a node whose process exists. In a restart loop, it exists for most of the time."""
+    """Classify a node that has a live process as running, starting or in a restart loop.
+
+    A node in a restart loop also has a process most of the time, so a node counts as running only if it is listening on
+    its HTTP port.
+    """
     if configured := _PORTS.fullmatch(node.settings.get("http.port", "9200-9299")):
         is_listening = any(int(configured[1]) <= port <= int(configured[2] or configured[1]) for port in ports)
     else:  # the port is a variable, but the engine opens it after the transport port

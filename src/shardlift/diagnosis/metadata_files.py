@@ -21,7 +21,11 @@ _CHECKSUM_BYTES = 8
 
 @dataclass(frozen=True, slots=True)
 class NodeMetadata:
-    """The release that last wrote a node's metadata, and the one that created its oldest index, if they are stored."""
+    """The release information in a node's metadata.
+
+    `written_by` is the release that last wrote the metadata. `oldest_index` is the release that created the oldest
+    index. Each is None if the file does not store it.
+    """
 
     written_by: NodeRelease | None
     oldest_index: NodeRelease | None = None
@@ -63,7 +67,7 @@ def parse_keystore_header(content: bytes, name: str) -> Keystore:
 
 
 def _read_header(reader: ByteReader, name: str) -> int:
-    """Return the format version."""
+    """Validate a Lucene codec header and return its format version."""
     if reader.read(len(_MAGIC)) != _MAGIC or reader.read_text(reader.read_byte()) != name:
         raise FormatError("its header is invalid")
     return int.from_bytes(reader.read(4))
@@ -85,9 +89,10 @@ def _decode_state(content: bytes, last_key: str) -> dict[str, object]:
 
 
 def _find_commit_value(content: bytes, key: bytes) -> str | None:
-    """Return a value of the commit's user data, in which each string follows its length.
+    """Look up a key in the user data of a Lucene commit, which consists of length-prefixed strings.
 
-    The user data ends the file. Searching from there avoids the list of segments, whose layout depends on the release.
+    The user data is at the end of the file. Searching backward avoids parsing the segment list, whose layout depends on
+    the release.
     """
     position = content.rfind(bytes([len(key)]) + key)
     if position < 0:

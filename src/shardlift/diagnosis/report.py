@@ -39,7 +39,11 @@ class NodeDiagnosis:
 
     @property
     def compatible_releases(self) -> list[NodeRelease]:
-        """The releases that open the data. The next major version also depends on the indices of other nodes."""
+        """The releases that can open the node's data.
+
+        The next major version must also support the indices on other nodes. It is omitted if no indices were found on
+        this node, or if the log reports an old index that the node's files do not show.
+        """
         releases = list_compatible_releases(self.node)
         has_unseen_index = any(cause.kind is CauseKind.OLD_INDEX and not cause.is_in_files for cause in self.causes)
         if self.node.indices and not has_unseen_index:
@@ -70,7 +74,10 @@ def decide_all(nodes: Sequence[NodeEvidence], scope: DiagnosisScope) -> list[Rec
 def build_diagnosis(
     scope: DiagnosisScope, results: Sequence[NodeDiagnosis], host_steps: Sequence[RecoveryStep], images: Sequence[Image]
 ) -> Diagnosis:
-    """Add Shardlift's own commands to the steps on the hosts."""
+    """Build the diagnosis from the per-node results and the recovery steps for the hosts.
+
+    Follow-up steps that use Shardlift commands, such as repeating the diagnosis, are appended.
+    """
     steps = sort_steps(host_steps)
     if any(result.decision.way_out is WayOut.SNAPSHOT for result in results):
         steps.append(RecoveryStep(StepKind.RESTORE, "", _RESTORE, ("shardlift docs restore",)))
@@ -88,7 +95,7 @@ def _list_members(node: NodeEvidence, nodes: Sequence[NodeEvidence], scope: Diag
 def _iter_final_steps(
     scope: DiagnosisScope, results: Sequence[NodeDiagnosis], images: Sequence[Image]
 ) -> Iterator[RecoveryStep]:
-    """Yield the upgrade commands, if all nodes form one cluster and will then be running."""
+    """Yield the upgrade commands, if all nodes belong to one cluster and will be running after recovery."""
     nodes = [result.node for result in results]
     running = [
         result.node.written_by if result.decision.way_out is WayOut.NONE else result.decision.target

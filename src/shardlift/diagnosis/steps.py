@@ -31,7 +31,10 @@ _MANUAL_FIXES = {
 
 
 class StepKind(StrEnum):
-    """The kinds of recovery steps, in the order in which they run. All nodes finish one before the next begins."""
+    """The kinds of recovery steps, in execution order.
+
+    The steps of one kind are completed on all nodes before the next kind begins.
+    """
 
     STOP = "stop"
     BACKUP = "backup"
@@ -50,10 +53,11 @@ class StepKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class RecoveryStep:
-    """One step. It has no `commands` if the operator must work it out.
+    """A recovery step for the operator to perform.
 
-    `host`: where the commands run. It is empty for the machine that runs Shardlift.
-    `warning`: what the step loses, or that the vendor does not support it.
+    `commands` is empty if Shardlift cannot suggest any. `host` is the host to run them on, or an empty string for the
+    machine that runs Shardlift. `warning` describes anything that the step destroys, or notes that the vendor does not
+    support it.
     """
 
     kind: StepKind
@@ -84,9 +88,10 @@ def describe_backup(node: NodeEvidence) -> str:
 
 
 def iter_backup_preparation(node: NodeEvidence, directory: str) -> Iterator[str]:
-    """Yield the commands that enter the backup directory, which is already quoted, and check its free space.
+    """Yield the commands that create and enter the backup directory, and check its free space.
 
-    A tenth of the disk must remain free, because the data may be on the same disk and would pass its high watermark.
+    `directory` must already be shell-quoted. The backup must leave 10% of the disk free. The node's data may be on the
+    same disk, which would otherwise exceed the high watermark.
     """
     yield f"umask 077; mkdir -p {directory}; cd {directory}"
     yield f"test ! -e {BACKUP_MARKER} || exit 0"  # a second run must not overwrite the original state
@@ -96,9 +101,10 @@ def iter_backup_preparation(node: NodeEvidence, directory: str) -> Iterator[str]
 
 
 def iter_layout_commands(path: DataPath) -> Iterator[str]:
-    """Yield the commands that move the data back to nodes/0. They can be repeated after an interruption.
+    """Yield the commands that move the data back to nodes/0. They are safe to rerun after an interruption.
 
-    Elasticsearch 8 leaves a file called `nodes`, which stops 7 from starting as a new, empty node. It is renamed last.
+    Elasticsearch 8 leaves a marker file named `nodes`, which prevents Elasticsearch 7 from starting as a new, empty
+    node. The marker is therefore renamed only after all data has been moved.
     """
     metadata = path.metadata_file
     yield command("cd {}", path.path)
@@ -130,13 +136,16 @@ def describe_start_risk(node: NodeEvidence, target: NodeRelease) -> str:
 
 
 def get_translation_releases(node: NodeEvidence, target: NodeRelease) -> tuple[EngineRelease, EngineRelease]:
-    """Return the source and the target for translating the node's settings."""
+    """Return the source and target releases for translating the node's settings."""
     source = node.written_by or target
     return EngineRelease(source.engine, source.version), EngineRelease(target.engine, target.version, node.has_x_pack)
 
 
 def iter_manual_fixes(node: NodeEvidence, target: NodeRelease) -> Iterator[RecoveryStep]:
-    """Yield a step for each cause that remains on the installed release, and for which Shardlift has no command."""
+    """Yield a manual step for each startup problem that Shardlift has no command to fix.
+
+    Yield nothing if the recovery installs a different release.
+    """
     if target != node.installed:
         return
     for cause in find_causes(node):

@@ -25,7 +25,11 @@ _STATES = {
 
 @dataclass(frozen=True, slots=True)
 class UnitEvidence(NodeEvidence):
-    """A node that systemd runs. `config_writer` is root only if nobody else can write to `config`."""
+    """The evidence about a node that runs as a systemd unit.
+
+    `config_writer` is the user to edit configuration files as. It is root only if no other user can write to the
+    `config` directory.
+    """
 
     package: str = ""
     user: str = ""
@@ -36,9 +40,10 @@ class UnitEvidence(NodeEvidence):
 
 
 async def examine_host(agent: HostAgent, host: str) -> list[UnitEvidence]:
-    """Return the nodes on a host. Raises UsageError if it has none, and DriverError if the host is inaccessible.
+    """Collect evidence about all nodes on a host.
 
-    A disabled unit that is stopped and has no data of its own is a leftover, unless there is no other.
+    Units that are disabled, stopped and have no data of their own are ignored, unless the host has no other units.
+    Raises UsageError if the host has no nodes, and DriverError if it is inaccessible.
     """
     units = (await agent.run_verb("engine-units")).get_values("unit")
     if not units:
@@ -125,7 +130,10 @@ def _classify_unit(node: UnitEvidence, response: AgentResponse) -> ServiceState:
 
 
 def _matches_settings(paths: tuple[str, ...], node: UnitEvidence) -> bool:
-    """Return whether a real YAML parser confirms the data paths, which the agent finds with a simple one."""
+    """Return whether the data paths reported by the host agent match the `path.data` setting.
+
+    The agent uses a simplified YAML parser, so its result is checked against the fully parsed settings.
+    """
     configured = [value.strip() for value in node.settings.get("path.data", "").split(",") if value.strip()]
     if not configured:
         return True

@@ -1,6 +1,7 @@
-"""The commands that recover a node that systemd runs. Performs no I/O.
+"""The recovery commands for a node that runs as a systemd unit. Performs no I/O.
 
-Files in the engine's directories are read and moved as the engine's user, who could replace them with links.
+Files in the engine's directories are read and moved as the engine's user instead of root. This prevents symlink
+attacks, since that user can replace the files with links.
 """
 
 from __future__ import annotations
@@ -39,7 +40,10 @@ _SECURITY_MANAGER_EDIT = "18-:-Djava.security.manager=allow", "opensearch-agent|
 
 
 class UnitRunbook:
-    """The recovery steps of one unit that is down. `stamp` makes the names of its backups unique."""
+    """Builds the recovery steps for a systemd unit that is down.
+
+    `stamp` is a suffix that makes backup names unique.
+    """
 
     def __init__(self, node: UnitEvidence, decision: RecoveryDecision, stamp: str) -> None:
         self._node = node
@@ -98,7 +102,10 @@ class UnitRunbook:
         yield f"sync *.tar; touch {steps.BACKUP_MARKER}"
 
     def _iter_access_steps(self) -> Iterator[RecoveryStep]:
-        """Yield read-only commands for data that the engine cannot use. It may belong to a different node."""
+        """Yield steps for investigating data paths that are locked or have the wrong owner.
+
+        The commands are read-only, because the data may belong to a different node.
+        """
         node = self._node
         for path in node.data_paths:
             if path.foreign_owners:
@@ -111,7 +118,10 @@ class UnitRunbook:
                 yield RecoveryStep(StepKind.CONFIGURE, node.host, text, (listing,))
 
     def _iter_conversion_steps(self, target: NodeRelease) -> Iterator[RecoveryStep]:
-        """Undo what a newer release has converted. The scripts of the older package fail on its keystore."""
+        """Yield the steps that revert a newer release's changes to the keystore and the data layout.
+
+        The older package's installation scripts fail if the keystore is in the newer format.
+        """
         node = self._node
         if has_unreadable_keystore(node, target):
             yield from self._iter_keystore_steps(target)
@@ -122,7 +132,11 @@ class UnitRunbook:
             )
 
     def _iter_keystore_steps(self, target: NodeRelease) -> Iterator[RecoveryStep]:
-        """Carry the secure settings over if the keystore is the package's own. Otherwise, the operator must do that."""
+        """Yield the steps that move the secure settings to a keystore that the target release can read.
+
+        This is scripted only for the vendor package's standard keystore. Otherwise, the operator must add the settings
+        again manually.
+        """
         node = self._node
         keystore = f"{node.config}/{target.engine}.keystore"
         tool = f"{node.home}/bin/{target.engine}-keystore"
@@ -170,7 +184,11 @@ class UnitRunbook:
             yield RecoveryStep(StepKind.CONFIGURE, node.host, text)
 
     def _wrap_install(self, install: str) -> list[str]:
-        """Keep the package from starting the engine, removing a hold, or adding OpenSearch's demo configuration."""
+        """Wrap a package installation command in commands that prevent its side effects.
+
+        The installation must not start the engine, remove a package hold, or add OpenSearch's demo security
+        configuration.
+        """
         node = self._node
         cleanup = [command("systemctl unmask --runtime {}", node.service)]
         commands = [command("systemctl mask --runtime {}", node.service)]
@@ -208,7 +226,11 @@ class UnitRunbook:
             yield self._make_change(StepKind.PLUGINS, f"Replace the plugin {plugin.name}", commands)
 
     def _iter_jvm_steps(self, target: NodeRelease) -> Iterator[RecoveryStep]:
-        """Yield an edit that also fits a file that the package has replaced. A .dpkg-dist file could be outdated."""
+        """Yield a step that adapts jvm.options to the target release, if necessary.
+
+        The edit works whether or not the package installation has replaced the file. An existing .dpkg-dist file is not
+        used, because it could be outdated.
+        """
         node = self._node
         if not needs_other_jvm_options(node, target):
             return
@@ -235,7 +257,10 @@ class UnitRunbook:
             yield RecoveryStep(StepKind.CONFIGURE, node.host, text)
 
     def _make_start_step(self, target: NodeRelease) -> RecoveryStep:
-        """Return the step that starts the unit, but never with a different version or without one of its plugins."""
+        """Return the step that starts the unit.
+
+        The step first verifies that the target version and the replaced plugins are installed.
+        """
         node = self._node
         commands = [command("ls {}[.-]*", f"{node.home}/lib/{target.engine}-{target.version}")]
         commands += (
@@ -253,6 +278,6 @@ class UnitRunbook:
 
 
 def _run_as(user: str, commands: Iterable[str]) -> str:
-    """Return one line that runs the commands until one fails."""
+    """Return a shell command that runs the commands as the given user, stopping at the first failure."""
     sudo = "sudo" if user == "root" else command("sudo -u {}", user)
     return f"{sudo} {command('bash -ec {}', '; '.join(commands))}"

@@ -26,11 +26,11 @@ _FIRST_SECURED_MAJOR = 8
 
 @dataclass(frozen=True, slots=True)
 class DiagnosisScope:
-    """What was diagnosed, for use in further commands.
+    """The subject of a diagnosis, used to build the suggested follow-up commands.
 
-    `arguments`: those of `diagnose`.
-    `adoption_options`: the host access options of `cluster adopt`. They are empty if `name` is already adopted.
-    `name`: the cluster's name in Shardlift, or a suggestion.
+    `arguments` holds the arguments of `shardlift diagnose`.
+    `adoption_options` holds the host access options for `cluster adopt`. It is empty for an adopted cluster.
+    `name` is the cluster's name in Shardlift, or a suggested name if it is not adopted yet.
     """
 
     arguments: Sequence[str]
@@ -49,7 +49,10 @@ def iter_upgrade_steps(
     goal: NodeRelease,
     images: Sequence[Image],
 ) -> Iterator[RecoveryStep]:
-    """Yield the steps that take one cluster from its oldest release to the one that the operator wanted."""
+    """Yield the steps that upgrade a cluster from `start` to `goal`.
+
+    `start` is the oldest release in the cluster, and `goal` is the release that the operator intended to install.
+    """
     name = scope.name
     if not scope.is_adopted:
         name = next(filter(_VALID_NAME.fullmatch, (scope.name, members[0].cluster_name)), "search")

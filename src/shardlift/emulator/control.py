@@ -35,7 +35,10 @@ class RequestList(BaseModel):
 
 
 async def _get_emulation(request: Request, caller: CallerDep) -> _Emulation:
-    """Return the running emulator if the caller is in its project or has a higher access level."""
+    """Return the running emulator.
+
+    Raises ApiError unless the caller belongs to the emulator's project or has more than project-level access.
+    """
     emulation = cast("_Emulation", request.app.state.emulation)
     if emulation.account is None or (
         caller.level <= AccessLevel.PROJECT and caller.project_id != emulation.account.project_id

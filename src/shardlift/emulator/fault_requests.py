@@ -200,9 +200,10 @@ def _validate_request(request: FaultRequest) -> None:
 
 
 def _resolve_node_name(cluster: Cluster, ref: str) -> str:
-    """Resolve a node name, ID or position to the node's name.
+    """Resolve a node name, ID or 1-based position to the node's name.
 
-    Faults cannot harm real nodes, so a position is accepted regardless of the numbers in the node names.
+    A position is accepted even if it could be confused with a number in another node's name. Selecting the wrong node
+    is harmless here, because faults affect only simulated nodes.
     """
     positions = {str(position): node for position, node in enumerate(cluster.nodes, 1)}
     return (cluster.find_node(ref) or positions.get(ref) or resolve_node(cluster, ref, "node", UsageError)).name

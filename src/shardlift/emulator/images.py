@@ -1,4 +1,7 @@
-"""Emulator-only images: patches for the upgrade type `same`, and custom images with production names."""
+"""Images that exist only in the emulator.
+
+Patch images allow testing the CSS upgrade type `same`. Custom images let tests use the same image names as production.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ _CUSTOM_PRIORITY = 2000  # higher than any bundled or added image
 
 
 def create_patch_image(current: Image, images: Sequence[Image], now: datetime) -> Image:
-    """Create a newer image with the same engine version and archive as the given one."""
+    """Create a patch image, which ranks as newer than `current` but has the same version and archive."""
     same_version = [image for image in images if image.reference == current.reference]
     taken = {image.display_name for image in images}
     names = ((number, f"{current.version}_1.{number}.0_{now:%m%d}") for number in itertools.count(len(same_version)))

@@ -1,6 +1,6 @@
-"""The pytest plugin.
+"""The pytest plugin that provides the emulator fixture.
 
-pytest loads it on every run, so the emulator is imported only when a test requests the fixture.
+pytest loads plugins on every run. To keep startup fast, the emulator is imported only when a test requests the fixture.
 """
 
 from __future__ import annotations

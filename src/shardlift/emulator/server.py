@@ -69,7 +69,7 @@ class EmulatorOptions:
 class ConnectionDetails:
     """The URL, credentials and IDs that a client needs to use the emulator.
 
-    `sk` and `token` are secrets of a project that has only simulated clusters.
+    `sk` (the secret key) and `token` grant access only to a project of simulated clusters.
     """
 
     url: str
@@ -84,7 +84,7 @@ class ConnectionDetails:
     home: Path | None = None
 
     def to_environment(self) -> Mapping[str, str]:
-        """Return the environment variables that CSS clients and the README use."""
+        """Return the connection details as environment variables for CSS clients, as shown in the README."""
         home = {} if self.home is None else {"SHARDLIFT_HOME": str(self.home)}
         return home | {
             "CSS_URL": self.url,
@@ -105,7 +105,10 @@ class ConnectionDetails:
 
 
 def add_cluster_zones(settings: Settings, options: EmulatorOptions) -> Settings:
-    """Return a copy of the settings that includes the cluster's zones, so that nodes can move back to them."""
+    """Return a copy of the settings with the cluster's initial zones added to the allowed zones.
+
+    This lets nodes move back to a zone after they have all left it.
+    """
     return settings.model_copy(update={"zones": ",".join(sorted(settings.zone_names | {*options.zones}))})
 
 
@@ -216,9 +219,9 @@ class Emulation:
             await self._start_worker()
 
     async def _add_custom_images(self) -> str:
-        """Add the custom images to the catalog, and return the image ID for the cluster.
+        """Add the custom images to the catalog, and return the ID of the cluster's initial image.
 
-        An `engine:version` reference does not resolve to a custom image.
+        A custom image can be selected only by ID or name, not by an `engine:version` reference.
         """
         backend = self._service.backend
         requested = self._options.image
@@ -231,7 +234,10 @@ class Emulation:
         return first.id
 
     async def _start_worker(self) -> None:
-        """Start the background worker in its own asyncio task, detached from the context of a reset request."""
+        """Start the background worker in its own asyncio task.
+
+        The task gets an empty `contextvars` context, so that it inherits nothing from a reset request that restarts it.
+        """
         started = asyncio.get_running_loop().create_future()
 
         async def run_until_canceled() -> None:
@@ -283,7 +289,7 @@ async def run_emulator(
 ) -> AsyncIterator[tuple[Service, ConnectionDetails]]:
     """Run the API and the task runner in the current event loop, with an in-memory cluster.
 
-    `settings.home` contains the database, so it should be in memory too.
+    The database is stored in `settings.home`, which should therefore be on an in-memory file system.
     """
     backend = open_backend(settings, in_memory=True)
     # No other process can take over an in-memory cluster, so its lease rarely needs renewing.

@@ -123,7 +123,10 @@ def fetch_certificate_chain(url: str) -> list[bytes]:
 
 
 class NotListeningError(UsageError):
-    """A host refused the connection. `login` is the user's host access, if any, for the suggested diagnosis."""
+    """Raised when a host refuses the connection.
+
+    The remedy suggests a `shardlift diagnose` command, which uses the SSH access in `login` if it is given.
+    """
 
     def __init__(self, url: str, login: SshAccess | None = None) -> None:
         host = "localhost" if login and login.machine else urlsplit(url).hostname or ""
@@ -172,7 +175,10 @@ def diagnose_connection_error(url: str, error: BaseException) -> UsageError:
 
 
 async def fetch_cluster_name(transport: Transport) -> str:
-    """Return the cluster name, and prefer the responding URL from now on. Raises UsageError or EngineError."""
+    """Fetch the cluster name from the first URL that responds.
+
+    The transport prefers that URL for later requests. Raises UsageError or EngineError on failure.
+    """
     failure: ShardliftError | None = None
     for url in transport.list_endpoints():
         try:

@@ -1,7 +1,7 @@
 """Reads the enabled authentication methods: OpenSearch security domains and Elasticsearch realms.
 
-The security configuration contains bind passwords and signing keys. The request's `filter_path` lists only types and
-switches, so the secrets never leave the cluster.
+The security configuration contains LDAP bind passwords and signing keys. The request uses `filter_path` to select only
+authentication types and flags, so these secrets never leave the cluster.
 """
 
 from __future__ import annotations
@@ -38,7 +38,10 @@ _INTERNAL_REALMS = frozenset({"file", "native"})
 
 
 def find_api_prefix(nodes: Iterable[ObservedNode]) -> str | None:
-    """Return the path prefix of the security plugin's API, or None without that plugin. OpenSearch accepts both."""
+    """Return the path prefix of the security plugin's API, or None if the plugin is not installed.
+
+    If the nodes differ, the Open Distro prefix is used, because OpenSearch accepts it as well as its own.
+    """
     return min((_API_PREFIXES[p.name] for node in nodes for p in node.plugins if p.name in _API_PREFIXES), default=None)
 
 
@@ -83,7 +86,10 @@ def _parse_type(part: Json, default: str) -> str:
 
 
 def _find_ldap_traits(config: Json) -> Iterator[str]:
-    """Yield how the plugin reads the groups of a user who logged in through LDAP. The defaults are the plugin's."""
+    """Yield tags that describe how the security plugin resolves an LDAP user's groups.
+
+    Unset options are assumed to have the plugin's default values.
+    """
     searches = format_setting_value(config.get("rolesearch_enabled", True)) != "false"
     if searches or "memberof" not in format_setting_value(config.get("userrolename", "memberOf")).lower():
         return

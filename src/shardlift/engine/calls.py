@@ -253,7 +253,10 @@ def build_metadata_call(*, templates: bool) -> Call:
 
 
 def build_node_ping_call(node: str) -> Call:
-    """Build a request that pings a node through any other node. The node is listed only if it responds in time."""
+    """Build a request that checks whether a node is responsive.
+
+    The request can be sent to any other node. The response lists the target node only if it replies in time.
+    """
     return Call("GET", f"/_nodes/{quote(node, safe='')}/none", {"filter_path": "nodes.*.version", "timeout": "2s"})
 
 
@@ -483,9 +486,9 @@ def build_recoveries_call(fields: tuple[str, ...] = _RECOVERY_FIELDS, *, hidden_
 
 
 def _build_metric_params(*, metric: bool) -> dict[str, str]:
-    """Return the parameter that omits the cluster state from a reroute response, if `metric` is true.
+    """Return the query parameters that omit the cluster state from a reroute response.
 
-    Elasticsearch 9 never returns the state, and logs any use of the parameter.
+    Pass `metric=False` for Elasticsearch 9, which never returns the state and logs any use of the `metric` parameter.
     """
     return {"metric": "none"} if metric else {}
 

@@ -1,7 +1,8 @@
 """Reads and creates templates, pipelines, stored scripts, lifecycle policies and aliases.
 
-The cluster state has most of them, and needs no permission beyond monitoring. It lists only the names of aliases, and
-ISM keeps its policies in an index.
+Most objects are read from the cluster state, which requires only the monitoring permission. Aliases and Index State
+Management (ISM) policies need separate requests: the cluster state lists only alias names, and ISM stores its policies
+in an index.
 """
 
 from __future__ import annotations
@@ -197,5 +198,5 @@ def parse_ism_assignments(body: Json) -> dict[str, str]:
 
 
 def parse_ism_failure(body: Json) -> str:
-    """Return the failure reasons in an ISM response, whose status is 200 even if nothing changed."""
+    """Return the failure reasons in an ISM response. ISM returns status 200 even if the operation failed."""
     return "; ".join(failure["reason"] for failure in body["failed_indices"])

@@ -1,4 +1,7 @@
-"""Reads certificate expiry dates from TLS handshakes, because OpenSearch reports them only to administrators."""
+"""Reads certificate expiry dates from TLS handshakes.
+
+The REST API is not used, because OpenSearch reports these dates only to administrators.
+"""
 
 from __future__ import annotations
 

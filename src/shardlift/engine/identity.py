@@ -50,7 +50,10 @@ class ClusterIdentity:
         self._last_response_s[node] = asyncio.get_running_loop().time()
 
     async def require_membership(self, node: str, timeout_s: float) -> None:
-        """Raise CallError unless the node belongs to the cluster, or the account cannot read the cluster UUID."""
+        """Raise CallError if the node does not belong to the cluster.
+
+        The check is skipped if the account is not allowed to read the cluster UUID.
+        """
         if (
             self._is_recently_verified(node)
             or (expected := await self.fetch_cluster_uuid()) is None
@@ -73,7 +76,10 @@ class ClusterIdentity:
         self.record_response(node)
 
     def _is_recently_verified(self, node: str) -> bool:
-        """Return whether the node responded too recently to have restarted since."""
+        """Return whether the node's last membership check is still valid.
+
+        It is valid as long as the time since the node's last response is too short for a restart.
+        """
         return asyncio.get_running_loop().time() - self._last_response_s.get(node, -_MIN_RESTART_S) < _MIN_RESTART_S
 
     async def _discover_cluster_uuid(self) -> str | None:

@@ -13,7 +13,8 @@ from typing import Any
 class NodeNames:
     """A mapping between stored node names and the names that the engine reports.
 
-    `ids` maps each stored name to its node ID. `renamed` maps it to the reported name, if that is known to differ.
+    `ids` maps stored names to node IDs. `renamed` maps stored names to reported names, for nodes where the two are
+    known to differ.
     """
 
     def __init__(self, ids: Mapping[str, str]) -> None:
@@ -21,7 +22,7 @@ class NodeNames:
         self.renamed: dict[str, str] = {}
 
     def translate_names(self, response: Any) -> None:
-        """Replace the names in a response that lists nodes by ID."""
+        """Replace the reported node names with the stored ones, in a response that lists nodes by ID."""
         nodes = response.get("nodes") if self.ids and isinstance(response, dict) else None
         if not isinstance(nodes, dict):
             return

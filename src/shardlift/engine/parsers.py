@@ -139,14 +139,20 @@ _COMPATIBILITY_VERSION = Version(7, 10, 2)
 
 
 def find_nodes_with_ambiguous_version(nodes: tuple[ObservedNode, ...]) -> tuple[str, ...]:
-    """Return the nodes that may be advertising a compatibility version. Query them directly for the real one."""
+    """Return the nodes whose reported version may be a backward compatibility placeholder.
+
+    The caller must query these nodes directly to get their actual version.
+    """
     return tuple(node.name for node in nodes if node.version == _COMPATIBILITY_VERSION)
 
 
 def apply_reported_versions(
     nodes: tuple[ObservedNode, ...], reported: Mapping[str, Version | None]
 ) -> tuple[ObservedNode, ...]:
-    """Return the nodes with their self-reported versions, omitting those that did not respond (None)."""
+    """Return the nodes updated with the versions that they reported directly.
+
+    A version of None means that the node did not respond. Such nodes are omitted.
+    """
     seen = ((node, reported.get(node.name, node.version)) for node in nodes)
     return tuple(
         replace(node, version=version, engine=infer_engine(version)) for node, version in seen if version is not None
@@ -222,7 +228,10 @@ _FIRST_INDEX_VERSION = 8_500_000  # Elasticsearch 8.9 and later number index for
 
 
 def parse_release_id(version_id: object) -> tuple[EngineKind, Version] | None:
-    """Decode a release ID, such as 7100299 or 136408127. It has two digits each for major, minor, patch and build."""
+    """Decode a numeric release ID, such as 7100299 or 136408127, into an engine and a version.
+
+    The ID has two decimal digits each for the major, minor, patch and build numbers. OpenSearch also sets a marker bit.
+    """
     try:
         number = int(str(version_id))
     except ValueError:
@@ -365,7 +374,10 @@ def parse_cluster_settings(body: Json) -> ClusterSettings:
 
 
 def parse_settings_with_defaults(body: Json) -> ClusterSettings:
-    """Parse flat cluster settings requested with `include_defaults=true`. The filter may remove empty layers."""
+    """Parse flat cluster settings requested with `include_defaults=true`.
+
+    The `persistent` and `transient` sections may be missing, because `filter_path` removes empty objects.
+    """
     defaults = {key: value for key, value in _normalize_settings(body["defaults"]).items() if key.startswith(_DEFAULTS)}
     return ClusterSettings(
         _normalize_settings(body.get("persistent", {})), _normalize_settings(body.get("transient", {})), defaults
@@ -405,7 +417,7 @@ _JOBS = {"ml": "xpack/ml/", "transform": "data_frame/transforms"}
 
 
 def parse_active_features(state: Json) -> frozenset[str]:
-    """Return which of machine learning and transforms have running jobs, from the cluster state metadata."""
+    """Return the features (`ml`, `transform`) that have running jobs, from the cluster state metadata."""
     metadata = state.get("metadata", {})
     # `task` is an object whose only key is the task name.
     tasks = [
@@ -551,7 +563,10 @@ def find_reindex_task_id(body: Json, new: str) -> str | None:
 
 
 def parse_reindex_task(body: Json) -> ReindexTask:
-    """Parse a `_tasks/TASK` response. The engine loses a task if its node dies, which counts as a failure."""
+    """Parse a `_tasks/TASK` response.
+
+    The engine forgets a task if the node running it dies. Such a task is reported as failed.
+    """
     if "task" not in body:
         return ReindexTask(0, 0, running=False, failure="the engine has lost the task")
     status = body["task"].get("status", {})
@@ -575,7 +590,7 @@ def _count_copied_documents(status: Json) -> int:
 
 
 def _describe_failure(entry: Json) -> str:
-    """Return why a task or one of its documents failed."""
+    """Format a task error or a document failure as `type: reason`."""
     cause = entry.get("cause") or entry.get("reason")
     error = cause if isinstance(cause, Mapping) else entry
     return f"{error.get('type')}: {error.get('reason')}"

@@ -70,7 +70,7 @@ class IndicesApi(Protocol):
         """
 
     async def has_only_empty_documents(self, name: str) -> bool:
-        """Return whether a sample search finds documents but returns none of their fields."""
+        """Return whether a sample search finds documents, but all of them appear to have no fields."""
 
     async def fetch_read_filters(self) -> ReadFilters:
         """Return the security filters that hide documents or fields from the account."""
@@ -110,25 +110,34 @@ class SystemIndicesApi(Protocol):
     """Operations for rebuilding OpenSearch's system indices. The methods raise EngineError like those of `Engine`."""
 
     async def fetch_cluster_uuid(self) -> str:
-        """Return the UUID under which the cluster's documents are saved."""
+        """Return the cluster UUID, which identifies the saved copies of this cluster's documents."""
 
     async def is_unrestricted(self) -> bool:
-        """Return whether the client has the admin certificate, or the cluster is known to have no security."""
+        """Return whether the client has unrestricted access to system indices.
+
+        This is true if it uses the admin certificate, or if security is known to be disabled.
+        """
 
     def scroll_documents(self, index: str) -> AsyncGenerator[list[IndexDocument]]:
         """Yield all documents, in non-empty pages that fit into a bulk request."""
 
     async def fetch_documents(self, index: str, wanted: Sequence[IndexDocument]) -> list[IndexDocument | None]:
-        """Look up each document by its ID and routing value. None means that it does not exist."""
+        """Fetch documents by ID and routing value. The result contains None for each missing document."""
 
     async def create_documents(self, index: str, documents: Sequence[IndexDocument]) -> dict[str, str]:
-        """Create the missing documents, bypassing the default pipeline. Return the error type of each invalid one."""
+        """Create the documents that do not exist yet, bypassing the default ingest pipeline.
+
+        Return the error type for each document that the engine rejects as invalid.
+        """
 
     async def create_with_aliases(self, body: IndexBody) -> None:
         """Create an index together with its aliases. Fails if it exists."""
 
     async def delete_once(self, index: str) -> None:
-        """Delete an index without retries, because a repeated request could delete its successor."""
+        """Delete an index without retrying.
+
+        A repeated request could delete a new index that has since been created with the same name.
+        """
 
     async def flush(self, index: str) -> None:
         """Commit the index's documents to disk."""
@@ -165,7 +174,10 @@ class RestoresApi(Protocol):
         """Return the progress of all indices restored from snapshots, including those restored by other clients."""
 
     async def find_missing_privileges(self, engine: EngineKind) -> tuple[str, ...]:
-        """Return the restore and rollback privileges that the account lacks, as far as the engine reports them."""
+        """Return the privileges that the account lacks for restores and rollbacks.
+
+        The result may be incomplete, because it is limited to what the engine reports.
+        """
 
 
 class ObjectsApi(Protocol):
@@ -201,7 +213,10 @@ class SamplesApi(Protocol):
 
 
 class ProbeError(EngineError):
-    """The probe of a repository's definition failed, so the repository was left unchanged."""
+    """Raised when a test registration of a snapshot repository's definition fails.
+
+    The actual repository is left unchanged.
+    """
 
 
 class Engine(Protocol):
@@ -227,9 +242,9 @@ class Engine(Protocol):
     ) -> Observation:
         """Fetch all cluster data that the rules need. This takes about ten requests, so do not poll it.
 
-        `readiness`: also fetch the data needed only before an upgrade, with up to four more requests.
-        `backups`: also list the snapshots in all repositories, which can be slow. Pass `Cluster.abandoned` and
-        `Cluster.verifications` with this option.
+        If `readiness` is true, also fetch the data needed only before an upgrade, which takes up to four more requests.
+        If `backups` is true, also list the snapshots in all repositories, which can be slow. In that case, pass
+        `Cluster.abandoned` and `Cluster.verifications` as well.
         """
 
     async def fetch_nodes(self) -> tuple[ObservedNode, ...]:
@@ -289,7 +304,10 @@ class Engine(Protocol):
         """Set a persistent or transient cluster setting. A value of None removes it."""
 
     async def remove_archived_settings(self) -> None:
-        """Remove all archived cluster settings. The engine requires both layers to be cleared in one request."""
+        """Remove all archived cluster settings.
+
+        The engine requires the persistent and transient settings to be cleared in the same request.
+        """
 
     async def fetch_voting_config(self) -> VotingConfig | None:
         """Return the voting configuration and its exclusions, or None for an engine that has none (6.8)."""
@@ -355,15 +373,19 @@ class Engine(Protocol):
     async def reregister_repository(self, name: str, definition: Mapping[str, object]) -> None:
         """Unregister a repository and register it again, so that the engine reloads its contents.
 
-        Store the definition first, because a crash can leave the repository unregistered. A repository is left
-        unchanged if it depends on hidden settings, or if it cannot be unregistered because indices use it or it is the
-        default. Raises EngineError if a node cannot use the repository, which is registered regardless.
+        The caller must save the definition first, because a crash can leave the repository unregistered.
+
+        The repository is left unchanged if it depends on hidden settings or cannot be unregistered. The engine refuses
+        to unregister the default repository, or one that indices use.
+
+        Raises EngineError if a node cannot use the repository. The repository is still registered in that case.
         """
 
     async def verify_repository(self, name: str) -> str:
-        """Test whether all master-eligible and data nodes can use a writable repository. This writes test files.
+        """Verify that all master-eligible and data nodes can use a writable repository.
 
-        Return why they cannot, or an empty string. Raises EngineError if the verification could not run.
+        This writes test files to the repository. Return the failure reason, or an empty string on success. Raises
+        EngineError if the verification could not run.
         """
 
     async def list_repositories(self) -> tuple[ObservedRepository, ...]:
@@ -372,10 +394,11 @@ class Engine(Protocol):
     async def list_snapshots(
         self, repository: str, detailed: Collection[str] | None = None
     ) -> tuple[ObservedSnapshot, ...]:
-        """List a repository's snapshots, including running ones. The result is empty if it does not exist.
+        """List a repository's snapshots, including running ones.
 
-        `detailed` limits which snapshots need times, shard counts and a version. The engine reads one file per snapshot
-        for these details, which is slow.
+        The result is empty if the repository does not exist. If `detailed` is given, only the snapshots named in it are
+        guaranteed to have times, shard counts and a version. Fetching these details is slow, because the engine reads
+        one file per snapshot.
         """
 
     async def list_mounted_indices(self) -> tuple[Mount, ...]:

@@ -15,7 +15,10 @@ from shardlift.text.remedy import list_findings
 
 
 def build_cluster_report(client: NativeApiClient, ref: str, check: Document, path: Document | None) -> Document:
-    """Add the fields that `write_report` needs to a registered cluster's check. `path` is its upgrade path."""
+    """Convert the check result of a registered cluster to the input for `write_report`.
+
+    `path` is the upgrade path, if the upgrade needs one.
+    """
     cluster = client.get("clusters", ref, states=False)
     return merge_upgrade_path(check, path) | {
         "cluster": cluster["name"],
@@ -36,7 +39,7 @@ def merge_upgrade_path(check: Document, path: Document | None) -> Document:
 
 
 def collect_report_facts(report: Document) -> dict[str, str]:
-    """Return the labeled details for the report: cluster size, version and the facts of the summary."""
+    """Return the report's details, such as the cluster size and version, keyed by label."""
     facts = {"Cluster": pluralize(report["nodes"], "node")}
     if "indices" in report:
         indices = pluralize(report["indices"], "index", "indices")
@@ -52,7 +55,10 @@ def collect_report_facts(report: Document) -> dict[str, str]:
 
 
 def group_findings(report: Document) -> dict[str, list[Document]]:
-    """Group the findings by report heading. A warning that appears in the summary's steps is a host issue."""
+    """Group the findings by report heading.
+
+    A warning is listed under "Host issues" if one of the summary's next steps refers to its rule.
+    """
     host_rules = {step["rule"] for step in (report.get("summary") or {}).get("steps", ())} if report["ok"] else set()
     groups: dict[str, list[Document]] = {"Blocking issues": [], "Host issues": [], "Warnings": []}
     for finding in report["findings"]:

@@ -276,7 +276,10 @@ def _print_cluster(client: NativeApiClient, cluster: Document, *, as_json: bool)
 
 
 def _fetch_task_reference(client: NativeApiClient, cluster: Document) -> Document:
-    """Fetch the status that identifies the summarized task in suggested commands. Empty if there is no task."""
+    """Fetch the cluster status, which is used to shorten the task ID in suggested commands.
+
+    Return an empty dict if there is no task to refer to.
+    """
     if _get_current_status(cluster).get("phase", "none") not in {"none", "done"} or cluster.get("kept"):
         with suppress(ShardliftError):  # not supported by older servers
             return client.get("clusters", cluster["cluster_id"], "status")

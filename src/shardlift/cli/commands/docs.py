@@ -1,4 +1,7 @@
-"""The `shardlift docs` command, which shows the manual bundled in the wheel. Messages use it to refer to pages."""
+"""The `shardlift docs` command, which shows the manual bundled in the wheel.
+
+Messages that refer to a manual page suggest this command.
+"""
 
 from __future__ import annotations
 

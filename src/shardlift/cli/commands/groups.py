@@ -1,4 +1,7 @@
-"""`shardlift upgrade` with several clusters or with --snapshot. The server stores both as an upgrade group."""
+"""Upgrade groups in the CLI.
+
+`shardlift upgrade` creates an upgrade group on the server if it is given several clusters or --snapshot.
+"""
 
 from __future__ import annotations
 
@@ -96,7 +99,11 @@ def _confirm_hops(group: Document, *, reindex: bool, as_json: bool) -> None:
 
 
 def _watch_group(session: Session, group: Document, last: str, *, as_json: bool) -> CommandResult:
-    """Watch the group's upgrades. For a single cluster, the result is its upgrade path, as with `route watch`."""
+    """Watch the upgrades of a group.
+
+    If the group has only one cluster, the result contains that cluster's upgrade path instead of the group, to match
+    `shardlift route watch`.
+    """
     client = session.get_client()
     if len(group["clusters"]) == 1:
         outcome = follow_upgrade_path(session, last, can_prompt=not as_json, is_new=True)

@@ -1,4 +1,7 @@
-"""`upgrade --if-needed`, which skips clusters that already run the target and attaches to running upgrades."""
+"""The `--if-needed` option of `shardlift upgrade`.
+
+It skips clusters that already run the target version, and attaches to upgrades that are already in progress.
+"""
 
 from __future__ import annotations
 
@@ -25,9 +28,9 @@ Start = Callable[[Sequence[str]], CommandResult]
 def upgrade_if_needed(
     session: Session, refs: Sequence[str], image: str, start: Start, *, watch: bool, as_json: bool
 ) -> CommandResult:
-    """Run the remaining part of the upgrade, calling `start` for the clusters that still need it.
+    """Upgrade only the clusters that still need it, by passing them to the `start` callback.
 
-    Raises RefusedError before anything starts if a cluster requires an operator's decision.
+    Raises RefusedError before starting any upgrade if a cluster requires an operator's decision.
     """
     states = _fetch_upgrade_states(session.get_client(), refs, image)
     try:

@@ -160,7 +160,11 @@ def restart(
 
 
 def _warn_about_unknown_names(client: NativeApiClient, ref: str, by: str, value: str) -> None:
-    """Warn about names in the list that match no node. The full check runs only if a name looks unknown."""
+    """Warn about node or zone names in `value` that match no node.
+
+    The names are first compared with the cluster's node list. The server's full restart check, which provides the
+    warning text, runs only if a name is not found there.
+    """
     with suppress(ShardliftError):  # starting the task reports the error
         nodes = client.get("clusters", ref, states=False)["nodes"]
         if {*parse_comma_list(value)} - {

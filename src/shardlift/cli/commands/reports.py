@@ -22,7 +22,10 @@ def save_task_report(client: NativeApiClient, task: str, file: Path | None, *, a
 
 
 def describe_policy_for_report(policy: Document, plan: Document | None) -> dict[str, str]:
-    """Describe an accepted policy as labeled fields for a change request. `plan` is None if a check blocks."""
+    """Format a validated task policy as labeled fields for a change request.
+
+    `plan` is None if the check found a blocking issue.
+    """
     windows = [str(window) for typed in policy["windows"] for window in Window.parse_all(typed)]
     fields = {
         "Maintenance window": " or ".join(windows) or "None (any time)",

@@ -75,7 +75,8 @@ def worker(context: typer.Context, *, as_json: AsJson = False) -> None:
 def _print_if_interactive(text: str) -> None:
     """Print a message only if stderr is a terminal.
 
-    Otherwise stderr must contain only JSON log lines, which carry the same information.
+    When stderr is redirected, it must contain only JSON log lines. The log includes the same information as the
+    message.
     """
     if sys.stderr.isatty():
         print_notice(text)

@@ -103,9 +103,9 @@ def _is_in_progress(task: Document) -> bool:
 
 
 def _fetch_task_status(client: NativeApiClient, task: Document) -> Document:
-    """Fetch the task's status, falling back to the task itself on error.
+    """Fetch the task's status, or return `task` unchanged if the request fails.
 
-    This must not fail, because the preceding request may already have made a change.
+    Errors are suppressed because the command may already have changed the task, and must not appear to have failed.
     """
     with suppress(ShardliftError):
         return client.get("tasks", task["task_id"], "status")

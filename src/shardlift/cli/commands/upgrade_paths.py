@@ -74,7 +74,10 @@ def abort(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) 
 
 
 def resolve_upgrade_kind(client: NativeApiClient, refs: Sequence[str], body: Document) -> UpgradeKind:
-    """Determine whether the upgrade is a task, an upgrade path or a group. Each has its own endpoint and response."""
+    """Determine whether to submit the upgrade as a single task, an upgrade path or a group.
+
+    Each kind has its own API endpoint and response format.
+    """
     hops = client.get("clusters", refs[0], states=False, to=body["image"]).get("hops_needed")
     if hops is None:  # an older server
         hops = 1

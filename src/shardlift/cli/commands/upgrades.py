@@ -207,7 +207,10 @@ def check(
 
 
 def _build_body(context: typer.Context, strategy: Strategy | None, batch_size: int, via: list[str] | None) -> Document:
-    """Build the request fields shared by `check` and `upgrade`. Rule flags are looked up by parameter name."""
+    """Build the request fields shared by `check` and `upgrade`.
+
+    The options listed in `RULE_FLAGS` are read by name from the Typer context.
+    """
     flags = {name: context.params[name] for name in RULE_FLAGS}
     return {"strategy": strategy, "batch_size": batch_size, "via": via or [], **flags}
 
@@ -218,7 +221,10 @@ def _to_single_hop_body(body: Document) -> Document:
 
 
 def _print_check(client: NativeApiClient, ref: str, body: Document, result: Document, path: Document | None) -> None:
-    """Print the check result, or the upgrade path's if there is one, and the command that starts the upgrade."""
+    """Print a check result, followed by the command that starts the upgrade.
+
+    If `path` is given, the check result of that upgrade path is printed instead of `result`.
+    """
     cluster = client.get("clusters", ref, states=False)
     shown = path or result
     sheet = render_check_report(shown, cluster["name"])
@@ -374,7 +380,10 @@ def _warn_if_reindex_unused(body: Document) -> None:
 
 
 def _find_current_task(client: NativeApiClient, document: Document) -> Document | None:
-    """Return the newest task of an upgrade path or a group. None if it has none yet, or if the document is neither."""
+    """Return the newest task of an upgrade path or an upgrade group.
+
+    Return None if no task has started yet, or if `document` describes something else.
+    """
     paths = [member["route"] for member in document.get("clusters", ())] or [document]
     task_ids = [hop["task_id"] for path in paths for hop in path.get("hops", ()) if hop["task_id"]]
     return client.get("tasks", task_ids[-1]) if task_ids else None

@@ -44,7 +44,10 @@ def check_url(
 
 
 def _suggest_adoption(sheet: OutputBuffer, result: Document, url: str, credentials: Options, trust: Options) -> None:
-    """Suggest the command that adopts the containers or local nodes with the same credentials."""
+    """Suggest a `cluster adopt` command for a cluster that runs in containers or on this machine.
+
+    The command reuses the credential options of the check.
+    """
     name = re.sub(r"^[^A-Za-z]+|[^A-Za-z0-9._-]", "", result["cluster"])[:32] or "cluster"
     args: list[object] = [url, "--here"]
     lead = "The nodes run on this machine."

@@ -157,7 +157,10 @@ class _NoRedirect(HTTPRedirectHandler):
 
 
 class ServerConnection:
-    """An HTTP connection to a server. `own` marks the state directory's local server, which bypasses proxies."""
+    """An HTTP connection to a Shardlift server.
+
+    Set `own` when connecting to the state directory's local server, so that requests bypass any HTTP proxy.
+    """
 
     def __init__(
         self,

@@ -1,4 +1,7 @@
-"""The deadline of `--timeout`. It only interrupts waits, so a quick request is never cut short."""
+"""Enforcement of the `--timeout` option.
+
+The deadline is checked only when the command waits, so it never interrupts a short request.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,11 @@ TIMED_OUT = 6  # the exit code
 
 
 class CommandDeadline:
-    """A deadline that raises KeyboardInterrupt once, like a first Ctrl-C. The cleanup afterward is not limited."""
+    """The deadline set by `--timeout`.
+
+    When it expires, KeyboardInterrupt is raised once, as if the user had pressed Ctrl-C. The cleanup that follows has
+    no timeout.
+    """
 
     def __init__(self) -> None:
         self.has_expired = False

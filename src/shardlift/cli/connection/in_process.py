@@ -56,10 +56,10 @@ class InProcessConnection:
             raise
 
     def _run_until_complete(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine to completion. Raises KeyboardInterrupt after Ctrl-C, even if it ignores cancellation.
+        """Run a coroutine to completion, and raise KeyboardInterrupt if the user pressed Ctrl-C.
 
-        `asyncio.Runner` would lose the Ctrl-C in that case, which can occur when part of the work finishes just as it
-        is canceled.
+        `asyncio.Runner.run` loses the Ctrl-C if the coroutine swallows the cancellation. That can happen when an
+        operation that the coroutine awaits finishes at the moment it is canceled.
         """
         loop = self._runner.get_loop()
         task = loop.create_task(work)
@@ -96,7 +96,7 @@ class InProcessConnection:
         self._run_until_complete(asyncio.sleep(seconds))
 
     def start_runner(self, cluster_id: str, kinds: Collection[JobKind]) -> None:
-        """Start running the cluster's tasks and its jobs of the given kinds."""
+        """Start an in-process runner for the cluster's tasks. `kinds` selects the jobs that it also runs."""
         self._attendance.register_runner(cluster_id)
         self._work = _ClusterRunner(self._service, cluster_id, kinds)
         self._run_until_complete(self._work.start())
@@ -106,7 +106,7 @@ class InProcessConnection:
             self._work.stop_jobs()
 
     def finish_runner(self) -> None:
-        """Restore the settings that finished tasks have changed."""
+        """Wait for the runner to clean up after finished tasks, which restores the settings that they changed."""
         if self._work is not None:
             self._run_until_complete(self._work.finish())
 
@@ -125,7 +125,10 @@ class InProcessConnection:
 
 
 class _LazyApp:
-    """An app that loads its routes on demand, because loading all of them takes longer than most commands."""
+    """An ASGI app wrapper that imports route modules on demand.
+
+    Importing all of them up front would dominate the run time of most CLI commands.
+    """
 
     def __init__(self, service: Service) -> None:
         self._app = create_bare_app(service)
@@ -167,9 +170,10 @@ class _LazyApp:
 
 
 class _ClusterRunner:
-    """Runs the tasks of one cluster, as `shardlift serve` does for all.
+    """An in-process task runner that is limited to one cluster.
 
-    The cluster lease decides which process acts. If a server starts meanwhile, it waits for the lease.
+    Only the process that holds the cluster lease operates on the cluster. If `shardlift serve` starts while this runner
+    holds the lease, the server waits for it.
     """
 
     def __init__(self, service: Service, cluster_id: str, kinds: Collection[JobKind]) -> None:

@@ -1,8 +1,8 @@
-"""Detection, without a server, of whether any process is running a cluster's tasks.
+"""Detects whether any process is running a cluster's tasks when there is no server.
 
-The cluster lease is not enough: a runner releases it while a task waits, and a killed process leaves it behind. Each
-command that runs tasks therefore also locks one byte of a file in the state directory. The kernel releases that lock
-when the process exits.
+The cluster lease is not a reliable indicator: a runner releases it while a task waits, and a killed process never
+releases it. Each command that runs tasks therefore also locks one byte of a file in the state directory. The kernel
+releases that lock when the process exits.
 """
 
 from __future__ import annotations
@@ -77,7 +77,11 @@ class LockFileRunnerDetector(RunnerDetector):
 
 
 def _is_lease_owner_alive(owner: str | None) -> bool:
-    """Return whether a valid lease's owner, such as an earlier release or a remote command, may still be running."""
+    """Return whether the process that holds an unexpired cluster lease may still be running.
+
+    The owner can be an older Shardlift release or a command on another host. A process on another host is assumed to be
+    alive.
+    """
     if owner is None:
         return False
     prefix, _, pid = owner.rpartition(":")

@@ -34,10 +34,10 @@ _USUAL_VARIABLES = {"SHARDLIFT_HOME", "SHARDLIFT_URL", "SHARDLIFT_TOKEN", "SHARD
 
 
 class LocalConnection:
-    """Sends requests to the state directory's server, or handles them in-process if no server is running.
+    """A connection to the state directory's server that falls back to handling requests in-process.
 
-    Once it handles requests in-process, it never switches back, because it may hold a cluster lease. With `alone`, it
-    handles them in-process from the start.
+    The fallback is used when no server is running. It is permanent, because this process may then hold a cluster lease.
+    If `alone` is true, requests are always handled in-process.
     """
 
     name = "the local server"
@@ -71,7 +71,10 @@ class LocalConnection:
 
     @contextmanager
     def run_cluster_tasks(self, cluster_id: str, kinds: Collection[JobKind] = ()) -> Iterator[None]:
-        """Run the cluster's tasks and its jobs of the given kinds during the context, unless a server runs them."""
+        """Run the cluster's tasks in this process for the duration of the `with` block.
+
+        `kinds` selects the jobs to run as well. Does nothing while a server handles the requests.
+        """
         self._cluster = (cluster_id, kinds)
         try:
             if self._embedded is not None:
@@ -89,7 +92,7 @@ class LocalConnection:
             self._embedded.stop_runner()
 
     def stop_jobs(self) -> None:
-        """Run only tasks from now on, so that an upgrade path starts no further hop."""
+        """Stop running jobs, so that an upgrade path does not start its next hop. Tasks keep running."""
         if self._cluster is not None:
             self._cluster = (self._cluster[0], ())
         if self._embedded is not None:
@@ -111,7 +114,11 @@ class LocalConnection:
 
 
 class Session:
-    """The state of one CLI invocation. `application` defaults to the server at --url, or the local connection."""
+    """The state of one CLI invocation.
+
+    `application` overrides the API connection. By default, the session connects to the server at --url, or uses a
+    `LocalConnection` if --url is not set.
+    """
 
     def __init__(self, application: ApiConnection | None = None) -> None:
         self.url: str | None = None
@@ -138,12 +145,12 @@ class Session:
         return NativeApiClient(self._application, self.deadline)
 
     def has_server(self) -> bool:
-        """Return whether a server runs the tasks, so that this command need not."""
+        """Return whether a server is available to run tasks. If not, this command must run them itself."""
         return not isinstance(self._application, LocalConnection) or self._application.has_server()
 
     @contextmanager
     def run_cluster_tasks(self, cluster_id: str, kinds: Collection[JobKind] = ()) -> Iterator[None]:
-        """Run the cluster's tasks during the context, unless a server runs them.
+        """Run the cluster's tasks in this process during the `with` block, if there is no server.
 
         See `LocalConnection.run_cluster_tasks`.
         """
@@ -156,7 +163,10 @@ class Session:
 
     @property
     def is_in_process(self) -> bool:
-        """Whether this process handles its requests itself, and so must not end abruptly."""
+        """Whether API requests are handled in this process instead of by a server.
+
+        If so, the process may be running a task, and must shut down gracefully.
+        """
         return isinstance(self._application, LocalConnection) and self._application.is_in_process
 
     def stop_runner(self) -> None:
@@ -165,7 +175,7 @@ class Session:
             self._application.stop_runner()
 
     def stop_jobs(self) -> None:
-        """Stop running jobs in this process, so that an upgrade path starts no further hop."""
+        """Stop running jobs in this process, so that an upgrade path does not start its next hop."""
         if isinstance(self._application, LocalConnection):
             self._application.stop_jobs()
 

@@ -45,9 +45,9 @@ def post_and_show_progress(
 
 
 class ActivityView:
-    """A live view of host activity that leaves a one-line summary behind.
+    """A live view of host activity, which is replaced by a one-line summary when it finishes.
 
-    With `logs`, it instead prints a line when each activity starts and ends.
+    If `logs` is true, there is no live view. A log line is printed when each activity starts and ends.
     """
 
     def __init__(self, cluster: str, *, logs: bool) -> None:

@@ -16,10 +16,10 @@ from shardlift.text.remedy import list_findings
 
 
 def render_check_report(report: Document, cluster: str, *, reindex: bool = False) -> OutputBuffer:
-    """Render the verdict, findings, plan and facts of a check, or of an upgrade path with its `hops`.
+    """Render the check result of a single task or of a multi-hop upgrade path.
 
-    `reindex` means that Shardlift rebuilds old indices between the hops. Older servers send neither a summary nor the
-    rules.
+    The output contains the verdict, findings, plan and summary facts. Set `reindex` if Shardlift will rebuild old
+    indices between hops. Results from older servers lack the summary and the list of rules.
     """
     summary = report.get("summary") or {}
     hops = report.get("hops") or [report]

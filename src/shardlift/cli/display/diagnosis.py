@@ -89,7 +89,11 @@ def _format_writer(node: Document) -> str:
 
 
 def _format_ranges(releases: Sequence[str]) -> str:
-    """Summarize the releases of each major version. Elastic's release dates can leave gaps, so no range is implied."""
+    """Summarize a list of releases, grouped by major version.
+
+    Each group reads "X and N later releases up to Y". A plain range would be misleading, because an Elasticsearch
+    version between X and Y can be excluded by its release date.
+    """
     parts = []
     for _, group in groupby(releases, key=lambda release: release.partition(".")[0]):
         first, *later = group

@@ -105,7 +105,7 @@ def _add_finding_title(sheet: OutputBuffer, state: str, reason: str, rule: str) 
 
 
 def _capitalize_unless_name(text: str, subject: str) -> str:
-    """Capitalize the text, unless it starts with a name."""
+    """Capitalize the text, unless it starts with an identifier such as a node or engine name."""
     first = text.partition(" ")[0]
     is_name = not first.rstrip(",:;").isalpha() or first in _ENGINES or first in subject.split(", ")
     return text if is_name else text[:1].upper() + text[1:]

@@ -16,7 +16,10 @@ _GROUPING_FIELDS = ("canary", "repair", "elected", "drained", "fresh_data")
 
 
 def add_plan(sheet: OutputBuffer, check: Document, title: str = "Plan") -> OutputBuffer:
-    """Add the dry run of a check or hop. A blocked check has no `plan`, so it shows less detail."""
+    """Add the planned actions for each node, from the check result of a task or hop.
+
+    A result with blocking findings has no `plan` field, so less detail is shown.
+    """
     if restart := check.get("downtime_forecast"):
         return _add_full_restart_plan(sheet, [node["name"] for node in restart["nodes"]], f"{title} with --downtime")
     forecast = check.get("forecast")

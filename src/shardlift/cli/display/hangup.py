@@ -1,4 +1,4 @@
-"""Detects that the terminal has closed, so that a command that runs a task can continue without it."""
+"""Terminal hangup detection, which lets a command keep running its task after the terminal closes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ from typing import Self
 
 
 class HangupHandler:
-    """Context manager in which the first SIGHUP discards all further output and raises KeyboardInterrupt."""
+    """Context manager that handles SIGHUP.
+
+    On the first SIGHUP, it redirects the standard streams to /dev/null and raises KeyboardInterrupt.
+    """
 
     def __init__(self) -> None:
         self.happened = False
@@ -27,9 +30,10 @@ class HangupHandler:
             signal.signal(signal.SIGHUP, signal.SIG_IGN if self.happened else signal.SIG_DFL)
 
     def detect_hangup(self, error: BaseException) -> bool:
-        """Return whether the terminal has closed, detaching from it if `error` is a failed write.
+        """Return whether the terminal has closed.
 
-        A write can fail before SIGHUP arrives.
+        A write to a closed terminal can fail before SIGHUP arrives. If `error` is such a failure, it counts as a
+        hangup, and the standard streams are redirected to /dev/null.
         """
         cause = error.__context__ if isinstance(error, SystemExit) else error  # Rich exits after a broken pipe
         if isinstance(cause, OSError) and cause.errno in {errno.EIO, errno.EPIPE}:

@@ -27,10 +27,11 @@ _UNATTENDED_POLL_S = 0.5
 
 @contextmanager
 def run_with_graceful_shutdown(session: Session, cluster_id: str, *, path: bool = False) -> Iterator[None]:
-    """Run the cluster's tasks unless a server does, and wait for stopped nodes to rejoin if interrupted.
+    """Run the cluster's tasks in this process if there is no server, and handle interruptions safely.
 
-    A second Ctrl-C exits immediately. If the terminal closes, the task continues until it ends or needs an operator. In
-    each case, KeyboardInterrupt is raised afterward.
+    The first Ctrl-C waits for stopped nodes to rejoin the cluster, and a second Ctrl-C exits immediately. If the
+    terminal closes, the task continues until it ends or needs an operator. In each case, KeyboardInterrupt is raised
+    afterward.
     """
     with HangupHandler() as hangup:
         try:
@@ -170,7 +171,7 @@ def _fetch_latest_task(client: NativeApiClient, cluster_id: str) -> list[Documen
 
 
 def _list_stopped_nodes(client: NativeApiClient, task: Document) -> list[str]:
-    """Return the nodes that the task has stopped and will restart without an operator."""
+    """Return the nodes that the task has stopped and will restart automatically."""
     if not _can_progress_unattended(task):
         return []
     if task.get("automatic"):
@@ -180,7 +181,10 @@ def _list_stopped_nodes(client: NativeApiClient, task: Document) -> list[str]:
 
 
 def _list_previously_stopped_nodes(client: NativeApiClient, task: Document) -> list[str]:
-    """Return the nodes that a killed process stopped, which the retried shutdown has not recorded yet."""
+    """Return the nodes that are down although the task has not recorded them as stopped.
+
+    This happens if a Shardlift process was killed after stopping a node, and the shutdown sub-step is being retried.
+    """
     repeated = {row["node"] for row in task["steps"] if row["order"] == SubStep.NODE_SHUTDOWN and row["attempts"] > 1}
     due = {name for name, absence in task["away_nodes"].items() if absence == Absence.DUE} & repeated
     nodes = client.get("tasks", task["task_id"], "status")["nodes"] if due else ()
@@ -188,7 +192,10 @@ def _list_previously_stopped_nodes(client: NativeApiClient, task: Document) -> l
 
 
 def _list_nodes_awaiting_rollback(rollback: Document) -> list[str]:
-    """Return all nodes of an unfinished automatic rollback, since the failed upgrade has already stopped them."""
+    """Return the nodes that are waiting for an automatic rollback to restart them.
+
+    The failed upgrade stopped every node, so all nodes are returned until the rollback has succeeded.
+    """
     return [name for batch in rollback["batches"] for name in batch] if rollback["status"] != TaskStatus.SUCCESS else []
 
 

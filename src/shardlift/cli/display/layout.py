@@ -40,10 +40,10 @@ _WORD = re.compile(r"(?:GET |PUT |POST |DELETE )?\S+")
 
 
 class OutputBuffer:
-    """Collects formatted lines for printing or for a live view.
+    """A buffer of formatted lines, for printing or for a live view.
 
-    A `Text` is trusted and keeps its style. Each command listed by a `Remedy` gets its own line if the text wraps. No
-    other text is treated as a command.
+    Rich `Text` objects are not sanitized and keep their style. When a `Remedy` has to be wrapped, each of its commands
+    is placed on its own line. Commands are not detected in any other text.
     """
 
     def __init__(self, console: Console) -> None:
@@ -63,7 +63,10 @@ class OutputBuffer:
             self.console.print(Text("\n").join(self.lines), soft_wrap=True)
 
     def get_status_symbol(self, state: str) -> Text:
-        """Return the styled symbol for a state or severity. The accompanying text must convey the same information."""
+        """Return the styled symbol for a state or severity.
+
+        Callers must also describe the state in words, and not rely on the symbol alone.
+        """
         sign, plain, style = _MARKS.get(state, _MARKS["unknown"])
         return Text(plain if self.ascii_only else sign, style)
 
@@ -80,7 +83,10 @@ class OutputBuffer:
     def text(
         self, text: object, *, indent: int = 0, lead: Text | str = "", hang: int | None = None, style: str = ""
     ) -> Self:
-        """Add a paragraph after `lead`. Continuation lines start at column `hang`, by default below the first line."""
+        """Add a wrapped paragraph, prefixed with `lead`.
+
+        `hang` is the indent of continuation lines. By default, they align with the text after the prefix.
+        """
         first = Text.assemble(" " * indent, lead if isinstance(lead, Text) else to_printable(lead))
         hang = first.cell_len if hang is None else hang
         commands = [to_printable(command) for command in get_commands(text)]

@@ -45,7 +45,10 @@ def wait_for_operation(client: NativeApiClient, operation: Document) -> Document
 
 
 def follow_or_abort(client: NativeApiClient, operation: Document, stopping: str, stopped: str = "") -> None:
-    """Wait for an operation, and abort it on Ctrl-C, printing `stopping` before and `stopped` after."""
+    """Wait for an operation, and abort it on Ctrl-C.
+
+    The `stopping` message is printed before the abort request, and the `stopped` message after it.
+    """
     try:
         wait_for_operation(client, operation)
     except KeyboardInterrupt:
@@ -86,7 +89,10 @@ def _measure_progress(operation: Document) -> tuple[float | None, str]:
 
 
 def pull_upgrade_image(client: NativeApiClient, cluster: str, image: str) -> None:
-    """Download the image with a progress bar before upgrading real nodes. The upgrade would do it silently."""
+    """Download the target image with a progress bar before upgrading real nodes.
+
+    Otherwise the upgrade would download the image itself, without showing any progress.
+    """
     cluster_info = client.get("clusters", cluster, states=False)
     kind = get_cluster_type(cluster_info["driver"])
     if not (kind.created and kind.real) or cluster_info["busy_with"] is not None:

@@ -15,9 +15,9 @@ TASK_FIELDS = ("task_id", "status", "nodes_total", "nodes_completed", "bytes_mov
 class CommandResult:
     """The exit code and JSON output of a command.
 
-    `document`: the result for --json, or None after a signal.
-    `left_early`: the command stopped before the work finished.
-    `error`: the `error` and `message` fields after a timeout.
+    `document` is the output for --json, or None if a signal interrupted the command.
+    `left_early` is true if the command stopped watching before the task or upgrade path finished.
+    `error` holds the `error` and `message` fields that are added to the output after a timeout.
     """
 
     code: int
@@ -33,5 +33,8 @@ class CommandResult:
 
 
 def add_task_fields(document: Document, task: Document | None) -> Document:
-    """Fill in any missing documented task fields. They are null if there is no task."""
+    """Return the document with any missing `TASK_FIELDS` copied from the task.
+
+    These fields are part of the documented JSON output, so they are set to None if there is no task.
+    """
     return document | {name: (task or {}).get(name) for name in TASK_FIELDS if name not in document}

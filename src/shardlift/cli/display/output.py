@@ -50,7 +50,7 @@ def print_warnings(started: Mapping[str, Any], cluster: str) -> None:
 
 
 def print_snapshot_warnings(started: Mapping[str, Any]) -> None:
-    """Print which clusters start an upgrade without a snapshot. An older server does not report that."""
+    """Warn about clusters that are being upgraded without a snapshot. Older servers omit these warnings."""
     for warning in started.get("snapshot_warnings", ()):
         print_notice(warning, lead="warning: ")
 

@@ -24,7 +24,7 @@ def require_terminal(consequence: str, remedy: str) -> None:
 def confirm_by_typing_name(name: str, question: str, otherwise: str) -> None:
     """Prompt the user to type a name, and raise UsageError if it does not match.
 
-    `otherwise` describes the result in that case, such as "nothing was changed".
+    `otherwise` completes the error message with the consequence, such as "nothing was changed".
     """
     typed = typer.prompt(to_printable(question), default="", show_default=False, err=True)
     if typed.strip() != name:

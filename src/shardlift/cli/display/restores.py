@@ -108,7 +108,10 @@ def print_restore_result(started: Document, summary: RestoreSummary | None) -> N
 
 
 def _build_undo_command(started: Document) -> str:
-    """Return the command that restores the safety snapshot, or an empty string if that has none of the indices."""
+    """Return the command that undoes a restore by restoring the safety snapshot.
+
+    Return an empty string if the safety snapshot contains none of the replaced indices.
+    """
     unsaved = started.get("unsaved", ())
     saved = [index for index in started.get("replaced", ()) if index not in unsaved]
     if not (saved and started["safety_snapshot"]):

@@ -104,7 +104,10 @@ class LiveDisplay:
                 self._live.update(sheet, refresh=True)
 
     def _print_long_line_above(self, line: Text) -> Text:
-        """Print a long line once above the live view, which would truncate it, and return a placeholder."""
+        """Print a line that is too wide for the live view above it, so that it is not truncated.
+
+        Each line is printed only once. Return a placeholder to show in the view instead.
+        """
         if line.plain not in self._above:
             self._above.add(line.plain)
             self._console.print(line, soft_wrap=True)
@@ -123,7 +126,10 @@ class LiveDisplay:
         self._suspended = False
 
     def _reset_after_suspend(self) -> None:
-        """Reset the view after Ctrl-Z, so that Rich does not erase the shell output that has replaced it."""
+        """Reset the view when the process resumes after Ctrl-Z.
+
+        Otherwise Rich would try to clear the previous frame, and erase the shell's output instead.
+        """
         with self._lock:
             if self._position_lost:
                 self._position_lost, self._shown = False, []
@@ -181,7 +187,10 @@ def restore_terminal_on_signal(
 
 
 def get_max_view_height(sheet: OutputBuffer) -> int:
-    """Return the maximum number of lines in a live view, reserving one terminal line for closing it."""
+    """Return the maximum number of lines in a live view.
+
+    This is one less than the terminal height, because closing the view takes an extra line.
+    """
     return max(sheet.console.height - 1, 1)
 
 

@@ -70,7 +70,10 @@ def print_cluster_status(status: Document, *, everything: bool) -> None:
 
 
 def warn_if_no_server(session: Session, task: Document) -> None:
-    """Print how to continue a task if no server is running, since it stays RUNNING after its terminal closes."""
+    """Print the command that continues the task if no server is running.
+
+    A task keeps its RUNNING status after its terminal closes, even if no process is running it.
+    """
     if not session.has_server():
         print_notice(
             format_watch_hint(
@@ -80,7 +83,10 @@ def warn_if_no_server(session: Session, task: Document) -> None:
 
 
 def explain_busy_cluster(session: Session, error: BusyError) -> None:
-    """Rewrite a BusyError if no process is running the cluster's task, because waiting would not help."""
+    """Update a BusyError to explain how to resume the cluster's task, if it was interrupted.
+
+    No process is running an interrupted task, so the usual advice to wait would not help.
+    """
     with suppress(ShardliftError):
         status = session.get_client().get("clusters", str(error.value), "status")
         if status.get("interrupted"):

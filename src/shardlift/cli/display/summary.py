@@ -22,7 +22,10 @@ def get_summary_detail(summary: Document) -> Remedy:
 
 
 def add_next_steps(sheet: OutputBuffer, summary: Document | None, task: Document, *, but: str = "") -> OutputBuffer:
-    """Add the operator's next steps, with each command on its own line. Steps whose command is `but` are omitted."""
+    """Add the operator's next steps, with each command on its own line.
+
+    Pass a command as `but` to omit the steps that suggest it.
+    """
     if summary is None:
         return sheet
     if summary["commands"]:

@@ -49,7 +49,10 @@ def _format_task_title(task: Document, versions: Mapping[str, str]) -> str:
 
 
 def _format_undone_state(undo_task: Document) -> str:
-    """Return the state label for the upgrade that this task undoes, or an empty string if it is not undone yet."""
+    """Return the state label of an upgrade, such as "rolled back", given the task that undoes it.
+
+    Return an empty string if a manual rollback has not succeeded yet.
+    """
     if undo_task["kind"] == TaskKind.REJECTING:
         return "canary rejected"
     label = "failed, rolled back" if undo_task.get("automatic") else "rolled back"

@@ -17,8 +17,8 @@ _HEARTBEAT_INTERVAL_S = 120  # after this long without output, log what the task
 class TaskLog:
     """Prints a task's events as log lines.
 
-    `verbose` includes every sub-step. `since` is the revision after which events are logged, by default the current
-    one.
+    If `verbose` is true, every sub-step is logged. Only events after the task revision `since` are logged. It defaults
+    to the current revision.
     """
 
     def __init__(self, followed: TaskTracker, *, verbose: bool, since: int | None = None) -> None:

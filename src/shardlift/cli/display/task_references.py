@@ -1,6 +1,8 @@
-"""Task references in suggested commands: the cluster name if the server reports that it is safe, otherwise the ID.
+"""Short task references for suggested commands.
 
-Logs, notifications and JSON keep the ID, because by the time they are read, the name may refer to a newer task.
+A command refers to a task by its cluster's name if the server reports that this is unambiguous, and otherwise by its
+ID. Logs, notifications and JSON always use the ID, because the name may refer to a newer task by the time they are
+read.
 """
 
 from __future__ import annotations

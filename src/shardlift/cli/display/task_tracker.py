@@ -1,4 +1,7 @@
-"""Polling of a task for display, with a server load that does not depend on how fast the task changes."""
+"""Polling of a task's state for display.
+
+Polling is throttled, so a task that changes rapidly does not increase the load on the server.
+"""
 
 from __future__ import annotations
 
@@ -22,9 +25,10 @@ _SUMMARY_PER_NODE_S = 0.02
 
 
 class TaskTracker:
-    """The last known state of a task. `nodes` maps each node to its sub-steps, in plan order.
+    """The last known state of a task.
 
-    `summary` and `live` are empty until fetched, and always with older servers. Another thread may read all attributes.
+    `nodes` maps each node to its sub-steps, in plan order. `summary` and `live` are empty until they are fetched, and
+    older servers never provide them. All attributes may be read from another thread.
     """
 
     def __init__(self, task: Document) -> None:
@@ -75,13 +79,20 @@ class TaskTracker:
         self.task = task
 
     def wait_for_change(self, client: NativeApiClient, *, rest: bool = True, wait_s: int = WAIT_S) -> None:
-        """Wait for the task to change. `rest` throttles polling, so a large task's changes may be combined."""
+        """Wait for the task to change, and update the tracked state.
+
+        If `rest` is true, sleep first to throttle polling. The delay grows with the number of nodes, so one update may
+        combine several changes.
+        """
         if rest:
             client.sleep(min(self.task["nodes_total"] * _THROTTLE_PER_NODE_S, _THROTTLE_MAX_S))
         self.update(self._fetch_changes(client, wait_s=wait_s))
 
     def get_summary_delay_s(self) -> float:
-        """Return the seconds until the next summary refresh: soon after a relevant change, otherwise periodic."""
+        """Return the number of seconds until the summary should be refreshed.
+
+        The summary is refreshed periodically, and sooner if a task field that affects it has changed.
+        """
         rest_s = self.task["nodes_total"] * _SUMMARY_PER_NODE_S
         key = self._get_summary_key()
         if self._summary_key is None or key[0] != self._summary_key[0]:
@@ -107,14 +118,20 @@ class TaskTracker:
         )
 
     def _get_summary_key(self) -> tuple[object, ...]:
-        """Return the task fields that affect the summary. A change in the first item needs an immediate refresh."""
+        """Return a tuple of the task fields that affect the summary, for change detection.
+
+        The first element groups the fields that trigger an immediate refresh when they change.
+        """
         task = self.task
         wait_reason = task["waits"]["reason"] if self.operator_wait_kind else ""
         urgent = (task["status"], wait_reason, task.get("paused"), task["aborting"])
         return urgent, task.get("phase"), task["nodes_completed"], task.get("away_nodes")
 
     def format_node_downtime(self, node: str) -> str:
-        """Format the time from a node's stop to its start. Empty if it included manual work or a retry."""
+        """Format a node's downtime, from its shutdown to its startup.
+
+        Return an empty string if that period included manual work or a retry.
+        """
         rows = self.nodes[node][SubStep.NODE_SHUTDOWN : SubStep.CLUSTER_REJOIN]
         by_hand = self.task.get("policy", {}).get("by_hand")
         if by_hand or not rows or any(row["attempts"] > 1 or row["status"] != StepStatus.SUCCESS for row in rows):
@@ -123,7 +140,10 @@ class TaskTracker:
 
 
 def is_step_done(row: Document) -> bool:
-    """Return whether a sub-step's work is done. A task's last sub-step stays RUNNING until the task ends."""
+    """Return whether a sub-step has completed.
+
+    The status alone is not enough, because a task's last sub-step stays RUNNING until the task ends.
+    """
     return row["status"] == StepStatus.SUCCESS or (
         row["status"] == StepStatus.RUNNING and WORK_DONE_AT in row["progress"]
     )

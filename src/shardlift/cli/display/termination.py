@@ -1,4 +1,7 @@
-"""Handling of SIGTERM from `timeout`, systemd or a CI runner. Without a server, it acts like the first Ctrl-C."""
+"""Handling of SIGTERM, as sent by `timeout`, systemd or a CI runner.
+
+If no server is running, SIGTERM starts the same graceful shutdown as Ctrl-C.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Watching a task until it ends, and running it if no server does."""
+"""The task watcher, which follows a task until it ends and also runs it if there is no server."""
 
 from __future__ import annotations
 
@@ -30,10 +30,10 @@ _TASK_POLL_S = 2.0
 
 
 class CanaryIsWaitingError(Exception):
-    """Raised to stop watching when `--until approval` reaches a waiting canary.
+    """Raised to stop watching when the canary needs approval and `--until approval` is set.
 
-    An exception exits `run_with_graceful_shutdown` without waiting for the runner, which is itself waiting for the
-    operator.
+    A normal return would block: `run_with_graceful_shutdown` would wait for the runner, which is waiting for the
+    operator. An exception skips that wait.
     """
 
     def __init__(self, followed: TaskTracker) -> None:
@@ -44,10 +44,10 @@ class CanaryIsWaitingError(Exception):
 def follow_task(
     session: Session, ref: str, *, can_prompt: bool, since: int | None = None, undoing: bool = False
 ) -> CommandResult:
-    """Follow a task until it ends, running it if no server does. The exit code is 0 on success, otherwise 1.
+    """Follow a task until it ends. If there is no server, run the task in this process.
 
-    `since`: the last revision that the operator has seen.
-    `undoing`: the operator requested an undo, so the result is that of the task that performs it.
+    The exit code is 0 on success, otherwise 1. `since` is the last task revision that the operator has seen. Set
+    `undoing` if the operator asked to undo the task. The result of the recovery task is then reported instead.
     """
     client = session.get_client()
     cluster_id = None
@@ -99,14 +99,14 @@ def find_upgrade_path(client: NativeApiClient, ref: str) -> Document | None:
 def _is_last_hop(client: NativeApiClient, task: Document) -> bool:
     """Return whether the task is the last hop of an upgrade path.
 
-    If so, this command must also finish the path, which would otherwise block the next upgrade.
+    A command that runs the last hop must also complete the path, because an unfinished path blocks the next upgrade.
     """
     path = find_upgrade_path(client, task["cluster_id"])
     return path is not None and path["hops"][-1]["task_id"] == task["task_id"]
 
 
 def print_waiting_canary(session: Session, tracker: TaskTracker) -> None:
-    """Print the decision that the canary is waiting for, unless the log output already contains it."""
+    """Print the canary's pending approval request, unless the log output already contains it."""
     if can_redraw() and tracker.summary:
         add_next_steps(
             add_summary(OutputBuffer(make_stderr_console()), tracker.summary).add_blank_line(),
@@ -120,7 +120,10 @@ def print_waiting_canary(session: Session, tracker: TaskTracker) -> None:
 def follow_with_recovery(
     session: Session, tracker: TaskTracker, since: int | None, *, can_prompt: bool, hop: str = ""
 ) -> TaskTracker:
-    """Follow a task and then its recovery task, if any. Return the one whose result should be shown."""
+    """Follow a task, and then the recovery task that undoes it, if there is one.
+
+    Return the tracker whose result should be shown. This is the original task's tracker, unless the recovery failed.
+    """
     client = session.get_client()
     has_new_events = tracker.is_running or since is not None
     _Watcher(session, tracker, since, can_prompt=can_prompt, hop=hop).follow()

@@ -1,4 +1,7 @@
-"""Watching a cluster's upgrade, which may still be waiting for a snapshot, an earlier hop or another cluster."""
+"""The watcher for a cluster's upgrade.
+
+The upgrade may have no running task yet, because it is waiting for a snapshot, an earlier hop or another cluster.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,10 @@ def follow_current_task(session: Session, ref: str, *, can_prompt: bool) -> Comm
 
 
 def _find_task(client: NativeApiClient, ref: str, path: Document | None) -> Document | None:
-    """Return the task. None if a cluster has none yet, because its upgrade path is about to start the first."""
+    """Fetch the task that `ref` identifies.
+
+    Return None if the cluster has a running upgrade path that has not started its first task yet.
+    """
     try:
         return client.get("tasks", ref)
     except NotFoundError:
@@ -50,7 +56,11 @@ def _find_task(client: NativeApiClient, ref: str, path: Document | None) -> Docu
 def follow_started_task(
     session: Session, task: Document, *, can_prompt: bool, since: int | None = None
 ) -> CommandResult:
-    """Follow the task. With `--until approval`, a later hop's canary can be the one to wait for."""
+    """Follow a task that has already started.
+
+    With `--until approval`, also follow the rest of the task's upgrade path, because the canary that needs approval may
+    belong to a later hop.
+    """
     client = session.get_client()
     path = find_upgrade_path(client, task["cluster_id"]) if session.until_approval else None
     hops = [hop["task_id"] for hop in path["hops"]] if path and path["status"] == UpgradePathStatus.RUNNING else []
@@ -61,9 +71,9 @@ def follow_started_task(
 
 
 def is_path_newer_than_task(path: Document, task: Document | None) -> bool:
-    """Return whether the upgrade path supersedes the cluster's latest task, because its next task has not started.
+    """Return whether the upgrade path is more recent than the cluster's latest task.
 
-    This includes a path that was aborted before its first task.
+    This is the case if the path has yet to start its next task, or was aborted before it started its first task.
     """
     if task is not None and task["status"] == TaskStatus.RUNNING:
         return False
@@ -74,7 +84,7 @@ def is_path_newer_than_task(path: Document, task: Document | None) -> bool:
 
 
 def describe_pending_upgrade(path: Document, ref: str) -> str:
-    """Describe an upgrade path that supersedes the cluster's latest task."""
+    """Describe an upgrade path that is more recent than the cluster's latest task."""
     target = format_release(path["hops"][-1]["to"] or path["hops"][-1]["image_id"])
     if path["status"] != UpgradePathStatus.RUNNING:
         return f"The latest upgrade, to {target}, was aborted before its first task."
@@ -84,7 +94,10 @@ def describe_pending_upgrade(path: Document, ref: str) -> str:
 def _to_task_result(
     client: NativeApiClient, outcome: CommandResult, earlier_hops: int, last_hop: int | None
 ) -> CommandResult:
-    """Replace the upgrade path in a result with its last watched task, or add null task fields if there is none."""
+    """Convert the result of watching an upgrade path to the result of its last watched task.
+
+    If no task was watched, keep the path's document and add the task fields with null values.
+    """
     path = outcome.document
     if path is None:
         return outcome
@@ -97,9 +110,9 @@ def _to_task_result(
 def follow_path_with_predecessors(
     session: Session, ref: str, *, can_prompt: bool, last_hop: int | None = None
 ) -> CommandResult:
-    """Follow a cluster's upgrade path, after the earlier paths of its group.
+    """Follow a cluster's upgrade path, first following the paths that precede it in its group.
 
-    Without a server, nothing else would run those earlier paths.
+    If there is no server, the preceding paths make progress only while this command follows them.
     """
     client = session.get_client()
     path = client.get("clusters", ref, "route")
@@ -116,9 +129,10 @@ def follow_path_with_predecessors(
 def follow_group_members(
     session: Session, members: Sequence[Document], last: str, *, can_prompt: bool
 ) -> CommandResult | None:
-    """Follow each running path of a group. Return the result of the first unfinished one, or None if all ended.
+    """Follow each running upgrade path of a group in turn.
 
-    This continues after an abort, because each later path ends only when a runner checks it.
+    Return the result of the first path that remains unfinished, or None if all paths have ended. The loop continues
+    after an aborted path, because the remaining paths stay RUNNING until a runner processes them.
     """
     client = session.get_client()
     for member in members:

@@ -1,4 +1,4 @@
-"""Watching an upgrade path hop by hop, and running it if no server does."""
+"""The upgrade path watcher, which follows each hop and also runs the path if there is no server."""
 
 from __future__ import annotations
 
@@ -39,10 +39,11 @@ _PATH_SUMMARY_S = 10.0
 def follow_upgrade_path(
     session: Session, ref: str, *, can_prompt: bool, is_new: bool = False, last_hop: int | None = None
 ) -> CommandResult:
-    """Follow an upgrade path's tasks until it ends, running them if no server does.
+    """Follow an upgrade path until it ends. If there is no server, run its tasks in this process.
 
-    The exit code is 0 on success and otherwise 1, including when the path waits for an operator. `is_new` means that
-    the path has just started. With `last_hop`, the result is that of this hop, which has not started yet.
+    The exit code is 0 on success, and 1 otherwise, including when the path is waiting for an operator. Set `is_new` if
+    the path has just started. If `last_hop` is given, stop after that hop and report its result. It must be a hop that
+    has not started yet.
     """
     client = session.get_client()
     watch_command = command("shardlift route watch {}", ref)
@@ -80,13 +81,16 @@ def follow_upgrade_path(
 
 
 def print_path_after_watch(client: NativeApiClient, outcome: CommandResult) -> None:
-    """Print the path as text, unless the operator has just seen all hops in a terminal."""
+    """Print the upgrade path after watching it, unless the live view has already shown all hops."""
     if outcome.document and not outcome.left_early and not (can_redraw() and make_stdout_console().is_terminal):
         print_upgrade_path(client, outcome.document, as_json=False)
 
 
 def _follow_hops(session: Session, path: Document, *, can_prompt: bool, is_new: bool, last_hop: int | None) -> Document:
-    """Show each hop's task. Return the path once it has ended or waits for an operator, or after `last_hop`."""
+    """Follow the task of each hop in turn, and return the updated upgrade path.
+
+    Stop when the path ends or needs an operator, or when hop number `last_hop` has finished.
+    """
     client = session.get_client()
     known = 0 if is_new else path["hop"] if last_hop is None else last_hop - 1
     is_past = known and known < path["hops_total"] and path["hops"][known - 1]["status"] == TaskStatus.SUCCESS

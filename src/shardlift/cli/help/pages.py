@@ -100,7 +100,10 @@ def format_usage(name: str, command: Any) -> str:
 
 
 def _make_help_buffer() -> OutputBuffer:
-    """Return an output buffer that wraps at the terminal width even in a pipe, which may lead to a pager."""
+    """Return an output buffer for help text.
+
+    It wraps at the terminal width even if stdout is a pipe, because help is often piped to a pager.
+    """
     sheet = OutputBuffer(make_stdout_console())
     sheet.width = min(sheet.width, shutil.get_terminal_size().columns, _WIDTH_MAX)
     return sheet

@@ -1,4 +1,7 @@
-"""Suggestions for commands and options that other tools have. They are not aliases, so they are not a public API."""
+"""Suggestions for users who type a command or option that they know from another tool.
+
+These names only produce a hint. They are not accepted as aliases, so they are not part of the public API.
+"""
 
 from __future__ import annotations
 

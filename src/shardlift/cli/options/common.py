@@ -96,9 +96,10 @@ def normalize_node_types(text: str) -> str:
 
 
 def parse_gate_options(options: Sequence[str]) -> dict[str, str]:
-    """Parse `NAME=VALUE` gates, and print the normalized form of any written differently.
+    """Parse `--gate NAME=VALUE` options into a dict.
 
-    Raises UsageError for invalid syntax or duplicates. The server validates the names and values.
+    If an option differs from its normalized form, that form is printed. Raises UsageError for invalid syntax or
+    duplicates. The server validates the names and values.
     """
     gates: dict[str, str] = {}
     for option in options:

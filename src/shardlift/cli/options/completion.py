@@ -51,7 +51,10 @@ def _filter_by_prefix(names: Iterable[str], incomplete: str) -> list[str]:
 
 
 def _get_cluster_argument(context: typer.Context) -> str:
-    """Return the cluster argument, which is still unparsed while an option is missing its value."""
+    """Return the cluster argument of the command line that is being completed.
+
+    While an option still lacks its value, positional arguments are left unparsed in `context.args`.
+    """
     return str(context.params.get("cluster") or next(iter(context.args), ""))
 
 

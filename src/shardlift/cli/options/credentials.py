@@ -1,4 +1,7 @@
-"""Credential options for existing clusters. Secrets are never passed as arguments, which all users can see."""
+"""Credential options for existing clusters.
+
+Secrets are never passed as command-line arguments, because all users can see those in the process list.
+"""
 
 from __future__ import annotations
 
@@ -121,7 +124,10 @@ def read_compose_variables(names: Sequence[str], compose: str | None) -> dict[st
 
 
 def build_host_access(ssh: str | None, sudo_password_file: str | None, *, here: bool, compose: str | None) -> Document:
-    """Build the host access fields of an adoption request, omitting unset ones that older servers reject."""
+    """Build the host access fields of an adoption request.
+
+    The `here` and `compose` fields are omitted when unset, because older servers reject them.
+    """
     if here and ssh is not None:
         raise UsageError("--here and --ssh cannot be combined", field="--here", remedy="specify only one of them")
     if compose is None:

@@ -1,4 +1,7 @@
-"""Streaming reader for the `--queries` file or pipe, so that a slow log of any size needs little memory."""
+"""A reader for the `--queries` file or pipe.
+
+The input is streamed, so memory use stays low even for a very large search slow log.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +45,10 @@ def read_query_file(file: Path) -> dict[str, object]:
 
 
 def _read_lines(file: Path) -> Iterator[tuple[str, int]]:
-    """Yield each line and its size in the file, halved for UTF-16. Oversized lines are truncated."""
+    """Yield a (line, size) pair for each line of the file.
+
+    The size is in bytes, or in characters for a UTF-16 file. Oversized lines are truncated.
+    """
     with file.open("rb") as raw:
         source = gzip.GzipFile(fileobj=raw) if raw.peek(2).startswith(_GZIP) else raw
         wide = source.peek(2).startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))

@@ -27,7 +27,7 @@ Options = Sequence[tuple[str, Word]]
 class CurlRequest:
     """A request parsed from a curl command.
 
-    `url` starts with a scheme or a variable. `problem` is the reason why the body is unknown.
+    `url` starts with a scheme or a shell variable. If the body could not be determined, `problem` holds the reason.
     """
 
     method: str
@@ -61,7 +61,7 @@ def _mark_windows_variables(word: Word) -> Word:
 
 
 def _list_options(words: Sequence[Word]) -> Iterator[tuple[str, Word]]:
-    """Yield each option with its value. A positional argument is a `--url`."""
+    """Yield an (option, value) pair for each curl argument, reporting positional ones as `--url`."""
     rest = iter(words)
     for word in rest:
         if word.text in _LONG_WITH_VALUE:
@@ -103,5 +103,5 @@ def _build_request(url: str, options: Options, standard_input: Word | None) -> C
 
 
 def _strip_content(name: str, word: Word) -> str:
-    """Return the part of an option's value in which `@` refers to a file."""
+    """Return the part of a data option's value to check for curl's `@FILE` syntax."""
     return word.text.partition("=")[0] if "url" in name else word.text[:1]

@@ -67,7 +67,10 @@ class JsonEntry:
 
 @dataclass(frozen=True, slots=True)
 class RequestLine:
-    """An HTTP method and target. `bodies` is None if any body must be read from the following entries."""
+    """An HTTP request line in a query file.
+
+    If `bodies` is None, the request's body, if it has one, is in the entries that follow.
+    """
 
     line: int
     method: str
@@ -82,7 +85,10 @@ class SkippedEntry:
 
 
 def parse_json(text: str, line: int, object_lines: Sequence[int] = ()) -> JsonEntry:
-    """Parse one JSON value. `object_lines` lists the start line of each object, in the order in which they close."""
+    """Parse one JSON value.
+
+    `object_lines` gives the starting line number of each JSON object in the text, ordered by closing brace.
+    """
     lines = iter(object_lines)
 
     def attach_line_number(pairs: list[tuple[str, Any]]) -> JsonObject:

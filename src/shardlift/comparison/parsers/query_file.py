@@ -170,7 +170,10 @@ def _is_header(value: object) -> bool:
 
 
 def _is_standalone_entry(value: object) -> bool:
-    """Return whether the value names its own target, and so is not the body of the preceding entry."""
+    """Return whether a JSON value is a separate request rather than the previous request's body.
+
+    A separate request specifies its own index, URL or benchmark operation.
+    """
     if not isinstance(value, dict):
         return isinstance(value, list)
     has_index = isinstance(value.get("index", value.get("indices")), str | list)
@@ -212,7 +215,10 @@ def _pop_bodies(target: RequestTarget, entries: deque[Entry]) -> list[JsonEntry]
 
 
 def _is_unambiguous_body(target: RequestTarget, body: JsonEntry) -> bool:
-    """Return whether the value is the body of this request, even if it resembles an entry of its own."""
+    """Return whether a JSON value is definitely this request's body.
+
+    Some bodies, such as a document being indexed, can look like a separate request.
+    """
     if body.problem is Skip.EXTERNAL_BODY:
         return "_msearch" not in target.path
     if not isinstance(target.to_query(body.line), Skip) or not target.can_have_body or not isinstance(body.value, dict):

@@ -90,7 +90,7 @@ class LogSampler:
     def _admit_query(self, query: Query, size_bytes: int) -> Skip | None:
         """Add the query to the sample, or return the reason for skipping it.
 
-        The second half of the sample is reserved for new query shapes.
+        Once the sample is half full, it accepts only queries whose structure it does not contain yet.
         """
         key = hashlib.sha256(compute_shape_key(query).encode()).digest()
         similar = self._shapes.get(key, [])

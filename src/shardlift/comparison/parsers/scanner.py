@@ -58,7 +58,10 @@ def scan_body(text: str, line: int) -> list[JsonEntry]:
 
 
 def _render_default(match: re.Match[str]) -> str:
-    """Render a Jinja expression as its default, which Rally and OpenSearch Benchmark use unless it is overridden."""
+    """Replace a Jinja expression with the value of its `default` filter.
+
+    Rally and OpenSearch Benchmark use that value unless the user overrides it.
+    """
     return match[1].replace("'", '"') if match[2] else match[1].strip("'\"")
 
 
@@ -129,7 +132,11 @@ class _Scanner:
         return self.position < len(self.text)
 
     def read_value(self) -> JsonEntry:
-        """Read one JSON value. If it is never closed, read it again only up to the first unindented line."""
+        """Read one JSON value.
+
+        If the value is unterminated, rewind and end it at the first unindented line, so that it does not swallow the
+        entries that follow.
+        """
         start = self.position
         line = self.line
         value, is_closed = self._read_tokens()
@@ -163,7 +170,7 @@ class _Scanner:
         return parse_json(" ".join(parts), first_line, closed), depth <= 0
 
     def _is_at_new_entry(self, previous: str) -> bool:
-        """Return whether a new entry starts here, although the current value is incomplete."""
+        """Return whether a new entry starts at the current position, inside an unterminated JSON value."""
         if _NEXT_REQUEST.match(self.text, self.position) or self._peek_log_entry():
             return True
         if self.position < self._reread_until and _UNINDENTED.match(self.text, self.position):

@@ -1,4 +1,4 @@
-"""Classification of shell script commands as requests, possible searches, or harmless commands."""
+"""Classification of shell commands as curl requests, possible searches, or unrelated commands."""
 
 from __future__ import annotations
 
@@ -30,10 +30,11 @@ ShellEntry = tuple[int, CurlRequest | Skip]
 
 @dataclass(slots=True)
 class ShellScript:
-    """The shell commands of one file.
+    """A reader for the shell commands in a query file.
 
-    Any line can be a command after `#!` or a function definition. Before that, a line must start with a common command
-    or call curl, so that other text is not mistaken for a harmless command.
+    A shebang or a function definition identifies the file as a script, and any later line can then be a command. Until
+    then, a line counts as a command only if it starts with a well-known command or calls curl. This keeps unrecognized
+    text from being skipped as if it were an unrelated shell command.
     """
 
     text: str
@@ -72,9 +73,10 @@ class ShellScript:
 
 
 def _classify_command(command: Command) -> Iterator[CurlRequest | Skip]:
-    """Yield the requests or the skip reason for a command, or nothing if it is harmless.
+    """Yield the curl requests in a shell command, or the reason for skipping it.
 
-    curl can follow a wrapper such as `docker exec`.
+    Commands that are unrelated to searches yield nothing. curl is also recognized after a wrapper such as `docker
+    exec`.
     """
     words = [*dropwhile(lambda word: word.text in KEYWORDS or ASSIGNMENT.match(word.text), command.words)]
     texts = [word.text for word in words]

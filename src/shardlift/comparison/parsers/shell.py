@@ -53,7 +53,10 @@ class UnclosedError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Word:
-    """A shell word. If `expands` is set, part of it is unknown and appears as `${NAME}` in `text`."""
+    """A shell word.
+
+    `expands` is true if the word contains an unresolved expansion, which appears as `${NAME}` in `text`.
+    """
 
     text: str
     expands: bool = False

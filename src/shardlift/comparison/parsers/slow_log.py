@@ -46,7 +46,7 @@ def parse_log_line(text: str, line: int, depth: int = 0) -> Query | Skip | None:
 def parse_log_record(record: object, line: int, depth: int = 0) -> Query | Skip | None:
     """Parse a JSON log record into a query or a skip reason.
 
-    Return None if it neither is nor wraps a slow log entry.
+    Return None unless the record is a slow log entry, or a log collector's wrapper around one.
     """
     if not isinstance(record, dict):
         return None

@@ -1,4 +1,7 @@
-"""Detection of unresolved variables in a query file, which the user's client would not send literally."""
+"""Detection of unresolved variables in a query file.
+
+The user's client would substitute these variables, so such a request cannot be replayed as written.
+"""
 
 from __future__ import annotations
 
