@@ -185,6 +185,10 @@ class KeyService:
         # Do not block on the lock: it may be held by another request in this server, which could not make progress
         # meanwhile.
         with encryption.lock(timeout_s=0):
+            if len(encryption.list_key_ids()) > 1:
+                # Finish the earlier rotation first, so that repeated failures cannot fill the key file.
+                await self._store.reencrypt()
+                encryption.end_rotation()
             old, new = encryption.begin_rotation()
             count = await self._store.reencrypt()
             encryption.end_rotation()

@@ -124,11 +124,11 @@ class Encryption:
         """Add a new active master key, and return the old and new key IDs.
 
         The caller must re-encrypt all secrets and then call `end_rotation`, holding `lock` throughout. If the process
-        crashes in between, all secrets can still be decrypted, and the next rotation re-encrypts them.
+        crashes in between, all secrets can still be decrypted, and that rotation must be finished before the next one.
         """
         before = self._read_keys()
         new = AESGCM.generate_key(bit_length=_KEY_BYTES * 8)
-        self._write_keys([new, *before][:_KEYS_MAX])
+        self._write_keys([new, *before])
         self._reload_keys()
         return _compute_key_id(before[0]), _compute_key_id(new)
 

@@ -326,6 +326,26 @@ async def test_keys_survive_interrupted_master_key_rotation(fast_home: Path) -> 
         assert [await fetch_status_code(api, credentials) for credentials in (key, later)] == [200, 200]
 
 
+async def test_repeatedly_failing_rotation_never_drops_master_key_in_use(fast_home: Path) -> None:
+    async with open_api(fast_home) as api:
+        key = await api.service.create_project("one")
+        damaged = await api.service.keys.create(key.project_id)
+        (master_key_id,) = api.service.keys.list_master_key_ids()
+        async with api.service.store.database.write() as connection:
+            await connection.execute(
+                update(access_key).where(access_key.c.ak == damaged.ak).values(secret=f"v1.{master_key_id}.AAAA")
+            )
+        for _ in range(20):  # more than the number of keys that the file can hold
+            with pytest.raises(EncryptionError):
+                await api.service.keys.rotate_master_key()
+        assert master_key_id in api.service.keys.list_master_key_ids()
+
+        await api.service.keys.revoke(damaged.ak)
+        await api.service.keys.rotate_master_key()
+        assert master_key_id not in api.service.keys.list_master_key_ids()
+        assert await fetch_status_code(api, key) == 200
+
+
 def test_unwritable_master_key_path_raises_usage_error(fast_home: Path) -> None:
     with pytest.raises(UsageError) as raised:
         Encryption(fast_home / "nowhere" / "master.key").prepare()
