@@ -52,12 +52,12 @@ ISM_MANAGED = Call("GET", "/_plugins/_ism/explain", {"size": str(_SEARCH_SIZE_MA
 class RestObjects:
     """REST implementation of `engine.protocol.ObjectsApi`.
 
-    The `closed_count` callback reports whether requests may include closed indices.
+    The `supports_closed_indices` callback reports whether requests may include closed indices.
     """
 
-    def __init__(self, fetch: Requester, closed_count: Callable[[], Awaitable[bool]]) -> None:
+    def __init__(self, fetch: Requester, supports_closed_indices: Callable[[], Awaitable[bool]]) -> None:
         self._fetch = fetch
-        self._supports_closed_indices = closed_count
+        self._supports_closed_indices = supports_closed_indices
 
     async def read(self, engine: EngineKind) -> ClusterObjects:
         unreadable: list[str] = []

@@ -69,12 +69,12 @@ MAY_DELETE = Call(
 class RestRestores:
     """REST implementation of `engine.protocol.RestoresApi`.
 
-    The `closed_count` callback reports whether requests may include closed indices.
+    The `supports_closed_indices` callback reports whether requests may include closed indices.
     """
 
-    def __init__(self, fetch: Requester, closed_count: Callable[[], Awaitable[bool]]) -> None:
+    def __init__(self, fetch: Requester, supports_closed_indices: Callable[[], Awaitable[bool]]) -> None:
         self._fetch = fetch
-        self._supports_closed_indices = closed_count
+        self._supports_closed_indices = supports_closed_indices
 
     async def locate_snapshot(self, snapshot: str, uuid: str = "") -> Mapping[str, str]:
         async def search_repository(repository: str) -> tuple[str, str | None]:

@@ -56,7 +56,7 @@ def _is_json_serializable(value: object) -> bool:
 def _find_invalid_field(field: str, value: object) -> tuple[str, object]:
     """Return the name and value of the field that cannot be represented in JSON.
 
-    The search goes only as deep as the request schemas do, so a deeply nested body costs no more than a flat one.
+    The search goes only as deep as the request schemas do, which bounds the cost of a deeply nested body.
     """
     for _ in range(_FIELDS_DEPTH):
         fields = value.items() if isinstance(value, dict) else ()

@@ -30,7 +30,7 @@ class UpgradePaths:
     async def allow_rebuilds(self, cluster: Cluster) -> None:
         """Allow the running upgrade path to rebuild the indices that its next hop cannot open, and resume it."""
         set_audit_action("route.reindex", project_id=cluster.project_id, cluster_id=cluster.id)
-        await self._jobs.resume((await self._require_running_path(cluster)).id, reindex=True)
+        await self._jobs.resume((await self._load_running_upgrade_path(cluster)).id, reindex=True)
 
     @needs_permission(Permission.SEE)
     async def list_running(self) -> dict[str, UpgradePath]:
@@ -59,14 +59,14 @@ class UpgradePaths:
     async def resume(self, cluster: Cluster) -> UpgradePath:
         """Try to start the next hop immediately, instead of 30 seconds after the last attempt."""
         set_audit_action("route.resume", project_id=cluster.project_id, cluster_id=cluster.id)
-        await self._jobs.resume((await self._require_running_path(cluster)).id)
+        await self._jobs.resume((await self._load_running_upgrade_path(cluster)).id)
         return await self.load_latest(cluster)
 
     @needs_permission(Permission.RUN_TASKS)
     async def abort(self, cluster: Cluster) -> UpgradePath:
         """Abort the upgrade path and the task of its current hop."""
         set_audit_action("route.abort", project_id=cluster.project_id, cluster_id=cluster.id)
-        upgrade_path = await self._require_running_path(cluster)
+        upgrade_path = await self._load_running_upgrade_path(cluster)
         await self._jobs.abort(upgrade_path.id, self._clock.now())
         # Reload the job: a hop may have started just before the abort. None can start after it.
         job = await self._jobs.get(upgrade_path.id)
@@ -76,7 +76,7 @@ class UpgradePaths:
                 await self._control.abort(task)
         return await self.load_latest(cluster)
 
-    async def _require_running_path(self, cluster: Cluster) -> UpgradePath:
+    async def _load_running_upgrade_path(self, cluster: Cluster) -> UpgradePath:
         upgrade_path = await self.load_latest(cluster)
         if upgrade_path.status is not UpgradePathStatus.RUNNING:
             raise RefusedError(
