@@ -120,9 +120,9 @@ class RecoveryInvariants(Invariants):
         nodes = self.world.nodes.values()
         rolled_back = self._returning and self.status is TaskStatus.RUNNING and self._documents_found is not None
         if len({node.image_id for node in nodes}) > 1:
-            self.report_violation("the way back ends while only some nodes have the new version")
+            self.report_violation("rollback is no longer offered while only some nodes have the new version")
         elif self.changed and not (rolled_back or RequestedAction.FINALIZE in self.requested):
-            self.report_violation("the way back ends, but nobody has asked for that")
+            self.report_violation("rollback is no longer offered, but finalization was not requested")
         self.changed = self._returning = False
 
     def _check_rollback_result(self) -> None:
@@ -145,7 +145,7 @@ class RecoveryInvariants(Invariants):
         super().check_side_effect(process, call, where)
         self._check_canary_empty()
         if call == "host.free kept" and set(self.world.nodes[where].kept) == {self.kept}:
-            self.report_violation(f"the kept files of {where} are freed, but the cluster may still roll back")
+            self.report_violation(f"the rollback data of {where} is deleted, but the cluster may still roll back")
         if not self.plan.downtime:
             return
         if call == "host.keep data":
@@ -153,7 +153,7 @@ class RecoveryInvariants(Invariants):
         if call == "host.switch" and not self.changed and self.kept is not None:
             self._check_rollback_data_complete(where)
         if call == "host.switch" and self.kept is None and RequestedAction.FINALIZE not in self.requested:
-            self.report_violation(f"{where} gets the new version without a way back")
+            self.report_violation(f"{where} gets the new version without rollback data")
         if call == "host.return":
             self._check_node_rollback(self.world.nodes[where])
         if call == "host.start" and self.action is RequestedAction.ROLLBACK:

@@ -131,7 +131,7 @@ class RecoveryTrial(TriggeredFaultTrial):
         for _ in range(_TRIES_MAX):
             impossible = action in {RequestedAction.ROLLBACK, RequestedAction.FINALIZE} and invariants.kept is None
             if await self._request_action(action) and impossible:
-                invariants.report_violation(f"Shardlift grants a {action} without kept files")
+                invariants.report_violation(f"Shardlift accepts a {action} without rollback data")
             accepted = invariants.kept is None if action is RequestedAction.FINALIZE else invariants.task_id != before
             if impossible or accepted or not self._should_continue:
                 return

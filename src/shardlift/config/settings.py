@@ -148,7 +148,9 @@ class Settings(BaseSettings):
         default=32, ge=1, le=100, description="maximum number of concurrent explicit shard relocations"
     )
     moves_max_bytes: int = Field(
-        default=8 * 2**30, ge=1, description="maximum total size of concurrent explicit shard relocations, in bytes"
+        default=8 * 2**30,
+        ge=1,
+        description="total size of running explicit shard relocations, in bytes, at which no more are started",
     )
     recovery_raise_max: int = Field(
         default=4,

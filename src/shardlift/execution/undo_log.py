@@ -401,7 +401,8 @@ class UndoLog:
 
     async def _undo_value(self, change: SettingChange, current: str | None) -> str:
         if change.kind == LIMIT and not change.ours:
-            return f"another client changed {change.key}, so Shardlift left it at {current!r}"
+            value = "unset" if current is None else f"at {current!r}"
+            return f"another client changed {change.key}, so Shardlift left it {value}"
         if current == change.before:
             return ""
         if current is None and change.layer == "transient":

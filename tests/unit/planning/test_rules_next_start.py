@@ -88,6 +88,12 @@ def test_missing_keystore_password_blocks_upgrade() -> None:
     assert (finding.rule, finding.severity) == ("node_can_start", BLOCK)
 
 
+def test_expired_certificate_is_reported_with_its_age(wording) -> None:
+    expired_at = make_rule_input().seen.at - timedelta(days=3)
+    (finding,) = get_startup_findings({"certificates": (("node.pem", expired_at.timestamp()),)})
+    assert finding.evidence == wording
+
+
 def test_unselected_nodes_are_not_checked() -> None:
     assert get_startup_findings({"password": MISSING_PASSWORD}, chosen=frozenset(NAMES[1:])) == []
 

@@ -156,12 +156,13 @@ def check_host_environment(name: str, host: HostReport, rule_input: RuleInput) -
         )
     for file, end_s in host.certificates:
         if end_s is not None and end_s - now_s < _CERTIFICATE_S:
+            days = abs(end_s - now_s) / 86_400
             needed = upgrades or (file in host.transport_certificates and not host.scripted)
             yield (blocks if end_s < now_s and needed else warns)(
                 name,
                 reason="a certificate has expired, so the node may not rejoin after its restart"
                 if end_s < now_s
                 else "a certificate expires soon",
-                evidence=f"{file}, in {(end_s - now_s) / 86_400:.0f} days",
+                evidence=f"{file}, {days:.0f} days ago" if end_s < now_s else f"{file}, in {days:.0f} days",
                 remedy="renew it on all nodes first",
             )
