@@ -185,9 +185,8 @@ class SessionService:
                 "this link is no longer valid", remedy=advise("run `shardlift open` for a new one, or ask its sender")
             )
         remaining_s = (row.until - self._clock.now()).total_seconds()
-        valid_s = {"link": _SESSION_TTL_S, "share": min(_SESSION_TTL_S, remaining_s), "wall": SHARED_LINK_TTL_S}[
-            row.kind
-        ]
+        ttl_by_kind = {"link": _SESSION_TTL_S, "share": min(_SESSION_TTL_S, remaining_s), "wall": SHARED_LINK_TTL_S}
+        valid_s = ttl_by_kind[row.kind]
         token = await self._issue_token(
             _build_user(row), _SESSION_KINDS[row.kind], valid_s, "" if row.kind == "link" else digest
         )

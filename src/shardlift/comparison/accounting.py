@@ -72,9 +72,9 @@ class ComparisonTracker:
     @property
     def notes(self) -> list[str]:
         lines = [str(line) for line in self._without_hits]
-        return [f"Line {format_names(lines)} matched no document in the sandbox, so only the syntax was tested"] * bool(
-            lines
-        )
+        if not lines:
+            return []
+        return [f"Line {format_names(lines)} matched no document in the sandbox, so only the syntax was tested"]
 
     def _add_without_baseline(self, case: ComparisonCase, reason: str) -> None:
         """Record a query that has no usable result on the current version.

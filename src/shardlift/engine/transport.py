@@ -279,9 +279,9 @@ class _FailoverRequest:
 def _normalize_base_url(url: str) -> str:
     """Normalize a base URL. Plain HTTP without an explicit port defaults to 9200."""
     parsed = URL(url)
-    return str(parsed.with_port(9200) if (parsed.scheme, parsed.explicit_port) == ("http", None) else parsed).rstrip(
-        "/"
-    )
+    if parsed.scheme == "http" and parsed.explicit_port is None:
+        parsed = parsed.with_port(9200)
+    return str(parsed).rstrip("/")
 
 
 def _is_connection_refused(cause: Exception | None) -> bool:

@@ -91,9 +91,9 @@ def build_interruption_segments(
                 node_segments += [TimelineSegment("fail", min(begin, at), at), TimelineSegment("hold", at, until)]
         elif any(begin < interruption.at for begin, _ in begins):
             remaining = (name for name in task.total if name not in task.completed)
-            if node := min((pair for pair in begins if pair[0] >= interruption.at), default=(now, next(remaining, "")))[
-                1
-            ]:
+            later_begins = (pair for pair in begins if pair[0] >= interruption.at)
+            _, node = min(later_begins, default=(now, next(remaining, "")))
+            if node:
                 parts.setdefault(node, []).append(
                     TimelineSegment("hold" if interruption.kind == WaitKind.PAUSE else "held", at, until)
                 )

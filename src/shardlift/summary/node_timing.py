@@ -18,7 +18,8 @@ _SAMPLE_SIZE = 9
 class TimelineSegment:
     """One segment of a node's timeline, with Unix timestamps in seconds.
 
-    `phase` is "ready" (preparing), "away" (down), "back" (rejoining), "hold" (waiting for an operator) or "fail".
+    `phase` is "ready" (preparing), "away" (down), "back" (rejoining), "hold" (waiting for an operator), "held" (any
+    other wait between nodes) or "fail".
     """
 
     phase: str

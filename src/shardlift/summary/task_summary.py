@@ -453,9 +453,8 @@ class _TaskSummarizer:
             "you resume" if self.may_act else "an operator resumes",
         )
         reason = as_message(f"Waiting for {self.task.waits.reason}.") if self.task.waits else ""
-        by_operator = record is not None and self.task.waits == make_pause_wait(
-            self.task.id
-        )  # not by a gate or a backup restore
+        # A gate or a restored backup can also pause the task.
+        by_operator = record is not None and self.task.waits == make_pause_wait(self.task.id)
         who = (
             text("{} paused it {}.", record.who, format_time_phrase(record.at, self.cluster_state.now))
             if record and by_operator

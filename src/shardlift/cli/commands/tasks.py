@@ -90,9 +90,8 @@ def show(
         print_json(task_info | {"pending_upgrade": later if is_pending else None})
     else:
         if later is not None:
-            OutputBuffer(make_stdout_console()).text(describe_pending_upgrade(later, task), style="bold").text(
-                "The previous task:"
-            ).print()
+            notice = OutputBuffer(make_stdout_console()).text(describe_pending_upgrade(later, task), style="bold")
+            notice.text("The previous task:").print()
         print_task(task_info, status, verbose=verbose)
     if _is_in_progress(task_info) and (as_json or not status.get("interrupted")):
         warn_if_no_server(get_cli_session(context), status)

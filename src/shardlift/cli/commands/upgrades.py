@@ -239,9 +239,8 @@ def _print_check(client: NativeApiClient, ref: str, body: Document, result: Docu
             body, policy = body | {"strategy": None, "batch_size": 1}, policy | {"downtime": True, "canary": None}
         start = format_upgrade_command(ref, body | {"image": target, "policy": policy}, "--watch")
         lead = "Start the upgrade:" if state == "ok" else "Then start the upgrade:"
-        sheet.add_blank_line().text("To upgrade with a full-cluster restart:" if not shown["ok"] else lead).command(
-            start
-        )
+        heading = lead if shown["ok"] else "To upgrade with a full-cluster restart:"
+        sheet.add_blank_line().text(heading).command(start)
     sheet.print()
 
 

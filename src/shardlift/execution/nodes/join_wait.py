@@ -21,9 +21,8 @@ async def wait_for_new_member(ctx: StepContext, members: Sized | None) -> bool:
     until_s = ctx.clock.elapsed_s() + _LONG_POLL_S
     if members is not None:
         with suppress(EngineError):
-            if (await ctx.engine.fetch_health(wait_nodes=len(members) + 1, timeout_s=_LONG_POLL_S)).nodes > len(
-                members
-            ):
+            health = await ctx.engine.fetch_health(wait_nodes=len(members) + 1, timeout_s=_LONG_POLL_S)
+            if health.nodes > len(members):
                 return True
     await ctx.clock.sleep(max(until_s - ctx.clock.elapsed_s(), 0))
     return False

@@ -104,9 +104,8 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
 
     async def is_data_untouched(self, node: Node, *, key: str) -> bool:
         helper = await self._open_helper(node)
-        return (await helper.run_verb("untouched", make_rollback_key(key, node), timeout_s=3600)).get_value(
-            "untouched"
-        ) == "yes"
+        response = await helper.run_verb("untouched", make_rollback_key(key, node), timeout_s=3600)
+        return response.get_value("untouched") == "yes"
 
     async def restore_rollback_data(self, node: Node, *, key: str, attempt: str) -> None:
         """Restore the node's rollback data, then switch the Compose files back to the old image.

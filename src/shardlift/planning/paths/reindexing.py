@@ -216,9 +216,8 @@ def build_replacement_aliases(old: IndexBody) -> dict[str, Mapping[str, Any]]:
 
 def compute_next_reindex_rate(rate: int, load: LoadLevel) -> int:
     """Return the reindex rate in documents per second, adjusted for the current load."""
-    wanted = {LoadLevel.CALM: rate * 2, LoadLevel.FAIR: rate, LoadLevel.BUSY: rate // 2, LoadLevel.ALARM: RATE_MIN}[
-        load
-    ]
+    rates = {LoadLevel.CALM: rate * 2, LoadLevel.FAIR: rate, LoadLevel.BUSY: rate // 2, LoadLevel.ALARM: RATE_MIN}
+    wanted = rates[load]
     return max(RATE_MIN, min(wanted, RATE_MAX))
 
 

@@ -80,9 +80,8 @@ async def add_image(caller: CallerDep) -> StoredImageDocument:
     run its contents.
     """
     body = parse_native_body(AddImageBody, caller.body)
-    return (await _build_image_documents(caller, [await caller.service.image_files.add(body.file, body.description)]))[
-        0
-    ]
+    image = await caller.service.image_files.add(body.file, body.description)
+    return (await _build_image_documents(caller, [image]))[0]
 
 
 @router.post("/refresh", summary="Checks for new releases")
