@@ -161,7 +161,9 @@ async def verify_unreplicated_index_is_evacuated(cluster: ManuallyOperatedCluste
 async def start_at_new_address(cluster: ManuallyOperatedCluster, node: Node) -> str:
     """Start the node on an unused IP address, and return that address."""
     real = cluster.managed.real
-    ((address, _, _),) = await real.driver.allocate_endpoints(1, frozenset(member.address for member in real.nodes))
+    adopted = await cluster.managed.service.load_cluster(cluster.cluster_id)  # this node may have moved before
+    used = frozenset(member.address for member in (*real.nodes, *adopted.nodes))
+    ((address, _, _),) = await real.driver.allocate_endpoints(1, used)
     lines = real.get_config_path(node).read_text("utf-8").splitlines(keepends=True)
     changed = (f"network.host: {address}\n" if line.startswith("network.host") else line for line in lines)
     real.get_config_path(node).write_text("".join(changed), "utf-8")
@@ -178,7 +180,8 @@ async def verify_changed_address_remedy(cluster: ManuallyOperatedCluster) -> Non
     await managed.real.stop_node(moved)
     await start_at_new_address(cluster, moved)
     await managed.wait_until_green()
-    await managed.run_tasks()
+    async with asyncio.timeout(_WAIT_TIMEOUT_S):
+        await managed.run_tasks()
     failed = await managed.service.load_task(task.id)
     (adopt,) = extract_shell_commands(failed.get_node_steps(first.name)[6].desc)[:1]
     *args, name, url = adopt.split()
