@@ -103,7 +103,7 @@ def assert_output_is_safe(text: str, host: FakePackageHost) -> None:
 def test_names_are_escaped_in_terminal_report_and_runbook(
     url: str, host: FakePackageHost, shardlift: Callable[..., tuple[int, Any, str]]
 ) -> None:
-    report = host.folder / "report.html"
+    report = host.directory / "report.html"
     code, out, err = shardlift("check", url, "--to", "opensearch:3.4.0", "--backup-check", "--report", str(report))
     assert (code, "DELETE %252a" in out, "Register a working repository" in out) == (3, True, True), err
     assert "shardlift snapshot create" not in out, "the name that the cluster gives itself is none of ours"

@@ -45,7 +45,7 @@ def host(tmp_path: Path) -> FakePackageHost:
 def test_engine_starts_once_with_new_plugins_and_jvm_options(
     host: FakePackageHost, installed_as: str, package: str
 ) -> None:
-    (host.folder / "held").touch()
+    (host.directory / "held").touch()
     line = build_command_line("analysis-icu", installed_as=installed_as)
     for _ in range(2):  # an operator may run the commands twice
         assert host.run(line) == 0, host.read("log")
@@ -59,7 +59,7 @@ def test_engine_starts_once_with_new_plugins_and_jvm_options(
 
 @pytest.mark.parametrize("missing", ["opensearch=3.4.0", ICU])
 def test_engine_keeps_running_if_download_fails(host: FakePackageHost, missing: str) -> None:
-    sources = host.folder / "sources"
+    sources = host.directory / "sources"
     sources.write_text(sources.read_text().replace(f"{missing}\n", ""))
     assert host.run(build_command_line("analysis-icu")) != 0
     assert "systemctl" not in host.read("log")
@@ -67,7 +67,7 @@ def test_engine_keeps_running_if_download_fails(host: FakePackageHost, missing: 
 
 
 def test_old_version_can_start_after_failed_installation(host: FakePackageHost) -> None:
-    (host.folder / "breaks").touch()
+    (host.directory / "breaks").touch()
     assert host.run(build_command_line()) != 0
     assert not host.has_file("masked")
     assert host.read("etc/opensearch/jvm.options") == OLD_OPTIONS
@@ -82,11 +82,11 @@ def test_example_playbook_upgrades_host_idempotently(host: FakePackageHost) -> N
         return host.run(command("bash -ec {}", Template(variables["usual"][name]).render(values)))
 
     sources = host.read("sources")
-    (host.folder / "sources").write_text("")
+    (host.directory / "sources").write_text("")
     assert run_action("stop") != 0
     assert host.read("runs") == "old\n"
-    (host.folder / "sources").write_text(sources)
-    (host.folder / "held").touch()
+    (host.directory / "sources").write_text(sources)
+    (host.directory / "held").touch()
     assert [run_action(name) for name in ("stop", "stop", "install", "install", "start")] == [0] * 5, host.read("log")
     assert host.read("runs").startswith("opensearch=3.4.0")
     assert (host.has_file("held"), host.has_file("masked"), host.has_file("started-halfway")) == (True, False, False)

@@ -32,7 +32,7 @@ class AdoptableCluster:
         uuid: str = "qHn2Yf0kQk6B1x3mZ8vLtA",
     ) -> None:
         self.uuid = uuid
-        self.silent, self.rack, self.members = unreachable, rack, [name for name in NAMES if name not in down]
+        self.unreachable, self.rack, self.members = unreachable, rack, [name for name in NAMES if name not in down]
         self.servers = {name: QuietServer(("127.0.0.1", 0), self._make_handler(name)) for name in NAMES}
         self.addresses = {name: f"127.0.0.1:{server.server_port}" for name, server in self.servers.items()}
         self.auth_headers: set[str | None] = set()
@@ -73,7 +73,7 @@ class AdoptableCluster:
             }
             return {"cluster_uuid": self.uuid, "master_node": "id-0", "nodes": nodes}
         if path.startswith("/_nodes/_local"):
-            return {"nodes": {"x": {"name": "another" if name in self.silent else name}}}
+            return {"nodes": {"x": {"name": "another" if name in self.unreachable else name}}}
         return {"nodes": {f"id-{at}": self._build_node_info(member) for at, member in enumerate(self.members)}}
 
     def handle_snapshot_request(self, method: str, path: str) -> object:

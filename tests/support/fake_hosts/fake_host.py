@@ -48,7 +48,7 @@ class FakePackageHost:
     """A fake host with stub package managers. `sources` lists the packages and files that it can download."""
 
     def __init__(self, directory: Path, *sources: str) -> None:
-        self.folder, self._programs = directory, directory / "bin"
+        self.directory, self._programs = directory, directory / "bin"
         for part in ("bin", "plugins", "etc/opensearch/jvm.options.d", "usr/share/opensearch/bin"):
             (directory / part).mkdir(parents=True)
         for name in ("sudo", "apt-get", "apt-mark", "dnf", "dpkg-query", "systemctl", "curl", "shardlift"):
@@ -73,13 +73,13 @@ class FakePackageHost:
         The command sees only this host's directory and programs.
         """
         for part in ("/etc/", "/usr/share/", "/var/cache/"):
-            line = line.replace(part, f"{self.folder}{part}")
-        environment = {"PATH": str(self._programs), "HOST": str(self.folder)}
-        return subprocess.run(["/bin/bash", "-c", line], env=environment, cwd=self.folder, check=False).returncode
+            line = line.replace(part, f"{self.directory}{part}")
+        environment = {"PATH": str(self._programs), "HOST": str(self.directory)}
+        return subprocess.run(["/bin/bash", "-c", line], env=environment, cwd=self.directory, check=False).returncode
 
     def has_file(self, file: str) -> bool:
-        return (self.folder / file).exists()
+        return (self.directory / file).exists()
 
     def read(self, file: str) -> str:
-        path = self.folder / file
+        path = self.directory / file
         return path.read_text() if path.exists() else ""

@@ -107,13 +107,13 @@ def get_cookie_name(request: Request) -> str:
     return f"shardlift-{request.url.port or request.url.scheme}"
 
 
-def set_session_cookie(request: Request, response: Response, token: str, *, lasts: bool = False) -> None:
+def set_session_cookie(request: Request, response: Response, token: str, *, persistent: bool = False) -> None:
     """Set the session cookie.
 
-    If `lasts` is true, the cookie is kept for a year. Otherwise, it expires when the browser closes.
+    If `persistent` is true, the cookie is kept for a year. Otherwise, it expires when the browser closes.
     """
     secure = request.url.scheme == "https"
-    age_s = _YEAR_S if lasts else None
+    age_s = _YEAR_S if persistent else None
     response.set_cookie(get_cookie_name(request), token, age_s, httponly=True, samesite="lax", secure=secure, path="/")
 
 

@@ -173,7 +173,7 @@ async def change_person(visit: VisitorDep, link: str, next: str = "/") -> Respon
 async def _sign_in_with_link(request: Request, link: str, next_url: str) -> Response:
     response = RedirectResponse(sanitize_redirect_path(next_url), 303)
     session = await get_app_service(request).sessions.redeem_link(link)
-    set_session_cookie(request, response, session.token, lasts=session.is_persistent)
+    set_session_cookie(request, response, session.token, persistent=session.is_persistent)
     return response
 
 
