@@ -238,6 +238,7 @@ class SystemUsers:
         # After a crash there may be a group without its user.
         group = ("--gid", name) if _is_group(name) else ("--user-group",)
         home_options = ("--no-create-home", "--home-dir", "/nonexistent", "--shell", "/usr/sbin/nologin")
+        output = ""
         for _ in range(_USERADD_ATTEMPTS):
             uid = _find_unused_uid()
             number = () if uid is None else ("--uid", str(uid))
