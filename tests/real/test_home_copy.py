@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import io
 import json
+import socket
 import sqlite3
 import stat
 import tarfile
@@ -91,7 +92,7 @@ def send_signed_request(shardlift: Shardlift) -> int:
 
 
 def test_state_is_copied_to_postgresql_and_back(
-    used: Shardlift, url: str, monkeypatch: pytest.MonkeyPatch, fast_home: Path
+    used: Shardlift, url: str, monkeypatch: pytest.MonkeyPatch, fast_home: Path, wording
 ) -> None:
     monkeypatch.delenv(URL)
     before = collect_visible_state(used)
@@ -105,15 +106,15 @@ def test_state_is_copied_to_postgresql_and_back(
 
     monkeypatch.delenv(URL)
     code, _, err = used("cluster", "list")
-    assert (code, "was copied to PostgreSQL" in err, URL in err) == (2, True, True), (
-        "nobody continues with the old database"
-    )
+    assert (code, URL in err) == (2, True), "nobody continues with the old database"
+    assert err == wording
     monkeypatch.setenv(URL, url)
     before = collect_visible_state(used)
     code, _, err = used("home", "copy", "--to", "sqlite")
     assert code == 0, err
     code, _, err = used("cluster", "list")
-    assert (code, "no longer uses" in err, str(fast_home) in err) == (2, True, True), err
+    assert (code, str(fast_home) in err) == (2, True), err
+    assert err.replace(f" {socket.gethostname()}\n", " <host>\n") == wording
     monkeypatch.delenv(URL)
     assert collect_visible_state(used) == before
     assert send_signed_request(used) == 200
@@ -141,7 +142,7 @@ def test_postgresql_backup_is_restored_to_sqlite(
     assert not [path for path in fast_home.rglob("shardlift.*") if path.is_dir()], "no copies are left"
 
 
-def test_copy_is_aborted_on_row_mismatch(books: Shardlift, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_copy_is_aborted_on_row_mismatch(books: Shardlift, url: str, monkeypatch: pytest.MonkeyPatch, wording) -> None:
     with psycopg.connect(url, autocommit=True) as connection:
         connection.execute(
             "CREATE FUNCTION spoil() RETURNS trigger LANGUAGE plpgsql AS"
@@ -149,7 +150,8 @@ def test_copy_is_aborted_on_row_mismatch(books: Shardlift, url: str, monkeypatch
         )
         connection.execute("CREATE TRIGGER spoil BEFORE INSERT ON node FOR EACH ROW EXECUTE FUNCTION spoil()")
     code, _, err = books("home", "copy", "--to", "postgresql")
-    assert (code, "row 1 of the table node" in err) == (1, True), err
+    assert code == 1, err
+    assert err == wording
     with psycopg.connect(url) as connection:
         assert connection.execute("SELECT count(*) FROM project").fetchone() == (0,)
     monkeypatch.delenv(URL)
@@ -160,10 +162,11 @@ def test_copy_is_aborted_on_row_mismatch(books: Shardlift, url: str, monkeypatch
 
 
 @pytest.mark.parametrize("to", ["postgresql", "sqlite"])
-def test_copy_requires_database_url(books: Shardlift, to: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_copy_requires_database_url(books: Shardlift, to: str, monkeypatch: pytest.MonkeyPatch, wording) -> None:
     monkeypatch.delenv(URL, raising=False)
     code, _, err = books("home", "copy", "--to", to)
-    assert (code, f"{URL} is not set" in err) == (2, True)
+    assert (code, URL in err) == (2, True)
+    assert err == wording
 
 
 def test_switching_to_postgresql_requires_copying_existing_state(books: Shardlift, url: str) -> None:
@@ -173,25 +176,28 @@ def test_switching_to_postgresql_requires_copying_existing_state(books: Shardlif
     assert books("cluster", "show", "books")[0] == 0
 
 
-def test_copy_requires_empty_target_database(books: Shardlift, url: str) -> None:
+def test_copy_requires_empty_target_database(books: Shardlift, url: str, wording) -> None:
     with psycopg.connect(url) as connection:
         connection.execute("INSERT INTO project (id, name, created_at) VALUES ('p', 'theirs', now())")
     code, _, err = books("home", "copy", "--to", "postgresql")
-    assert (code, "its table project has rows" in err, "createdb" in err) == (2, True, True), err
+    assert (code, "createdb" in err) == (2, True), err
+    assert err == wording
 
 
-def test_copy_does_not_overwrite_sqlite_database(books: Shardlift, url: str, fast_home: Path) -> None:
+def test_copy_does_not_overwrite_sqlite_database(books: Shardlift, url: str, fast_home: Path, wording) -> None:
     code, _, err = books("home", "copy", "--to", "sqlite")
-    assert (code, f"this state directory already has a database: {fast_home}/shardlift.db" in err) == (2, True), err
+    assert (code, f"{fast_home}/shardlift.db" in err) == (2, True), err
+    assert err == wording
     with psycopg.connect(url) as connection:
         assert connection.execute("SELECT to_regclass('copied_to_sqlite')").fetchone() == (None,)
 
 
-def test_copy_is_refused_while_server_is_running(books: Shardlift, url: str, fast_home: Path) -> None:
+def test_copy_is_refused_while_server_is_running(books: Shardlift, url: str, fast_home: Path, wording) -> None:
     with hold_server_lock(fast_home):
         for to in ("postgresql", "sqlite"):
             code, _, err = books("home", "copy", "--to", to)
-            assert (code, "is being served" in err) == (5, True), err
+            assert code == 5, err
+            assert err == wording
     assert url
 
 
@@ -219,10 +225,11 @@ def test_backup_does_not_overwrite_existing_file(books: Shardlift, fast_home: Pa
     assert (code, "File exists" in err, file.read_text()) == (2, True, "mine")
 
 
-def test_backup_requires_master_key(books: Shardlift, fast_home: Path) -> None:
+def test_backup_requires_master_key(books: Shardlift, fast_home: Path, wording) -> None:
     (fast_home / "master.key").unlink()
     code, _, err = books("backup", str(fast_home / "b.tar"))
-    assert (code, "master.key is missing" in err, (fast_home / "b.tar").exists()) == (2, True, False), err
+    assert (code, (fast_home / "b.tar").exists()) == (2, False), err
+    assert err == wording
 
 
 def test_restore_does_not_overwrite_existing_state(books: Shardlift, fast_home: Path) -> None:
@@ -250,7 +257,7 @@ def test_restore_recovers_deleted_database(books: Shardlift, tmp_path: Path, fas
 
 
 def test_restore_requires_matching_master_key(
-    books: Shardlift, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    books: Shardlift, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, wording
 ) -> None:
     assert books("backup", str(tmp_path / "b.tar"))[0] == 0
     monkeypatch.setenv("SHARDLIFT_HOME", str(tmp_path / "new"))
@@ -259,7 +266,8 @@ def test_restore_requires_matching_master_key(
     (tmp_path / "new" / "home.id").unlink(missing_ok=True)
     contents = {path: path.read_bytes() for path in (tmp_path / "new").iterdir()}
     code, _, err = books("restore", str(tmp_path / "b.tar"))
-    assert (code, "does not contain the master key" in err) == (2, True), err
+    assert code == 2, err
+    assert err == wording
     assert {path: path.read_bytes() for path in contents} == contents
     assert not (tmp_path / "new" / "home.id").exists()
 
