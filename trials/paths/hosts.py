@@ -10,7 +10,7 @@ from shardlift.model import HostReport, Image, InstalledPackage, Node, Rehearsal
 from shardlift.simulator.driver import SimDriver
 from shardlift.simulator.interceptors import Interceptor
 from shardlift.simulator.world import SimWorld
-from trials.paths.scenario import Preparation
+from trials.paths.scenario import PreparationScenario
 
 DOWNLOAD = "host.download"
 REHEARSE = "host.rehearse"
@@ -25,7 +25,7 @@ class HostStagingState:
     `rehearsed`: the IDs of the images whose rehearsal has succeeded for all nodes.
     """
 
-    def __init__(self, world: SimWorld, preparations: Mapping[str, Preparation]) -> None:
+    def __init__(self, world: SimWorld, preparations: Mapping[str, PreparationScenario]) -> None:
         self.world = world
         self.preparations = preparations
         self.broken = {image_id: preparation.fails for image_id, preparation in preparations.items()}

@@ -61,7 +61,7 @@ class RebuildTrigger(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Preparation:
+class PreparationScenario:
     """The download and rehearsal durations of the slowest host for one upgrade.
 
     `fails`: the step (`download` or `rehearsal`) that fails until the operator repairs the host.
@@ -85,7 +85,7 @@ class PathScenario(TrialScenario):
     request_mode: PathRequestMode
     rebuilding: RebuildTrigger
     rehearse: bool
-    preparations: tuple[Preparation, ...]
+    preparations: tuple[PreparationScenario, ...]
     mishaps: tuple[TriggeredFault, ...]
     second: bool
     snapshot_due_s: float | None
@@ -157,7 +157,7 @@ def _build_nodes(*, batches: bool) -> tuple[ScenarioNode, ...]:
     return (*nodes, ScenarioNode(("data", "ingest"), "zone-a", 4.0)) if batches else nodes
 
 
-def _generate_preparations(rng: random.Random, hops: int) -> tuple[Preparation, ...]:
+def _generate_preparations(rng: random.Random, hops: int) -> tuple[PreparationScenario, ...]:
     """Generate the download and rehearsal durations for each hop.
 
     One hop takes minutes to prepare, and the others are fast to keep the trial short. In some trials, the preparation
@@ -167,7 +167,7 @@ def _generate_preparations(rng: random.Random, hops: int) -> tuple[Preparation, 
     failing = rng.randrange(hops)
     fails = rng.choice(("", "", "", "download", "rehearsal"))
     return tuple(
-        Preparation(
+        PreparationScenario(
             rng.randint(20, 70) if hop == slow else 3,
             rng.randint(40, 80) if hop == slow else 3,
             fails if hop == failing else "",

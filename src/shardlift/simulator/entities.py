@@ -288,7 +288,7 @@ class PersistedMetadata:
 
 
 @dataclass(slots=True)
-class SavedIndex:
+class SimSnapshotIndex:
     """An index in a snapshot, with each shard's document count. `complete` is False if a shard is missing."""
 
     index: SimIndex

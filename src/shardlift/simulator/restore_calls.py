@@ -8,7 +8,7 @@ from shardlift.errors import EngineError
 from shardlift.model import EngineKind
 from shardlift.model.restore import NameKind, ObservedRestores, RestoreSpec, SnapshotContents
 from shardlift.simulator import restores
-from shardlift.simulator.entities import SavedIndex
+from shardlift.simulator.entities import SimSnapshotIndex
 from shardlift.simulator.indices import CallWrapper
 from shardlift.simulator.snapshots import REPOSITORY, get_stored_snapshots
 from shardlift.simulator.world import SimWorld
@@ -63,7 +63,7 @@ class SimRestores:
         del engine
         return ()
 
-    def _get_saved_indices(self, world: SimWorld, repository: str, snapshot: str) -> Mapping[str, SavedIndex]:
+    def _get_saved_indices(self, world: SimWorld, repository: str, snapshot: str) -> Mapping[str, SimSnapshotIndex]:
         saved = self._others().get(repository, world).saved_indices.get(snapshot)
         if saved is None:
             remedy = "take a new snapshot: an earlier release of Shardlift has simulated this one"

@@ -10,7 +10,7 @@ from shardlift.errors import EngineError
 from shardlift.model.restore import IndexRestore, NameKind, ObservedRestores, RestoreSpec, SnapshotContents
 from shardlift.model.values.renaming import RenamePattern
 from shardlift.simulator import movement
-from shardlift.simulator.entities import MIB, SavedIndex, Shard, SimIndexRestore
+from shardlift.simulator.entities import MIB, Shard, SimIndexRestore, SimSnapshotIndex
 from shardlift.simulator.state import SimClusterState
 
 _BYTES_PER_S = 40 * MIB  # The engines' default, per data node.
@@ -19,7 +19,7 @@ _REFUSED = 400
 _UNASSIGNED_REASON = "NEW_INDEX_RESTORED"
 
 
-def summarize_snapshot(saved: Mapping[str, SavedIndex]) -> SnapshotContents:
+def summarize_snapshot(saved: Mapping[str, SimSnapshotIndex]) -> SnapshotContents:
     return SnapshotContents(
         indices=tuple(sorted(saved)),
         incomplete=frozenset(name for name, saved_index in saved.items() if not saved_index.complete),
@@ -38,7 +38,7 @@ def list_used_names(cluster: SimClusterState) -> dict[str, NameKind]:
 
 
 def start_restore(
-    cluster: SimClusterState, order: RestoreSpec, saved: Mapping[str, SavedIndex], delete: Callable[[str], None]
+    cluster: SimClusterState, order: RestoreSpec, saved: Mapping[str, SimSnapshotIndex], delete: Callable[[str], None]
 ) -> None:
     """Start restoring the requested indices from a snapshot.
 

@@ -13,7 +13,6 @@ from pydantic import TypeAdapter
 from shardlift.errors import DriverError
 from shardlift.model import DEFAULT_ZONE_ATTRIBUTE, CopyState, EngineKind, ObservedSnapshot, Version
 from shardlift.simulator.entities import (
-    SavedIndex,
     Shard,
     ShardData,
     ShardId,
@@ -25,6 +24,7 @@ from shardlift.simulator.entities import (
     SimReindexTask,
     SimRollbackData,
     SimShardCopy,
+    SimSnapshotIndex,
     TransferRates,
 )
 from shardlift.simulator.world import SimWorld
@@ -63,8 +63,8 @@ def _get_hosts_adapter() -> TypeAdapter[dict[str, _Host]]:
 
 
 @cache
-def _get_saved_indices_adapter() -> TypeAdapter[dict[str, dict[str, SavedIndex]]]:
-    return TypeAdapter(dict[str, dict[str, SavedIndex]])
+def _get_saved_indices_adapter() -> TypeAdapter[dict[str, dict[str, SimSnapshotIndex]]]:
+    return TypeAdapter(dict[str, dict[str, SimSnapshotIndex]])
 
 
 def trim_history(world: SimWorld) -> None:

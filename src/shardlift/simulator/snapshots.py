@@ -19,7 +19,7 @@ from shardlift.model.abandoned_history import (
 )
 from shardlift.model.verification import Verifications, describe_unshared_storage
 from shardlift.simulator import movement
-from shardlift.simulator.entities import MIB, SavedIndex, SimIndex
+from shardlift.simulator.entities import MIB, SimIndex, SimSnapshotIndex
 from shardlift.simulator.state import SimClusterState
 
 REPOSITORY = ObservedRepository(backups.REPOSITORY)
@@ -48,7 +48,7 @@ def start_snapshot(cluster: SimClusterState, name: str, indices: str, *, may_be_
     snapshot = ObservedSnapshot(name, SnapshotState.RUNNING, names, _to_datetime(start_ms), None, shards, 0, version)
     cluster.snapshots[name] = replace(snapshot, uuid=f"{next(iter(cluster.nodes.values())).node_id}-{start_ms}")
     cluster.saved_indices[name] = {
-        index.name: SavedIndex(
+        index.name: SimSnapshotIndex(
             deepcopy(index), [cluster.shards[index.name, at].acknowledged for at in range(index.primaries)]
         )
         for index in chosen

@@ -10,7 +10,6 @@ from collections.abc import Callable, Collection
 
 from shardlift.model import DEFAULT_ZONE_ATTRIBUTE, CopyState, ObservedSnapshot
 from shardlift.simulator.entities import (
-    SavedIndex,
     ScheduledEvent,
     Shard,
     ShardData,
@@ -21,6 +20,7 @@ from shardlift.simulator.entities import (
     SimRecovery,
     SimReindexTask,
     SimShardCopy,
+    SimSnapshotIndex,
     TransferRates,
 )
 from shardlift.simulator.routing import NodeShardUsage, RoutingTable
@@ -73,7 +73,7 @@ class SimClusterState:
         self.repository_location = "snapshots"
         self.archives: dict[str, str] = {}  # locations of read-only repositories, by name
         self.archived: dict[str, list[ObservedSnapshot]] = {}  # snapshots at earlier locations
-        self.saved_indices: dict[str, dict[str, SavedIndex]] = {}  # by snapshot and name
+        self.saved_indices: dict[str, dict[str, SimSnapshotIndex]] = {}  # by snapshot and name
         self.restores: dict[str, SimIndexRestore] = {}
         self.reindexing: dict[str, SimReindexTask] = {}
         self.failed_writes = 0

@@ -67,7 +67,7 @@ def load_recordings() -> dict[str, dict[str, str]]:
     return dict(json.loads(lzma.decompress((Path(__file__).parents[2] / "data/failed_starts.json.xz").read_bytes())))
 
 
-class RecordedHost:
+class FailedStartHost:
     """A fake host that replays recorded output and whose sudo rules allow only the installed agent."""
 
     name = "h1"
@@ -85,14 +85,14 @@ class RecordedHost:
     ("case", "protocol"), [*((case, PROTOCOL) for case in CAUSES | ONLY_CURRENT_AGENT), *((case, 3) for case in CAUSES)]
 )
 async def test_reported_cause_comes_from_latest_start(case: str, protocol: int) -> None:
-    cause = await HostAgent(RecordedHost(case, protocol)).explain_exit(f"{case.partition('-')[0]}.service")
+    cause = await HostAgent(FailedStartHost(case, protocol)).explain_exit(f"{case.partition('-')[0]}.service")
     assert (CAUSES | ONLY_CURRENT_AGENT)[case] in cause
     assert PASSWORD not in cause
 
 
 async def test_failed_start_log_does_not_contain_password() -> None:
     assert PASSWORD in load_recordings()["opensearch-yaml"]["log"]
-    log = await HostAgent(RecordedHost("opensearch-yaml", PROTOCOL)).read_log_tail("opensearch.service", 40)
+    log = await HostAgent(FailedStartHost("opensearch-yaml", PROTOCOL)).read_log_tail("opensearch.service", 40)
     assert PASSWORD not in "\n".join(log)
 
 

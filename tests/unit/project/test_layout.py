@@ -1,9 +1,10 @@
-"""Tests that shared test code lives in `tests/support`."""
+"""Tests that shared test code lives in `tests/support`, and that public class names are unique."""
 
 from __future__ import annotations
 
 import ast
 import re
+from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -12,6 +13,7 @@ import pytest
 ROOT = Path(__file__).parents[3]
 TESTS = ROOT / "tests"
 TEST_MODULE = re.compile(r"\b(test_\w+|conftest)\b")
+PUBLIC_CLASS = re.compile(r"^class ([A-Z]\w*)", re.MULTILINE)
 
 
 def find_test_imports(source: str) -> Iterator[str]:
@@ -46,3 +48,12 @@ def test_each_form_of_import_is_detected(statement: str) -> None:
 def test_all_helper_modules_are_in_the_support_package() -> None:
     helpers = [file for file in TESTS.rglob("*.py") if file.stem != "__init__" and not TEST_MODULE.fullmatch(file.stem)]
     assert [file for file in helpers if not file.is_relative_to(TESTS / "support")] == []
+
+
+def test_public_class_names_are_unique() -> None:
+    files_by_name = defaultdict(list)
+    for file in (file for name in ("src", "trials") for file in (ROOT / name).rglob("*.py")):
+        for name in PUBLIC_CLASS.findall(file.read_text("utf-8")):
+            files_by_name[name].append(file)
+    assert "Task" in files_by_name
+    assert {name: files for name, files in files_by_name.items() if len(files) > 1} == {}

@@ -132,7 +132,7 @@ async def _restart(http: Request, caller: CssCluster) -> None:
 
     Refused if a shard would lose its last started copy during the restart.
     """
-    body = parse_css_body(schemas.RestartBody, caller.body, required=False)
+    body = parse_css_body(schemas.CssRestartBody, caller.body, required=False)
     request = RestartRequest(caller.cluster.id, by=body.type, value=body.value)
     await _start_task(http, caller, request)
 
@@ -147,5 +147,5 @@ for _version in ("v1.0", "v2.0"):
             name=f"{_word.replace('-', '_dash_')}_{_version.replace('.', '_')}",
             summary=f"RestartCluster: restarting nodes one at a time ({_version}, {_word})",
             response_class=Response,
-            openapi_extra=build_body_spec(schemas.RestartBody),
+            openapi_extra=build_body_spec(schemas.CssRestartBody),
         )

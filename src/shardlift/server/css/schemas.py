@@ -6,7 +6,7 @@ import re
 from typing import Annotated, Literal
 
 from fastapi import Query
-from pydantic import AliasChoices, BaseModel, BeforeValidator, Field
+from pydantic import AliasChoices, BaseModel, BeforeValidator, ConfigDict, Field
 
 from shardlift.server.names import IntegerValidator, PageSize, StartIndex
 
@@ -101,8 +101,10 @@ class AzMigrateBody(BaseModel):
     )
 
 
-class RestartBody(BaseModel):
+class CssRestartBody(BaseModel):
     """The nodes to restart. If the request has no body, all nodes are restarted."""
+
+    model_config = ConfigDict(title="RestartBody")  # the released name in the OpenAPI document
 
     type: Literal["role", "node", "az"] = Field(default="role", description="The type of selector in `value`")
     value: str = Field(

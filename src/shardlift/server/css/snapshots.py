@@ -10,7 +10,7 @@ from typing import Annotated
 
 import structlog
 from fastapi import APIRouter, Path, Request, Response
-from pydantic import AliasChoices, BaseModel, BeforeValidator, Field
+from pydantic import AliasChoices, BaseModel, BeforeValidator, ConfigDict, Field
 
 from shardlift.access.permissions import Permission, authorize_as, has_permission
 from shardlift.errors import EngineError, NotFoundError, RefusedError, make_usage_error
@@ -142,8 +142,10 @@ class _Policy(BaseModel):
     )
 
 
-class PolicyBody(_Policy):
+class SnapshotPolicyBody(_Policy):
     """The automatic snapshot policy. If `enable` is false, only `delete_auto` applies."""
+
+    model_config = ConfigDict(title="PolicyBody")  # the released name in the OpenAPI document
 
     enable: LenientBool = Field(description="Whether snapshots are taken automatically")
 
@@ -290,12 +292,12 @@ async def show_auto_create_policy(caller: CssCluster) -> PolicyAnswer:
     "/index_snapshot/policy",
     summary="CreateAutoCreatePolicy: setting the policy of automatic snapshots",
     response_class=Response,
-    openapi_extra=build_body_spec(PolicyBody),
+    openapi_extra=build_body_spec(SnapshotPolicyBody),
 )
 @authorize_as(SnapshotService.configure)
 async def create_auto_create_policy(caller: CssCluster) -> None:
     """Set the automatic snapshot policy. Shardlift takes automatic snapshots while `shardlift serve` is running."""
-    body = parse_css_body(PolicyBody, caller.body)
+    body = parse_css_body(SnapshotPolicyBody, caller.body)
     await _configure_snapshots(
         caller, _apply_policy(caller.cluster.snapshots, body), delete=not body.enable and body.delete_auto
     )
@@ -360,7 +362,7 @@ async def _configure_snapshots(caller: ClusterCaller, settings: SnapshotSettings
         await caller.service.snapshots.configure(caller.cluster, settings, delete_automatic=delete)
 
 
-def _apply_policy(settings: SnapshotSettings, body: PolicyBody | SettingBody) -> SnapshotSettings:
+def _apply_policy(settings: SnapshotSettings, body: SnapshotPolicyBody | SettingBody) -> SnapshotSettings:
     if not body.enable:
         return replace(settings, automatic=False)
     for name in ("prefix", "period", "keepday"):
