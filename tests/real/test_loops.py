@@ -97,7 +97,7 @@ async def test_session_is_idle_in_transaction_between_executemany_rows() -> None
 
     with run_postgres_server() as server:
         url = server.create_database()
-        async with open_database(url) as database, database.write(alone=False) as connection:
+        async with open_database(url) as database, database.write(exclusive=False) as connection:
             driver = (await connection.get_raw_connection()).driver_connection
             assert driver is not None
             with psycopg.connect(url, autocommit=True) as other:

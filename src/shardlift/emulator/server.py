@@ -295,7 +295,7 @@ async def run_emulator(
     # No other process can take over an in-memory cluster, so its lease rarely needs renewing.
     leases = {"cluster_lease_s": _LEASE_S, "cluster_lease_renew_s": _LEASE_S / 4}
     settings = add_cluster_zones(settings, options).model_copy(update=leases)
-    async with open_service(settings, backend=backend, role="serve", alone=True) as service:
+    async with open_service(settings, backend=backend, role="serve", in_memory=True) as service:
         credentials = await service.create_project(NAME)
         emulation = Emulation(options, _run_background_loops)
         async with _serve_app(emulation.create_app(service), settings) as url, emulation.run_worker(service):

@@ -22,7 +22,12 @@ from shardlift.system.clock import Clock, SystemClock
 
 @asynccontextmanager
 async def open_service(
-    settings: Settings, *, backend: ClusterBackend, clock: Clock | None = None, role: str = "cli", alone: bool = False
+    settings: Settings,
+    *,
+    backend: ClusterBackend,
+    clock: Clock | None = None,
+    role: str = "cli",
+    in_memory: bool = False,
 ) -> AsyncIterator[Service]:
     """Open the service on the configured state directory, creating the directory if necessary.
 
@@ -30,7 +35,7 @@ async def open_service(
 
     `role`: the prefix of the name under which this process holds leases. The server, of which each state directory has
     only one, uses `serve`.
-    `alone`: True if the state directory is in memory and no other process uses it.
+    `in_memory`: True if the state directory is in memory and no other process uses it.
     """
     state_dir = settings.home
     await asyncio.to_thread(prepare_state_dir, state_dir)
@@ -40,7 +45,7 @@ async def open_service(
     if had_start and not settings.database_url and is_empty(settings.database_path):
         raise make_missing_database_error(settings.database_path, had_start)
     owner = f"{role}:{socket.gethostname()}:{os.getpid()}"
-    async with _open_configured_database(settings, served=role == "serve", alone=alone) as database:
+    async with _open_configured_database(settings, is_server=role == "serve", in_memory=in_memory) as database:
         service = Service(database, backend, settings, clock or SystemClock(), owner)
         if had_project and not await service.list_projects():
             raise make_missing_database_error(settings.database_path, had_project, shared=database.shared)
@@ -53,10 +58,10 @@ async def open_service(
 
 
 def _open_configured_database(
-    settings: Settings, *, served: bool, alone: bool
+    settings: Settings, *, is_server: bool, in_memory: bool
 ) -> AbstractAsyncContextManager[Database]:
     if not settings.database_url:
-        return open_database(settings.database_path, served=served, alone=alone)
+        return open_database(settings.database_path, is_server=is_server, in_memory=in_memory)
     database: AbstractAsyncContextManager[Database] = import_postgresql().open_database(settings.database_url)
     return database
 

@@ -51,11 +51,11 @@ class Database(ABC):
         """Open a read-only transaction with a consistent view. `limit_s` extends the timeout for a long read."""
 
     @abstractmethod
-    def write(self, *, alone: bool = True, urgent: bool = False) -> AbstractAsyncContextManager[AsyncConnection]:
+    def write(self, *, exclusive: bool = True, urgent: bool = False) -> AbstractAsyncContextManager[AsyncConnection]:
         """Open a write transaction.
 
-        Transactions with `alone=True` run one at a time, so the data that they read cannot change before they commit.
-        With `alone=False`, the caller must use `with_for_update` to lock the rows that it relies on.
+        Exclusive transactions run one at a time, so the data that they read cannot change before they commit.
+        With `exclusive=False`, the caller must use `with_for_update` to lock the rows that it relies on.
         """
 
     async def wait_for_change(self, seen: int | None, timeout_s: float) -> int:

@@ -118,8 +118,8 @@ class Journal:
         self._recovery_bytes: dict[str, dict[str, int]] = {}
 
     @asynccontextmanager
-    async def _open_fenced_transaction(self, *, alone: bool = False) -> AsyncIterator[AsyncConnection]:
-        async with self._database.write(alone=alone) as connection:
+    async def _open_fenced_transaction(self, *, exclusive: bool = False) -> AsyncIterator[AsyncConnection]:
+        async with self._database.write(exclusive=exclusive) as connection:
             lease = self.lease
             lease_match = await connection.scalar(
                 _CHECK_LEASE,

@@ -247,7 +247,7 @@ class Leases:
         """Acquire all available leases for the given clusters in one transaction."""
         before_s = self._clock.elapsed_s()
         query = select(*LEASE_COLUMNS).where(cluster.c.id.in_(cluster_ids)).order_by(cluster.c.id).with_for_update()
-        async with self._database.write(alone=False, urgent=True) as connection:
+        async with self._database.write(exclusive=False, urgent=True) as connection:
             rows = (await connection.execute(query)).all()
             free = {row.id: row for row in rows if self._is_claimable(row)}
             self._observations |= {row.id: self._observe_lease(row) for row in rows if row.id not in free}
@@ -299,7 +299,7 @@ class Leases:
         owned_filter = (cluster.c.id.in_(epochs), cluster.c.lease_owner == self.owner)
         # Read the clock before the write, so that a slow renewal does not make the leases look longer than they are.
         before_s = self._clock.elapsed_s()
-        async with self._database.write(alone=False, urgent=True) as connection:
+        async with self._database.write(exclusive=False, urgent=True) as connection:
             # This lock blocks claims, but not journal writes.
             query = select(cluster.c.id, cluster.c.epoch).where(*owned_filter).order_by(cluster.c.id)
             rows = (await connection.execute(query.with_for_update(key_share=True))).all()
@@ -457,7 +457,7 @@ class Leases:
     async def release(self, lease: Lease) -> None:
         """Release the lease if this process still holds it."""
         lease.lost = True
-        async with self._database.write(alone=False) as connection:
+        async with self._database.write(exclusive=False) as connection:
             released = await connection.execute(
                 update(cluster)
                 .where(cluster.c.id == lease.cluster_id, cluster.c.epoch == lease.epoch)
@@ -481,7 +481,7 @@ class Leases:
 
         `serve` calls this after locking its state directory, which proves that the previous server has exited.
         """
-        async with self._database.write(alone=False) as connection:
+        async with self._database.write(exclusive=False) as connection:
             await connection.execute(
                 update(cluster).where(cluster.c.lease_owner.startswith(prefix, autoescape=True)).values(lease_until=0)
             )

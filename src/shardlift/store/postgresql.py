@@ -160,7 +160,7 @@ class PostgresqlDatabase(Database):
 
     shared = True
 
-    def __init__(self, engine: AsyncEngine, urgent: AsyncEngine, url: str, *, alone: bool = False) -> None:
+    def __init__(self, engine: AsyncEngine, urgent: AsyncEngine, url: str, *, single_process: bool = False) -> None:
         super().__init__(engine)
         self._urgent = urgent
         self._reader, self._urgent_reader = (
@@ -170,7 +170,7 @@ class PostgresqlDatabase(Database):
         self._url = url
         self._name = uuid.uuid4().hex
         self._change_counter = 0
-        self._sees_all_changes = alone  # A single process needs no notifications.
+        self._sees_all_changes = single_process  # A single process needs no notifications.
         self._listener: asyncio.Task[None] | None = None
 
     def listen(self) -> None:
@@ -185,15 +185,15 @@ class PostgresqlDatabase(Database):
                 yield connection
 
     @asynccontextmanager
-    async def write(self, *, alone: bool = True, urgent: bool = False) -> AsyncIterator[AsyncConnection]:
+    async def write(self, *, exclusive: bool = True, urgent: bool = False) -> AsyncIterator[AsyncConnection]:
         engine = self._urgent if urgent else self._engine
         async with defer_pause():
             with _StoreErrors():
                 async with (
-                    active_timeout(STALL_TIMEOUT_S if alone else _TRANSACTION_TIMEOUT_S),
+                    active_timeout(STALL_TIMEOUT_S if exclusive else _TRANSACTION_TIMEOUT_S),
                     engine.begin() as connection,
                 ):
-                    await connection.exec_driver_sql(_WRITE if alone else _WRITE_ROWS, (self._name,))
+                    await connection.exec_driver_sql(_WRITE if exclusive else _WRITE_ROWS, (self._name,))
                     yield connection
             self._change_counter += 1
             await self._notify_waiters()
@@ -340,18 +340,18 @@ def _summarize_error(error: Exception) -> str:
 
 
 @contextmanager
-def open_transaction(url: str, *, alone: bool = False) -> Iterator[Connection]:
+def open_transaction(url: str, *, exclusive: bool = False) -> Iterator[Connection]:
     """Open a long transaction with a consistent view of the data, for use by `store.copying`.
 
-    If `alone` is true, the transaction can write, and other Shardlift processes are locked out. In that case, BusyError
-    is raised if another Shardlift process is already connected.
+    If `exclusive` is true, the transaction can write, and other Shardlift processes are locked out. In that case,
+    BusyError is raised if another Shardlift process is already connected.
     """
     migrate(url)
     engine = create_engine("postgresql+psycopg://", creator=lambda: _connect_sync(url), poolclass=NullPool)
     options = {"isolation_level": "REPEATABLE READ"}
     with _StoreErrors(), engine.connect().execution_options(**options) as connection, connection.begin():
         connection.exec_driver_sql("SET LOCAL idle_in_transaction_session_timeout = 0")
-        if alone:
+        if exclusive:
             # Every process reads this table at startup, so new ones wait until this transaction ends.
             connection.exec_driver_sql("LOCK TABLE alembic_version")
             _require_no_other_clients(connection)
@@ -361,7 +361,7 @@ def open_transaction(url: str, *, alone: bool = False) -> Iterator[Connection]:
 @contextmanager
 def populate_database(url: str) -> Iterator[Connection]:
     """Open a transaction for populating an empty database. Raises UsageError if it is not empty."""
-    with open_transaction(url, alone=True) as connection:
+    with open_transaction(url, exclusive=True) as connection:
         for table in metadata.sorted_tables:
             # A new database already has seed rows in `audit_chain`.
             if table is not audit_chain and connection.execute(select(table).limit(1)).first() is not None:
@@ -385,7 +385,7 @@ def export_and_retire(url: str, state_dir: Path) -> Iterator[Connection]:
 
     When the `with` block succeeds, a marker table is added so that `migrate` refuses to use this database.
     """
-    with open_transaction(url, alone=True) as connection:
+    with open_transaction(url, exclusive=True) as connection:
         yield connection
         connection.exec_driver_sql("CREATE TABLE copied_to_sqlite (home text)")
         connection.exec_driver_sql(
@@ -468,7 +468,7 @@ def connect(url: str, opener: Callable[[], Awaitable[Any]] | None = None) -> Pos
         return pooled
 
     return PostgresqlDatabase(
-        create_pooled_engine(_POOL), create_pooled_engine(_URGENT_POOL), url, alone=opener is not None
+        create_pooled_engine(_POOL), create_pooled_engine(_URGENT_POOL), url, single_process=opener is not None
     )
 
 

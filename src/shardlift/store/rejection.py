@@ -28,7 +28,7 @@ async def request_rejection(database: Database, task_id: str) -> bool:
 
 
 class RejectionJournal(RecoveryJournal):
-    """A journal with the additional writes needed to reject a canary."""
+    """A task journal that also records the rejection of a canary."""
 
     async def reject(self, rejection: Task, message: str) -> bool:
         """Mark the upgrade as permanently FAILED and store the rejection task.

@@ -77,7 +77,7 @@ class SavedIndexJournal(Journal):
         packed = base64.b64encode(zlib.compress(text.encode())).decode()
         row = {column.name: value for column, value in zip(_KEY_COLUMNS, key, strict=True)}
         # An exclusive transaction, so that a master key rotation cannot miss this row.
-        async with self._open_fenced_transaction(alone=True) as connection:
+        async with self._open_fenced_transaction(exclusive=True) as connection:
             self._encryption.prepare(await connection.run_sync(load_used_key_ids))
             encrypted = self._encryption.encrypt(packed, _format_row_label(key))
             await connection.execute(delete(table).where(_filter_key(key)))

@@ -69,8 +69,8 @@ class SqliteDatabase(Database):
                 yield connection
 
     @asynccontextmanager
-    async def write(self, *, alone: bool = True, urgent: bool = False) -> AsyncIterator[AsyncConnection]:
-        del alone, urgent  # In SQLite, every write is exclusive and urgent.
+    async def write(self, *, exclusive: bool = True, urgent: bool = False) -> AsyncIterator[AsyncConnection]:
+        del exclusive, urgent  # In SQLite, every write is exclusive and urgent.
         until_s = asyncio.get_running_loop().time() + STALL_TIMEOUT_S
         with _StoreErrors():
             async with self._write_lock, self._engine.connect() as plain:
@@ -235,20 +235,20 @@ def copy_if_outdated(path: Path, to: Path) -> bool:
 
 
 @contextmanager
-def open_transaction(path: Path, *, alone: bool = False) -> Iterator[Connection]:
+def open_transaction(path: Path, *, exclusive: bool = False) -> Iterator[Connection]:
     """Open a long transaction that gives `store.copying` a consistent view of the data.
 
-    If `alone` is set, the transaction is writable and locks the database exclusively. In that case, StoreError is
+    If `exclusive` is set, the transaction is writable and locks the database exclusively. In that case, StoreError is
     raised if another process has the database open.
     """
     engine = create_engine(URL.create("sqlite", database=str(path)), poolclass=NullPool)
-    if alone:
+    if exclusive:
         event.listen(engine, "connect", _enable_exclusive_locking)
     event.listen(engine, "connect", _on_connect)
     event.listen(engine, "begin", _on_begin)
     with _StoreErrors():
         migrate(path)
-        with engine.connect().execution_options(**{_WRITE: alone}) as connection, connection.begin():
+        with engine.connect().execution_options(**{_WRITE: exclusive}) as connection, connection.begin():
             yield connection
 
 
@@ -264,7 +264,7 @@ def populate_database(path: Path) -> Iterator[Connection]:
         )
     with TemporaryDirectory(prefix="shardlift.", dir=path.parent) as directory:
         new = Path(directory) / path.name
-        with open_transaction(new, alone=True) as connection:
+        with open_transaction(new, exclusive=True) as connection:
             yield connection
         log = path.with_name(f"{path.name}-wal")
         if log.exists():  # A stale WAL from a lost database, which SQLite would apply to the new one.
@@ -280,7 +280,7 @@ def export_and_retire(path: Path) -> Iterator[Connection]:
     """
     with _StoreErrors():
         migrate_with_backup(path)
-    with open_transaction(path, alone=True) as connection:
+    with open_transaction(path, exclusive=True) as connection:
         yield connection
     retire_database(path, datetime.now(UTC))
 
@@ -297,16 +297,18 @@ def connect(path: Path, opener: Callable[[], SynchronousConnection] | None = Non
 
 
 @asynccontextmanager
-async def open_database(path: Path, *, served: bool = False, alone: bool = False) -> AsyncIterator[SqliteDatabase]:
+async def open_database(
+    path: Path, *, is_server: bool = False, in_memory: bool = False
+) -> AsyncIterator[SqliteDatabase]:
     """Open the database at `path`, creating or migrating it if necessary. Only its owner can read the file.
 
-    `served`: this process is the state directory's server (see `sqlite_schema.migrate_with_backup`).
-    `alone`: the file is in memory and no other process uses it, so statements never block. They then run on the event
-    loop thread, which is much faster than a worker thread.
+    `is_server`: this process is the state directory's server (see `sqlite_schema.migrate_with_backup`).
+    `in_memory`: the file is in memory and no other process uses it, so statements never block. They then run on the
+    event loop thread, which is much faster than a worker thread.
     """
     with _StoreErrors():
-        await asyncio.to_thread(migrate_with_backup, path, served=served)
-    database = connect(path, (lambda: SynchronousConnection(path, NullConnectionHooks())) if alone else None)
+        await asyncio.to_thread(migrate_with_backup, path, is_server=is_server)
+    database = connect(path, (lambda: SynchronousConnection(path, NullConnectionHooks())) if in_memory else None)
     try:
         yield database
     finally:

@@ -53,19 +53,19 @@ def migrate(path: Path) -> None:
 
     Raises StoreError if the schema is from a newer version, or if the file system does not support locks.
     """
-    _migrate_under_lock(path, keep=False, alone=False)
+    _migrate_under_lock(path, keep=False, exclusive=False)
 
 
-def migrate_with_backup(path: Path, *, served: bool = False) -> None:
+def migrate_with_backup(path: Path, *, is_server: bool = False) -> None:
     """Create the database, or back it up and migrate its schema.
 
-    Set `served` if this process is the state directory's server. If it is not set and another process is using the
+    Set `is_server` if this process is the state directory's server. If it is not set and another process is using the
     database, BusyError is raised. The errors of `migrate` also apply.
     """
-    _migrate_under_lock(path, keep=True, alone=not served)
+    _migrate_under_lock(path, keep=True, exclusive=not is_server)
 
 
-def _migrate_under_lock(path: Path, *, keep: bool, alone: bool) -> None:
+def _migrate_under_lock(path: Path, *, keep: bool, exclusive: bool) -> None:
     with suppress(sqlite3.OperationalError):  # Locked, probably by a concurrent migration.
         if _is_current(path):
             return
@@ -73,7 +73,7 @@ def _migrate_under_lock(path: Path, *, keep: bool, alone: bool) -> None:
         with create_file_lock(path.with_suffix(".migrate.lock")).acquire(timeout=_MIGRATION_TIMEOUT_S):
             if _is_current(path):  # Another process migrated it in the meantime.
                 return
-            backup = _create_migration_backup(path, alone=alone) if keep and has_outdated_schema(path) else None
+            backup = _create_migration_backup(path, exclusive=exclusive) if keep and has_outdated_schema(path) else None
             if not path.exists():
                 path.touch(mode=PRIVATE_FILE_MODE)  # SQLite would create it readable by other users.
             _run_migrations(path)
@@ -135,14 +135,14 @@ def _read_schema_state(path: Path) -> tuple[str, str]:
 # Pre-migration backups
 
 
-def copy_database(path: Path, to: Path, *, alone: bool = False) -> None:
+def copy_database(path: Path, to: Path, *, exclusive: bool = False) -> None:
     """Write a consistent copy of the database to a new file that only its owner can read.
 
-    With `alone`, raises BusyError if another process is using the database.
+    With `exclusive`, raises BusyError if another process is using the database.
     """
     to.touch(mode=PRIVATE_FILE_MODE, exist_ok=False)
     with closing(sqlite3.connect(path, timeout=_EXCLUSIVE_TIMEOUT_S, isolation_level=None)) as connection:
-        if alone:
+        if exclusive:
             _acquire_exclusive_lock(connection, path)
         connection.execute("VACUUM INTO ?", (str(to),))
     descriptor = os.open(to, os.O_RDONLY)  # SQLite does not flush the copy to disk.
@@ -173,12 +173,12 @@ def _acquire_exclusive_lock(connection: sqlite3.Connection, path: Path) -> None:
         ) from None
 
 
-def _create_migration_backup(path: Path, *, alone: bool) -> Path:
+def _create_migration_backup(path: Path, *, exclusive: bool) -> Path:
     """Atomically create a backup next to the database, and return its path."""
     backup = path.with_name(f"{path.name}.before-{schema.get_latest_revision()}")
     with TemporaryDirectory(prefix="shardlift.", dir=path.parent) as directory:
         new = Path(directory) / path.name
-        copy_database(path, new, alone=alone)
+        copy_database(path, new, exclusive=exclusive)
         rename_durably(new, backup)
     return backup
 

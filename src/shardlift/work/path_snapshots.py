@@ -32,7 +32,7 @@ async def take_initial_snapshot(ctx: JobContext, job: Job) -> Wait | None:
 
 async def finish_hop_snapshot(ctx: JobContext, job: Job) -> Wait | None:
     """Wait for the snapshot that `start_missing_snapshot` has started for the next hop, if any."""
-    if not _needs_hop_snapshots(job) or (image := ctx.find_next_image(job)) is None:
+    if not _needs_snapshot_before_each_hop(job) or (image := ctx.find_next_image(job)) is None:
         return None
     existing = await _list_existing_snapshots(ctx, job)
     return await _ensure_snapshot(ctx, existing[-1], image) if existing else None
@@ -45,7 +45,7 @@ async def start_missing_snapshot(ctx: JobContext, job: Job, image: Image, refusa
     """
     findings = refusal.findings if isinstance(refusal, RefusedError) else ()
     blocking = {finding.rule for finding in findings if finding.severity is Severity.BLOCK}
-    if not (_needs_hop_snapshots(job) and blocking and blocking <= _SNAPSHOT_RULES):
+    if not (_needs_snapshot_before_each_hop(job) and blocking and blocking <= _SNAPSHOT_RULES):
         return None
     existing = await _list_existing_snapshots(ctx, job)
     name = next((candidate for candidate in _list_snapshot_names(job) if candidate not in existing), None)
@@ -58,7 +58,7 @@ async def start_missing_snapshot(ctx: JobContext, job: Job, image: Image, refusa
     )
 
 
-def _needs_hop_snapshots(job: Job) -> bool:
+def _needs_snapshot_before_each_hop(job: Job) -> bool:
     request = job.request
     return request.snapshot and (request.backup_check or request.policy.downtime)
 

@@ -44,7 +44,7 @@ async def test_timeouts_do_not_expire_during_cpu_starvation(fast_home, stalls):
     stalls.each_s = _STALL_S
     settings = Settings(home=fast_home)
     backend = open_backend(settings, in_memory=True)
-    async with open_service(settings, backend=backend, alone=True) as service:
+    async with open_service(settings, backend=backend, in_memory=True) as service:
         project = await service.create_project("p")
         groups = (NodeGroup(InstanceType.ESS, 3),)
         request = CreateClusterRequest(

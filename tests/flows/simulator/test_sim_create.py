@@ -61,7 +61,7 @@ class SimClusterFactory:
 def factory() -> Iterator[SimClusterFactory]:
     with create_temp_state_dir() as state_dir, asyncio.Runner() as runner:
         given_settings = Settings(home=state_dir)
-        opened = open_service(given_settings, backend=open_backend(given_settings, in_memory=True), alone=True)
+        opened = open_service(given_settings, backend=open_backend(given_settings, in_memory=True), in_memory=True)
         service = runner.run(opened.__aenter__())
         try:
             yield SimClusterFactory(runner, service, runner.run(service.create_project("p")).project_id)

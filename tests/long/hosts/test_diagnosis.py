@@ -162,7 +162,7 @@ def test_outdated_plugin_is_replaced_if_version_must_stay(rack, fast_home):
     assert_recovered(node, "3.4.0")
 
 
-def test_rpm_package_goes_back(rack, fast_home):
+def test_rpm_package_goes_back_to_previous_version(rack, fast_home):
     node = PackageNode(rack, fast_home, "elasticsearch", "rpm")
     node.create("8.19.0", f"{_NO_X_PACK}cluster.routing.allocation.disk.watermark.enable_for_single_data_node: true\n")
     start_with_documents(node)

@@ -246,7 +246,7 @@ def _run_server_thread(state_dir: Path) -> Iterator[RunningServer]:
         )
         clock: Clock = FastClock(_SPEED)
         backend = _Backend()
-        async with open_service(settings, backend=backend, clock=clock, role="test", alone=True) as service:
+        async with open_service(settings, backend=backend, clock=clock, role="test", in_memory=True) as service:
             runner = Runner(service.store, service.leases, backend=backend, settings=settings, clock=clock)
             credentials, other = await service.create_project("mine"), await service.create_project("other")
             async with serve_in_event_loop(create_app(service)) as url, asyncio.TaskGroup() as group:

@@ -48,7 +48,7 @@ def today(tool: Any) -> Interface:
     apps: list[LocalConnection] = []
 
     def run_command(words: Sequence[str]) -> int:
-        apps[:] = apps or [LocalConnection(Session().state_dir, alone=True)]
+        apps[:] = apps or [LocalConnection(Session().state_dir, in_process_only=True)]
         return run(words, PersistentSession(apps[0]))
 
     try:

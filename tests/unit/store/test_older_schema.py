@@ -75,7 +75,7 @@ def test_migration_is_refused_while_older_process_uses_database(shardlift: Shard
 def test_server_migrates_even_if_older_command_is_running(old_home: Path) -> None:
     """A forgotten `task watch` must not keep a new server from starting, which would block all upgrades."""
     with _simulate_older_process(old_home):
-        migrate_with_backup(old_home / "shardlift.db", served=True)
+        migrate_with_backup(old_home / "shardlift.db", is_server=True)
     assert _read_schema_version(old_home / "shardlift.db") == schema.get_latest_revision()
 
 

@@ -62,7 +62,7 @@ def add(
         "delay_s": delay and parse_value(parse_duration, delay, "--delay"),
         "cut": cut or None,
     }
-    added = get_api_client(context, alone=True).post("faults", body=request_body)
+    added = get_api_client(context, in_process_only=True).post("faults", body=request_body)
     if as_json:
         print_json(added)
         return
@@ -73,7 +73,7 @@ def add(
 @app.command("list")
 def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
     """List the active faults."""
-    _print_faults(get_api_client(context, alone=True).get("faults", cluster=cluster), as_json=as_json)
+    _print_faults(get_api_client(context, in_process_only=True).get("faults", cluster=cluster), as_json=as_json)
 
 
 @app.command("clear")
@@ -90,7 +90,9 @@ def clear(
         raise UsageError(
             "specify a fault ID, or --all", field="fault", value=fault, remedy="`shardlift fault list` shows the IDs"
         )
-    cleared = get_api_client(context, alone=True).delete("faults", *([fault] if fault else []), cluster=cluster)
+    cleared = get_api_client(context, in_process_only=True).delete(
+        "faults", *([fault] if fault else []), cluster=cluster
+    )
     if not as_json:
         print_notice(f"cleared {pluralize(cleared['total'], 'fault')}")
     _print_faults(cleared, as_json=as_json)

@@ -37,14 +37,14 @@ class LocalConnection:
     """A connection to the state directory's server that falls back to handling requests in-process.
 
     The fallback is used when no server is running. It is permanent, because this process may then hold a cluster lease.
-    If `alone` is true, requests are always handled in-process.
+    If `in_process_only` is true, requests are always handled in-process.
     """
 
     name = "the local server"
 
-    def __init__(self, directory: Path, *, alone: bool = False) -> None:
+    def __init__(self, directory: Path, *, in_process_only: bool = False) -> None:
         self._state_dir = directory
-        self._alone = alone
+        self._in_process_only = in_process_only
         self._embedded: InProcessConnection | None = None
         self._cluster: tuple[str, Collection[JobKind]] | None = None
 
@@ -63,7 +63,7 @@ class LocalConnection:
         return self._select_connection().send_with_progress(path, body, meanwhile)
 
     def _select_connection(self) -> ApiConnection:
-        server = None if self._alone or self._embedded is not None else find_local_server(self._state_dir)
+        server = None if self._in_process_only or self._embedded is not None else find_local_server(self._state_dir)
         return server or self._connect_in_process()
 
     def sleep(self, seconds: float) -> None:
@@ -135,12 +135,14 @@ class Session:
         configured = os.environ.get("SHARDLIFT_HOME")
         return resolve_state_dir(configured) if configured else get_default_state_dir()
 
-    def get_client(self, *, alone: bool = False) -> NativeApiClient:
+    def get_client(self, *, in_process_only: bool = False) -> NativeApiClient:
         """Return an API client for --url or the state directory. Raises UsageError if the URL has no token."""
         if self._application is None:
             _warn_about_unknown_variables()
             self._application = (
-                LocalConnection(self.state_dir, alone=alone) if self.url is None else self._connect_to_server(self.url)
+                LocalConnection(self.state_dir, in_process_only=in_process_only)
+                if self.url is None
+                else self._connect_to_server(self.url)
             )
         return NativeApiClient(self._application, self.deadline)
 
@@ -226,9 +228,9 @@ def get_cli_session(context: typer.Context) -> Session:
     return session
 
 
-def get_api_client(context: typer.Context, *, alone: bool = False) -> NativeApiClient:
+def get_api_client(context: typer.Context, *, in_process_only: bool = False) -> NativeApiClient:
     """Return the API client of the current CLI session."""
-    return get_cli_session(context).get_client(alone=alone)
+    return get_cli_session(context).get_client(in_process_only=in_process_only)
 
 
 def reject_url_option(context: typer.Context) -> None:

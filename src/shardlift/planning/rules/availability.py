@@ -290,18 +290,18 @@ def writes_go_on(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def report_last_started_copies(
-    node: str, alone: list[str], indices: Iterable[ObservedIndex] = (), other: str = ""
+    node: str, shards: list[str], indices: Iterable[ObservedIndex] = (), other: str = ""
 ) -> Finding:
     """Build the `last_started_copy` finding for shards whose only started copy is on this node.
 
     The remedy includes a request that sets the replica count to one. It omits indices that already have replicas
     configured, because the request could only lower their count.
 
-    `alone`: the shards, each formatted as `index[number]`.
+    Each of `shards` is formatted as `index[number]`.
     `indices`: the indices known to exist.
     `other`: an alternative to append to the remedy.
     """
-    names = {shard.rpartition("[")[0] for shard in alone}
+    names = {shard.rpartition("[")[0] for shard in shards}
     bare = sorted(
         (index for index in indices if index.name in names and not index.replicas), key=lambda index: index.name
     )
@@ -314,8 +314,8 @@ def report_last_started_copies(
     ]
     return blocks(
         node,
-        reason=f"{pluralize(len(alone), 'shard has', 'shards have')} no other started copy",
-        evidence=format_names(alone),
+        reason=f"{pluralize(len(shards), 'shard has', 'shards have')} no other started copy",
+        evidence=format_names(shards),
         remedy=advise(
             "{}, and wait for green", join_remedies(" and ", requests) or "give each of them a replica on another node"
         )

@@ -115,7 +115,7 @@ def _copy_outdated_database(settings: Settings, copy: Path) -> int | None:
         return None
     test_copy = copy.with_name("tried.db")
     shutil.copyfile(copy, test_copy)
-    with sqlite.open_transaction(test_copy, alone=True) as connection:
+    with sqlite.open_transaction(test_copy, exclusive=True) as connection:
         Encryption(settings.master_key_path).prepare(load_used_key_ids(connection))
         return count_rows(connection)
 
@@ -129,7 +129,7 @@ def restore_backup(settings: Settings, file: IO[bytes]) -> RestoredBackup:
     with hold_server_lock(settings.home), TemporaryDirectory(prefix="shardlift.", dir=settings.home) as directory:
         copy = Path(directory) / _DATABASE
         texts = _unpack_backup(file, copy)
-        with sqlite.open_transaction(copy, alone=True) as source, _create_database(settings) as target:
+        with sqlite.open_transaction(copy, exclusive=True) as source, _create_database(settings) as target:
             rows = copy_rows(source, target)
             # The database is committed last, so that the restore can be repeated after a crash.
             _write_if_missing(settings.master_key_path, texts[_KEY])

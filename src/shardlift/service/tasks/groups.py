@@ -78,27 +78,27 @@ def list_warnings(checks: Sequence[GroupMemberCheck]) -> tuple[Finding, ...]:
     )
 
 
-def make_group_error(blocked: Sequence[GroupMemberCheck], *, alone: bool) -> ShardliftError:
+def make_group_error(blocked: Sequence[GroupMemberCheck], *, single_cluster: bool) -> ShardliftError:
     """Build the error that explains why an upgrade group cannot start.
 
-    `alone` is true if the group has only one cluster. Otherwise, each message includes its cluster's name.
+    `single_cluster` is true if the group has only one cluster. Otherwise, each message includes its cluster's name.
     """
     for member in blocked:
         if member.error is not None and not member.blocking:
-            if not alone:
+            if not single_cluster:
                 member.error.message = (
                     f"no upgrade was started, because of {member.cluster.name}: {member.error.message}"
                 )
             return member.error
     findings = tuple(
-        finding if alone else _add_cluster_name(check.cluster, finding)
+        finding if single_cluster else _add_cluster_name(check.cluster, finding)
         for check in blocked
         for finding in check.blocking
     )
     names = ", ".join(check.cluster.name for check in blocked)
     return RefusedError(
         f"cluster {names} cannot be upgraded now"
-        if alone
+        if single_cluster
         else f"no upgrade was started, because {names} cannot be upgraded now",
         findings,
         remedy="; ".join(dict.fromkeys(finding.remedy for finding in findings)),

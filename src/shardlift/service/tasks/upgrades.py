@@ -218,7 +218,7 @@ class Upgrades:
         results = await self._check_group(requests, lambda _done: None, starting=True)
         if blocked := [result for result in results if not result.is_ready]:
             _audit_start(blocked[0].cluster, UpgradeKind.GROUP)
-            raise make_group_error(blocked, alone=len(results) == 1)
+            raise make_group_error(blocked, single_cluster=len(results) == 1)
         checks = {result.cluster.name: result.hops[0].check for result in results}
         return StartedUpgrade(None, await self.enqueue(requests), list_warnings(results), checks)
 
