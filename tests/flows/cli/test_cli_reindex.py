@@ -27,16 +27,15 @@ def backdate_indices_on_disk(state_dir: Path) -> None:
     file.write_text(file.read_text().replace('"created_on":"2.19.4"', '"created_on":"1.3.20"'))
 
 
-def test_reindex_shows_plan_and_rebuilds_after_confirmation(books, fast_home: Path) -> None:
+def test_reindex_shows_plan_and_rebuilds_after_confirmation(books, fast_home: Path, wording) -> None:
     target = ("--for", "opensearch:3.4.0")
-    assert "can open all indices" in books("reindex", "books", *target)[2]
+    assert books("reindex", "books", *target)[2] == wording(name="nothing_to_rebuild")
     backdate_indices_on_disk(fast_home)
     code, out, err = books("check", "books", "--to", "opensearch:3.4.0")
     assert (code, " shardlift reindex books --for opensearch:3.4.0\n" in out) == (3, True), err
     code, out, err = books("reindex", "books", *target)
     assert (code, "rebuilt-2-index-1" in out) == (2, True), err
-    assert "confirmation is required, because this deletes 5 old indices" in err
-    assert "Not in any snapshot: index-1, index-2, index-3, index-4, index-5." in " ".join(err.split())
+    assert " ".join(err.split()) == wording(name="unconfirmed")
     assert books("snapshot", "create", "books")[0] == 0
     code, plan, _ = books("reindex", "books", *target, "--check", "--json")
     assert (code, plan["done"], len(plan["rebuilds"]), plan["not_in_snapshot"]) == (0, False, 5, [])
@@ -104,7 +103,7 @@ async def test_failed_rebuild_removes_write_block_when_cluster_recovers(lab: Sim
 
 
 @pytest.mark.lab(images=(ES_8, ES_9), runs=ES_8)
-async def test_only_write_blocked_index_is_rebuilt_after_backup_restore(lab: SimulationLab) -> None:
+async def test_only_write_blocked_index_is_rebuilt_after_backup_restore(lab: SimulationLab, wording) -> None:
     operation_id = await crash_during_rebuild(lab)
     async with lab.service.store.database.write() as connection:
         await connection.run_sync(pause_restored_tasks, lab.clock.now())
@@ -119,19 +118,20 @@ async def test_only_write_blocked_index_is_rebuilt_after_backup_restore(lab: Sim
         await wait_for_operation(lab, (await lab.service.rebuilder.start(lab.cluster, ES_9)).id)
         is OperationStatus.SUCCESS
     )
-    with pytest.raises(RefusedError, match="no index to rebuild"):
+    with pytest.raises(RefusedError) as refused:
         await lab.service.rebuilder.start(lab.cluster, ES_9)
+    assert refused.value.message == wording
 
 
 @pytest.mark.lab(images=(ES_8, ES_9), runs=ES_8)
-async def test_aborted_rebuild_leaves_all_indices_writable(lab: SimulationLab) -> None:
+async def test_aborted_rebuild_leaves_all_indices_writable(lab: SimulationLab, wording) -> None:
     backdate_indices(lab)
     operation = await lab.service.rebuilder.start(lab.cluster, ES_9)
     async with lab.run_background_worker():
         while lab.world.indices["index-0"].is_writable:
             await lab.clock.sleep(0.1)
         ended = await lab.service.operations.abort(operation.id)
-    assert "an operator aborted" in str(ended.error)
+    assert str(ended.error) == wording
     assert {*lab.world.indices} == {"index-0", "index-1"}
     assert all(index.is_writable for index in lab.world.indices.values())
 
@@ -145,10 +145,10 @@ async def test_rebuild_is_rejected_while_task_is_running(lab: SimulationLab) -> 
 
 
 @pytest.mark.lab(images=(ES_7, ES_8, ES_9), runs=ES_7)
-async def test_rebuild_for_distant_version_requires_intermediate_upgrade(lab: SimulationLab) -> None:
-    with pytest.raises(RefusedError, match="could not open the new indices") as refused:
+async def test_rebuild_for_distant_version_requires_intermediate_upgrade(lab: SimulationLab, wording) -> None:
+    with pytest.raises(RefusedError) as refused:
         await lab.service.rebuilder.start(lab.cluster, ES_9)
-    assert "upgrade to an intermediate version first" in (refused.value.remedy or "")
+    assert [refused.value.message, refused.value.remedy] == wording
 
 
 @pytest.mark.parametrize(("status", "again"), [(403, False), (503, True), (None, True)])

@@ -101,21 +101,19 @@ def test_index_that_cannot_be_rebuilt_gets_remedy(change: dict, body: dict, reas
     assert remedy in result.findings[0].remedy
 
 
-def test_rebuild_requires_primary_disk_space_and_valid_name() -> None:
+def test_rebuild_requires_primary_disk_space_and_valid_name(wording) -> None:
     lost = (make_shard_copy(None, primary=True), make_shard_copy(NAMES[0], primary=False))
-    assert "primary" in make_plan(make_observed_index(**OLD), shards=lost).findings[0].reason
-    assert (
-        "not enough disk space"
-        in make_plan(make_observed_index(**OLD), nodes=make_nodes(disk_available_bytes=1_501)).findings[0].reason
-    )
-    assert "too long" in make_plan(make_observed_index("b" * 250, **OLD)).findings[0].reason
+    full = make_nodes(disk_available_bytes=1_501)
+    assert make_plan(make_observed_index(**OLD), shards=lost).findings[0].reason == wording(name="lost_primary")
+    assert make_plan(make_observed_index(**OLD), nodes=full).findings[0].reason == wording(name="full_disk")
+    assert make_plan(make_observed_index("b" * 250, **OLD)).findings[0].reason == wording(name="long_name")
 
 
-def test_opensearch_cannot_replace_data_stream_backing_index() -> None:
+def test_opensearch_cannot_replace_data_stream_backing_index(wording) -> None:
     old = make_observed_index(created_on=Version(1, 3, 20))
     observed = make_observation(indices=(old,), nodes=make_nodes("2.19.4", EngineKind.OPENSEARCH))
     result = plan_rebuilds(observed, make_sim_image("3.4.0"), {"books": IndexBody("books", data_stream="logs")})
-    assert "cannot replace a backing index of a data stream" in result.findings[0].reason
+    assert result.findings[0].reason == wording
 
 
 def test_rebuild_requires_recent_enough_cluster_version() -> None:

@@ -82,10 +82,11 @@ async def test_rebuild_is_refused_if_account_may_have_read_filters(lab: Simulati
     assert_indices_unchanged(lab)
 
 
-async def test_old_index_is_kept_if_it_has_hidden_documents(lab: SimulationLab) -> None:
+async def test_old_index_is_kept_if_it_has_hidden_documents(lab: SimulationLab, wording) -> None:
     rebuilder, _ = make_restricted_rebuilder(lab, ReadFilters(), hidden=900)
-    with pytest.raises(ShardliftError, match="was not deleted"):
+    with pytest.raises(ShardliftError) as raised:
         await rebuilder.rebuild_index(REBUILD)
+    assert raised.value.message == wording
     assert_indices_unchanged(lab)
 
 

@@ -204,15 +204,16 @@ async def test_existing_write_block_is_preserved(lab: SimulationLab) -> None:
     assert lab.world.indices["rebuilt-8-index-1"].is_writable
 
 
-async def test_existing_index_with_target_name_is_not_overwritten(lab: SimulationLab) -> None:
+async def test_existing_index_with_target_name_is_not_overwritten(lab: SimulationLab, wording) -> None:
     make_indices_outdated(lab)
     await lab.service.backend.open_engine(lab.cluster).indices.create(IndexBody("rebuilt-8-index-0"))
-    with pytest.raises(RefusedError, match="which is already in use"):
+    with pytest.raises(RefusedError) as raised:
         await rebuild_indices(lab)
+    assert raised.value.message == wording
     assert {"index-0", "rebuilt-8-index-0"} <= {*lab.world.indices}
 
 
-async def test_incomplete_reindex_raises_error(lab: SimulationLab) -> None:
+async def test_incomplete_reindex_raises_error(lab: SimulationLab, wording) -> None:
     make_indices_outdated(lab)
 
     def drop_reindex_task(when: str, what: str, _where: str) -> None:
@@ -220,8 +221,9 @@ async def test_incomplete_reindex_raises_error(lab: SimulationLab) -> None:
             lab.world.reindexing.clear()
 
     lab.fault = drop_reindex_task
-    with pytest.raises(ShardliftError, match=r"has 0 documents instead of \d+: the engine has lost the task"):
+    with pytest.raises(ShardliftError) as raised:
         await rebuild_indices(lab)
+    assert raised.value.message == wording
     assert all(index.is_writable for index in lab.world.indices.values())
 
 
