@@ -33,7 +33,7 @@ from rich.table import Table
 
 from shardlift.demo.client import ClusterClient
 from shardlift.demo.probe import Probe
-from shardlift.demo.verification import verify_probe
+from shardlift.demo.verification import verify_probe_writes
 from shardlift.model import SubStep
 from tests.support.engine.secured import ADMIN, UPGRADE_ACCOUNT
 from tests.support.real_hosts.books import HOSTS, BooksCluster, open_books_cluster
@@ -187,7 +187,7 @@ async def measure_upgrade(books: BooksCluster, dataset: Dataset, command: list[s
         await running
         if code != 0:
             raise RuntimeError(f"the upgrade ended with exit code {code}")
-        verified = await verify_probe(client, urls, probe)
+        verified = await verify_probe_writes(client, urls, probe)
     tallies = probe.writes, probe.searches
     return UpgradeMeasurement(
         wall_s=wall_s,

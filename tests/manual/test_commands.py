@@ -29,7 +29,7 @@ def test_unexpected_exit_code_fails_documentation_script(tmp_path: Path, fast_ho
         assert run_script(build_page_script(page), tmp_path, fast_home)[0] == code
 
 
-def test_practice_commands_never_name_real_clusters() -> None:
+def test_runnable_doc_examples_never_use_names_of_adopted_clusters() -> None:
     """If `cluster create` is refused, a shell still runs the remaining lines of a pasted block."""
     adopted = {name for page in PAGES for name in re.findall(r"cluster adopt ([a-z]\S*)", page.read_text("utf-8"))}
     assert adopted

@@ -134,7 +134,7 @@ class KeyService:
     async def list(self, project_id: str | None = None) -> tuple[KeyRow, ...]:
         """Return the keys without secrets, oldest first."""
         now = self._clock.now()
-        return tuple(_clear_expired_overlap(row, now) for row in await self._store.list(project_id))
+        return tuple(_clear_expired_grace_period(row, now) for row in await self._store.list(project_id))
 
     @needs_permission(Permission.MANAGE_PROJECTS)
     async def rotate(self, ak: str, overlap_s: int = OVERLAP_DEFAULT_S, project_id: str | None = None) -> Credentials:
@@ -257,7 +257,7 @@ class KeyService:
 
     async def _write_last_used(self, ak: str) -> None:
         try:
-            await self._store.record_use(ak, self._clock.now(), _LAST_USED_INTERVAL)
+            await self._store.update_last_used_time(ak, self._clock.now(), _LAST_USED_INTERVAL)
         except ShardliftError as error:
             # This only leaves `last_used_at` stale, so it must not fail a request.
             _log.warning("last_use_not_noted", error=error.message)
@@ -271,6 +271,6 @@ def _build_credentials(project_id: str, project: str, new: NewSecrets) -> Creden
     return Credentials(url="", project_id=project_id, project=project, ak=new.ak, sk=new.sk, token=new.token)
 
 
-def _clear_expired_overlap(row: KeyRow, now: datetime) -> KeyRow:
+def _clear_expired_grace_period(row: KeyRow, now: datetime) -> KeyRow:
     expired = row.previous_until is not None and row.previous_until <= now
     return replace(row, previous_until=None) if expired else row

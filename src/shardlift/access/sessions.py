@@ -167,7 +167,7 @@ class SessionService:
         return await self._issue_token(user, kind, SHARED_LINK_TTL_S if shared else LINK_TTL_S)
 
     @needs_permission(Permission.SIGN_IN)
-    async def find_link_user(self, link: str) -> SessionUser | None:
+    async def find_user_by_sign_in_link(self, link: str) -> SessionUser | None:
         """Return the user that a link signs in as, or None if the link is invalid."""
         row = await self._store.find(hash_token(link), self._clock.now())
         return _build_user(row) if row is not None and row.kind in _SESSION_KINDS else None

@@ -23,7 +23,7 @@ _TYPES = {"started": "info", "finished": "success", "failed": "failure"}
 _log = structlog.get_logger(__name__)
 
 
-def open_receivers(setting: str) -> tuple[Apprise, ...]:
+def create_apprise_receivers(setting: str) -> tuple[Apprise, ...]:
     """Return a receiver for each Apprise URL in the setting, or in the file that the setting points to.
 
     Raises UsageError. Error messages never include a URL, because the URLs contain secrets.

@@ -58,7 +58,7 @@ async def build_loops(service: Service, runner: Runner, wanted: Loops) -> dict[s
     if Loops.SCAN in wanted:
         site_loops.append(service.rebuilder.resume_orphaned_rebuilds)
         if service.store.database.shared:
-            loops["earlier paths"] = partial(_take_over_routes, service)
+            loops["earlier paths"] = partial(_import_legacy_upgrade_paths, service)
     if Loops.RECORDS in wanted:
         # These modules are slow to import, and CLI commands do not need them.
         from shardlift.background.audit_export import AuditExporter  # noqa: PLC0415
@@ -117,7 +117,7 @@ def import_slow_libraries() -> None:
     resources.files("shardlift")  # the first resource lookup also triggers imports
 
 
-async def _take_over_routes(service: Service) -> None:
+async def _import_legacy_upgrade_paths(service: Service) -> None:
     while True:  # an older server may join at any time
         await JobStore(service.store.database).import_legacy_routes()
         await service.clock.sleep(_TAKEOVER_INTERVAL_S)

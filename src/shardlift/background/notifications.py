@@ -18,7 +18,7 @@ from urllib.parse import unquote, urlsplit
 import httpx
 import structlog
 
-from shardlift.background.apprise_channel import open_receivers, send_apprise_notification
+from shardlift.background.apprise_channel import create_apprise_receivers, send_apprise_notification
 from shardlift.background.traces import is_tracing_enabled, send_trace
 from shardlift.config.settings import Settings
 from shardlift.config.text_files import decode_text, read_file_or_stdin
@@ -65,7 +65,7 @@ def iter_task_events(task: Task, now: datetime, *, returned: bool = False) -> It
         if phase in _OPERATOR_WAITS:
             yield "waits", f"waits-{_OPERATOR_WAITS[phase]}-{len(task.completed)}-{task.execute_times}"
         elif (
-            phase in _ACTIVE_PHASES and _should_make_progress(task) and now - task.last_progress_at >= _STALL_THRESHOLD
+            phase in _ACTIVE_PHASES and _is_progress_expected(task) and now - task.last_progress_at >= _STALL_THRESHOLD
         ):
             yield "stalled", f"stalled-{task.last_progress_at.timestamp():.0f}"
     elif phase is Phase.FAILED or returned:
@@ -74,7 +74,7 @@ def iter_task_events(task: Task, now: datetime, *, returned: bool = False) -> It
         yield "finished", "finished"
 
 
-def _should_make_progress(task: Task) -> bool:
+def _is_progress_expected(task: Task) -> bool:
     """Return whether the task is expected to be making progress.
 
     This is false right after a long pause or a retry, when the next sub-step has not started yet.
@@ -105,7 +105,7 @@ class Notifier:
         self._service = service
         self._settings = settings = service.settings
         self._store = NoticeStore(service.store.database)
-        self._receivers = open_receivers(settings.notify_apprise) if settings.notify_apprise else ()
+        self._receivers = create_apprise_receivers(settings.notify_apprise) if settings.notify_apprise else ()
         targets = {
             "url": settings.notify_url,
             "mail": settings.notify_mail,
@@ -121,7 +121,7 @@ class Notifier:
         while True:
             try:
                 await self.queue_new_events()
-                await self.send_pending()
+                await self.send_pending_notifications()
             except ShardliftError as error:
                 _log.warning("notices_delayed", error=error.message)
             await self._service.clock.sleep(_POLL_INTERVAL_S)
@@ -153,7 +153,7 @@ class Notifier:
             await self._store.add(rows)
             await self._store.prune(now - _RETENTION)
 
-    async def send_pending(self) -> None:
+    async def send_pending_notifications(self) -> None:
         """Send all notifications that are due, to all channels in parallel."""
         await asyncio.gather(*map(self._send_to_channel, self.channels))
 

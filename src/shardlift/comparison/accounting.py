@@ -35,11 +35,11 @@ class ComparisonTracker:
     def add_cases(self, cases: Iterable[ComparisonCase], names: Collection[str]) -> None:
         for case in cases:
             if not has_baseline(case.old):
-                self._add_without_baseline(case, _describe_failure(case.query, case.old, "current version", names))
+                self._add_case_without_baseline(case, _describe_failure(case.query, case.old, "current version", names))
             elif not any(run.known for run in case.new.runs):
                 self.add_not_compared(case.query, _describe_failure(case.query, case.new, "target", names))
             elif case.seen or not case.query.is_validation_only:
-                self._add_compared(case)
+                self._add_compared_case(case)
 
     def add_not_compared(self, query: Query, reason: str) -> None:
         self.count_not_compared(query.source, 1)
@@ -76,7 +76,7 @@ class ComparisonTracker:
             return []
         return [f"Line {format_names(lines)} matched no document in the sandbox, so only the syntax was tested"]
 
-    def _add_without_baseline(self, case: ComparisonCase, reason: str) -> None:
+    def _add_case_without_baseline(self, case: ComparisonCase, reason: str) -> None:
         """Record a query that has no usable result on the current version.
 
         A generated query may use unsupported syntax or call a stored object incorrectly. If the engine rejects such a
@@ -88,7 +88,7 @@ class ComparisonTracker:
         if not (rejected and guessed):
             self.add_not_compared(query, reason)
 
-    def _add_compared(self, case: ComparisonCase) -> None:
+    def _add_compared_case(self, case: ComparisonCase) -> None:
         query = case.query
         counts = self._counts[case.query.source]
         self.compared[query.origin] += 1

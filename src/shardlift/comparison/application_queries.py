@@ -26,7 +26,7 @@ _ISO = "strict_date_optional_time"
 _Transform = Callable[[dict[str, Any]], dict[str, Any]]
 
 
-def make_repeatable(query: Query, now: datetime) -> Query:
+def make_query_repeatable(query: Query, now: datetime) -> Query:
     """Replace `now` in the query's ranges with a fixed time.
 
     The query is marked as volatile if it still depends on the time or on random values.
@@ -42,7 +42,7 @@ def make_repeatable(query: Query, now: datetime) -> Query:
     return replace(query, body=body, params=params, volatile=volatile)
 
 
-def compute_shape_key(query: Query) -> str:
+def compute_query_shape_key(query: Query) -> str:
     """Return a key for grouping queries that have the same structure.
 
     The key ignores values, pagination and digits in index names.

@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import Any
 
 from shardlift.comparison.fields import Field, list_leaf_fields, select_representative_fields
-from shardlift.comparison.index_selection import get_shape_settings
+from shardlift.comparison.index_selection import get_search_relevant_settings
 from shardlift.model.comparison import IndexMetadata, Origin, Query
 from shardlift.planning.restore.dependencies import flatten_dict
 
@@ -60,7 +60,7 @@ def generate_queries(index: IndexMetadata, hits: Hits, coverage: Coverage) -> li
     """Generate the queries for an index. `hits` are sample documents in search hit format."""
     sources = [hit["_source"] for hit in hits if "_source" in hit]
     fields = select_representative_fields(list_leaf_fields(index.mappings), sources)
-    settings = json.dumps(get_shape_settings(index), sort_keys=True)
+    settings = json.dumps(get_search_relevant_settings(index), sort_keys=True)
 
     def build_query(label: str, body: Body, field: str = "") -> Query:
         return Query(Origin.MADE, (index.name,), {"_source": False, **body}, label=label, field=field)

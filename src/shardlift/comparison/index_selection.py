@@ -94,7 +94,7 @@ def describe_capacity_problem(room: SandboxCapacity, settings: ClusterSettings) 
     return ""
 
 
-def is_private_index(index: ObservedIndex) -> bool:
+def is_internal_index(index: ObservedIndex) -> bool:
     """Return whether the index holds internal data of the engine or a plugin.
 
     OpenSearch marks few of these as system indices, but all their names start with a dot.
@@ -102,7 +102,7 @@ def is_private_index(index: ObservedIndex) -> bool:
     return is_system_index(index) or _get_logical_name(index.name).startswith(".")
 
 
-def get_shape_settings(index: IndexMetadata) -> dict[str, Any]:
+def get_search_relevant_settings(index: IndexMetadata) -> dict[str, Any]:
     """Return the index settings that affect query results."""
     return {key: value for key, value in index.settings.items() if key.startswith(_SHAPE_SETTINGS)}
 
@@ -125,7 +125,7 @@ class IndexCatalog:
     names: dict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
 
     def add(self, index: IndexMetadata) -> None:
-        settings = get_shape_settings(index)
+        settings = get_search_relevant_settings(index)
         mappings = {key: value for key, value in index.mappings.items() if key != "_meta"}
         self.shapes[index.name] = hashlib.sha256(json.dumps([settings, mappings], sort_keys=True).encode()).hexdigest()
         for name in (index.name, _get_logical_name(index.name), *index.aliases):
@@ -148,7 +148,7 @@ class IndexCatalog:
             for index in self.resolve_patterns(names)
         }
 
-    def resolve_to_copies(self, patterns: Sequence[str], copied: Collection[str]) -> tuple[str, ...]:
+    def resolve_to_copied_indices(self, patterns: Sequence[str], copied: Collection[str]) -> tuple[str, ...]:
         """Resolve index patterns to the indices that were copied to the sandbox.
 
         If a matching index was not copied, a copied index with the same mappings and search settings is used instead.
@@ -202,7 +202,7 @@ def select_indices(
     best = [max(names, key=rank_index) for names in groups.values()]
     left_out |= dict.fromkeys(matched.difference(best), "another index has the same shape")
     chosen: list[str] = []
-    for name in sorted(_interleave_series(best), key=lambda index: index not in queried):
+    for name in sorted(_interleave_index_series(best), key=lambda index: index not in queried):
         if len(chosen) < INDICES_MAX and room >= min(sizes[name], SAMPLE_BYTES):
             chosen.append(name)
             room -= min(sizes[name], SAMPLE_BYTES)
@@ -225,7 +225,7 @@ def describe_index_exclusion(index: ObservedIndex, patterns: Sequence[str] = ())
 
     `patterns` is the value of `--indices`.
     """
-    if is_private_index(index):
+    if is_internal_index(index):
         return "system indices are never copied"
     if index.name.startswith(_PLUGIN_LOGS) and not any(
         pattern != "*" and is_wildcard_match(index.name, pattern) for pattern in patterns
@@ -236,7 +236,7 @@ def describe_index_exclusion(index: ObservedIndex, patterns: Sequence[str] = ())
     return "it reads from a snapshot" if index.is_searchable_snapshot else ""
 
 
-def _interleave_series(names: Iterable[str]) -> list[str]:
+def _interleave_index_series(names: Iterable[str]) -> list[str]:
     """Order the indices round-robin across series such as `logs-*`, newest first.
 
     The daily indices of one series often have many different mappings. Without interleaving, they could use up the size

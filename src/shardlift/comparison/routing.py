@@ -8,7 +8,7 @@ from dataclasses import replace
 from datetime import datetime
 from functools import cache
 
-from shardlift.comparison.application_queries import compute_shape_key, make_repeatable
+from shardlift.comparison.application_queries import compute_query_shape_key, make_query_repeatable
 from shardlift.comparison.index_selection import IndexCatalog
 from shardlift.comparison.stored_objects import StoredObjects
 from shardlift.model.cluster_objects import Body
@@ -26,7 +26,7 @@ class QueryRouter:
 
     def __init__(self, catalog: IndexCatalog, copied: Collection[str], objects: StoredObjects, now: datetime) -> None:
         self._resolve_patterns, self._objects, self._now = cache(catalog.resolve_patterns), objects, now
-        self._resolve_to_copies = cache(lambda names: catalog.resolve_to_copies(names, copied))
+        self._resolve_to_copies = cache(lambda names: catalog.resolve_to_copied_indices(names, copied))
         members = defaultdict[str, dict[str, Body | None]](dict)
         # A copied index's own definition comes last, so that it overrides that of any index it substitutes for.
         for owner, aliases in sorted(objects.cluster.aliases.items(), key=lambda pair: pair[0] in copied):
@@ -44,7 +44,7 @@ class QueryRouter:
             return None
         routed = replace(query, indices=indices, params={**self._get_default_pipeline_params(query), **query.params})
         linked = self._objects.attach_objects(replace(routed, objects=tuple(map(format_alias_label, aliases))))
-        repeatable = make_repeatable(linked, self._now)
+        repeatable = make_query_repeatable(linked, self._now)
         volatile = any(
             self._build_filter_query(alias_filter).volatile
             for alias in aliases
@@ -61,7 +61,7 @@ class QueryRouter:
         shapes = Counter[str]()
         chosen = []
         for alias, members in self.filters.items():
-            key = compute_shape_key(
+            key = compute_query_shape_key(
                 replace(self._build_filter_query(next(filter(None, members.values()))), indices=tuple(members))
             )
             shapes[key] += 1
@@ -80,7 +80,7 @@ class QueryRouter:
         ]
 
     def _build_filter_query(self, clause: Body | None) -> Query:
-        return make_repeatable(Query(Origin.MADE, (), {"query": clause}), self._now)
+        return make_query_repeatable(Query(Origin.MADE, (), {"query": clause}), self._now)
 
     def _get_default_pipeline_params(self, query: Query) -> dict[str, str]:
         """Return the request parameter that applies the default search pipeline of the queried indices.

@@ -284,7 +284,7 @@ def make_state_dir_error(state_dir: Path, error: OSError) -> UsageError:
     )
 
 
-def find_database_traces(state_dir: Path, *, of_project: bool) -> tuple[str, ...]:
+def find_database_evidence(state_dir: Path, *, of_project: bool) -> tuple[str, ...]:
     """List the files that indicate that the state directory has had a database.
 
     If `of_project` is true, list the files that indicate that the database had a project.

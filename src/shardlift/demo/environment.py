@@ -21,7 +21,7 @@ from shardlift.config.settings import Settings, load_settings
 from shardlift.demo.client import ClientRequest, ClusterClient
 from shardlift.demo.probe import Probe, Rates
 from shardlift.demo.sample_data import INDICES, create_indices, enable_zone_awareness, load_documents
-from shardlift.demo.verification import WriteVerification, count_documents, verify_probe
+from shardlift.demo.verification import WriteVerification, count_documents, verify_probe_writes
 from shardlift.errors import EngineError, ShardliftError
 from shardlift.hosts.local import jvm
 from shardlift.images.catalog import ImageCatalog
@@ -206,7 +206,7 @@ async def run_under_load(
             stop.set()
             await running
         echo("reading every acknowledged document from every copy")
-        verified = await verify_probe(client, stage.urls, probe)
+        verified = await verify_probe_writes(client, stage.urls, probe)
         counts = [await count_documents(client, index, {"term": {"run.keyword": "loaded"}}) for index in INDICES]
         return LoadTestResult(
             result=result,

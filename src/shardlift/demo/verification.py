@@ -33,7 +33,7 @@ class WriteVerification:
         return not self.lost and self.surplus == 0
 
 
-async def verify_probe(client: ClusterClient, urls: Sequence[str], probe: Probe) -> WriteVerification:
+async def verify_probe_writes(client: ClusterClient, urls: Sequence[str], probe: Probe) -> WriteVerification:
     """Read back the probe's writes from every node.
 
     Each node serves the reads from its local shard copies where possible, so querying all nodes covers every copy.

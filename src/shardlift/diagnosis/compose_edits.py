@@ -10,9 +10,9 @@ from dataclasses import dataclass
 
 from shardlift.diagnosis.compose_nodes import ContainerEvidence
 from shardlift.diagnosis.evidence import NodeRelease
-from shardlift.diagnosis.steps import get_translation_releases
+from shardlift.diagnosis.steps import get_source_and_target_releases
 from shardlift.errors import DriverError
-from shardlift.hosts.compose.dashboards import is_known_dashboards, list_dashboards
+from shardlift.hosts.compose.dashboards import is_known_dashboards_service, list_dashboards
 from shardlift.hosts.compose.definitions import list_changed_services
 from shardlift.hosts.compose.file_edit import File, FileEdit
 from shardlift.hosts.compose.image_edits import ImageChange, plan_image_change
@@ -49,7 +49,7 @@ async def plan_project_edits(project: ProjectFiles, targets: Targets) -> Project
     for node, target in targets:
         if node.service not in sources.services:
             raise DriverError(f"the Compose files no longer define {node.service}", remedy="restore its definition")
-        source, release = get_translation_releases(node, target)
+        source, release = get_source_and_target_releases(node, target)
         settings = await translate_node_settings(
             project, sources, node.container, node.config, node.settings_file, source=source, target=release
         )
@@ -86,7 +86,7 @@ async def _plan_image_edits(
     model = await project.preview(apply=shared)
     others = list_changed_services(sources.model, model) - changes.keys()
     candidates = list_dashboards(sources, targets[0][1].engine)
-    dashboards = {name for name in candidates if is_known_dashboards(name, sources.services[name])}
+    dashboards = {name for name in candidates if is_known_dashboards_service(name, sources.services[name])}
     if others <= dashboards and _has_new_images(model, changes):
         return shared, tuple(sorted(others))
     return pins, ()

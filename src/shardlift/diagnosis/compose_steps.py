@@ -46,7 +46,7 @@ class ComposeRunbook:
         recovery_steps: list[RecoveryStep] = []
         recreated = []
         for node, decision in decisions:
-            if not steps.is_only_stopped(node, decision):
+            if not steps.needs_only_restart(node, decision):
                 recovery_steps += self._iter_preparation_steps(node, decision)
             if (target := decision.target) is None:
                 continue
@@ -105,7 +105,7 @@ class ComposeRunbook:
     def _make_restart_step(self, node: ContainerEvidence, decision: RecoveryDecision) -> RecoveryStep:
         """Return a step that starts the existing container without recreating it, so its version is unchanged."""
         text = f"Start {node.service}"
-        if not steps.is_only_stopped(node, decision):
+        if not steps.needs_only_restart(node, decision):
             text += ". If you have changed its definition, recreate it with the same image instead"
         return RecoveryStep(StepKind.START, node.host, text, (self._run_docker("start", node.container.name),))
 

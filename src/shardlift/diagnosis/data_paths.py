@@ -127,8 +127,8 @@ def _add_node_metadata(data_path: DataPath, files: Mapping[str, bytes], indices:
     """
     if len({name.partition("/")[0] for name in files}) > 1:
         raise FormatError("it exists in both _state and nodes/0/_state")
-    commit = _find_newest(files, _COMMIT, base=36)
-    state = _find_newest(files, _NODE_STATE, base=10)
+    commit = _find_latest_generation_file(files, _COMMIT, base=36)
+    state = _find_latest_generation_file(files, _NODE_STATE, base=10)
     if commit is not None:
         metadata = parse_commit(files[commit])
         return replace(
@@ -145,6 +145,6 @@ def _add_node_metadata(data_path: DataPath, files: Mapping[str, bytes], indices:
     return replace(data_path, written_by=_LAST_RELEASE_6, is_upper_bound=True, metadata_file=state)
 
 
-def _find_newest(files: Mapping[str, bytes], pattern: re.Pattern[str], *, base: int) -> str | None:
+def _find_latest_generation_file(files: Mapping[str, bytes], pattern: re.Pattern[str], *, base: int) -> str | None:
     generations = {int(match[1], base): name for name in files if (match := pattern.fullmatch(name))}
     return generations[max(generations)] if generations else None

@@ -9,7 +9,7 @@ from shardlift.config.settings import Settings
 from shardlift.diagnosis.compose_nodes import examine_container, find_node_containers
 from shardlift.diagnosis.compose_steps import ComposeRunbook
 from shardlift.diagnosis.evidence import NodeEvidence
-from shardlift.diagnosis.report import Diagnosis, NodeDiagnosis, build_diagnosis, decide_all
+from shardlift.diagnosis.report import Diagnosis, NodeDiagnosis, build_diagnosis, decide_recovery_for_all_nodes
 from shardlift.diagnosis.systemd_nodes import UnitEvidence, examine_host, examine_unit
 from shardlift.diagnosis.systemd_steps import UnitRunbook
 from shardlift.diagnosis.upgrade_steps import DiagnosisScope
@@ -61,7 +61,7 @@ class Examination:
             await agents.close()
         if len(errors) == len(units):
             raise errors[0]
-        decisions = decide_all(nodes, self.scope)
+        decisions = decide_recovery_for_all_nodes(nodes, self.scope)
         down = [(node, decision) for node, decision in zip(nodes, decisions, strict=True) if node.state.is_down]
         steps = [step for node, decision in down for step in UnitRunbook(node, decision, self.stamp).iter_steps()]
         return build_diagnosis(self.scope, list(map(NodeDiagnosis, nodes, decisions)), steps, self.images)
@@ -75,7 +75,7 @@ class Examination:
             missing = {node.service for node in project.nodes.values()} - {node.service for node in examined}
             gaps = ("the service has no container; create it with `docker compose create`",)
             nodes = [*examined, *(NodeEvidence(project.host, service, gaps=gaps) for service in sorted(missing))]
-            decisions = decide_all(nodes, self.scope)
+            decisions = decide_recovery_for_all_nodes(nodes, self.scope)
             down = [(node, decision) for node, decision in zip(examined, decisions, strict=False) if node.state.is_down]
             steps = await ComposeRunbook(services, self.stamp).list_steps(down)
         finally:

@@ -62,7 +62,7 @@ class Diagnosis:
         return all(result.decision.way_out is WayOut.NONE for result in self.nodes)
 
 
-def decide_all(nodes: Sequence[NodeEvidence], scope: DiagnosisScope) -> list[RecoveryDecision]:
+def decide_recovery_for_all_nodes(nodes: Sequence[NodeEvidence], scope: DiagnosisScope) -> list[RecoveryDecision]:
     decisions = []
     for node in nodes:
         members = _list_members(node, nodes, scope)

@@ -71,7 +71,7 @@ def sort_steps(steps: Sequence[RecoveryStep]) -> list[RecoveryStep]:
     return sorted(steps, key=lambda step: list(StepKind).index(step.kind))
 
 
-def is_only_stopped(node: NodeEvidence, decision: RecoveryDecision) -> bool:
+def needs_only_restart(node: NodeEvidence, decision: RecoveryDecision) -> bool:
     return decision.way_out is WayOut.REPAIR and not find_causes(node)
 
 
@@ -135,7 +135,7 @@ def describe_start_risk(node: NodeEvidence, target: NodeRelease) -> str:
     return f"This upgrades the data without Shardlift's checks. Afterwards, only the backup opens on {node.written_by}."
 
 
-def get_translation_releases(node: NodeEvidence, target: NodeRelease) -> tuple[EngineRelease, EngineRelease]:
+def get_source_and_target_releases(node: NodeEvidence, target: NodeRelease) -> tuple[EngineRelease, EngineRelease]:
     """Return the source and target releases for translating the node's settings."""
     source = node.written_by or target
     return EngineRelease(source.engine, source.version), EngineRelease(target.engine, target.version, node.has_x_pack)

@@ -55,7 +55,7 @@ class UnitRunbook:
     def iter_steps(self) -> Iterator[RecoveryStep]:
         node = self._node
         target = self._decision.target
-        if target is not None and steps.is_only_stopped(node, self._decision):
+        if target is not None and steps.needs_only_restart(node, self._decision):
             yield self._make_start_step(target)
             return
         stop = command("sudo systemctl stop {}", node.service)
@@ -81,7 +81,7 @@ class UnitRunbook:
     def _is_vendor_package(self) -> bool:
         return self._node.kind in {"deb", "rpm"} and self._node.package.removesuffix("-oss") in list(EngineKind)
 
-    def _make_change(
+    def _make_backup_guarded_step(
         self, kind: StepKind, text: str, commands: Iterable[str], *, user: str = "root", warning: str = ""
     ) -> RecoveryStep:
         """Return a step that runs only if the backup is complete."""
@@ -127,7 +127,7 @@ class UnitRunbook:
             yield from self._iter_keystore_steps(target)
         for path in node.data_paths if needs_legacy_layout(node, target) else ():
             text = f"Move the data in {path.path} back to nodes/0, where {target} expects it"
-            yield self._make_change(
+            yield self._make_backup_guarded_step(
                 StepKind.LAYOUT, text, steps.iter_layout_commands(path), user=node.user, warning=steps.LAYOUT_WARNING
             )
 
@@ -156,9 +156,9 @@ class UnitRunbook:
         )
         text = f"Export the secure settings and set the keystore aside, because {target} cannot read it"
         warning = f"The secrets stay unencrypted in {secrets}. The node lacks them until a later step adds them again."
-        yield self._make_change(StepKind.KEYSTORE, text, export, warning=warning)
+        yield self._make_backup_guarded_step(StepKind.KEYSTORE, text, export, warning=warning)
         add = command('cd {}; for name in *; do {} add-file --force $name "$PWD/$name"; done', secrets, tool)
-        yield self._make_change(StepKind.CONFIGURE, "Add the secure settings to the new keystore", [add])
+        yield self._make_backup_guarded_step(StepKind.CONFIGURE, "Add the secure settings to the new keystore", [add])
 
     def _iter_install_steps(self, target: NodeRelease) -> Iterator[RecoveryStep]:
         node = self._node
@@ -175,7 +175,9 @@ class UnitRunbook:
         )
         text = f"Download {target}. The host needs the vendor's {target.version.major}.x package repository"
         yield RecoveryStep(StepKind.DOWNLOAD, node.host, text, (_run_as("root", download),))
-        yield self._make_change(StepKind.INSTALL, f"Install {target}", self._wrap_install(install), warning=warning)
+        yield self._make_backup_guarded_step(
+            StepKind.INSTALL, f"Install {target}", self._wrap_install_command(install), warning=warning
+        )
         if node.package == EngineKind.OPENSEARCH and not any(name.startswith(_SECURITY) for name in node.settings):
             text = (
                 "The package includes the security plugin, for which opensearch.yml has no settings. Restore them, "
@@ -183,7 +185,7 @@ class UnitRunbook:
             )
             yield RecoveryStep(StepKind.CONFIGURE, node.host, text)
 
-    def _wrap_install(self, install: str) -> list[str]:
+    def _wrap_install_command(self, install: str) -> list[str]:
         """Wrap a package installation command in commands that prevent its side effects.
 
         The installation must not start the engine, remove a package hold, or add OpenSearch's demo security
@@ -215,7 +217,9 @@ class UnitRunbook:
                 continue
             remove = command("test ! -e {} || {} remove -- {}", f"{node.home}/plugins/{plugin.name}", tool, plugin.name)
             if is_built_in_plugin(plugin.name, target.image):
-                yield self._make_change(StepKind.PLUGINS, f"Remove {plugin.name}, which {target} includes", [remove])
+                yield self._make_backup_guarded_step(
+                    StepKind.PLUGINS, f"Remove {plugin.name}, which {target} includes", [remove]
+                )
                 continue
             file = manual_upgrade.get_plugin_download_path(plugin.name, target.image)
             download = _run_as("root", [manual_upgrade.build_plugin_download(plugin.name, target.image)])
@@ -223,7 +227,7 @@ class UnitRunbook:
             is_official = manual_upgrade.is_official_plugin(plugin.name)
             yield RecoveryStep(StepKind.DOWNLOAD, node.host, text, (download,) if is_official else ())
             commands = (command("ls {}", file), remove, command("{} install --batch {}", tool, f"file://{file}"))
-            yield self._make_change(StepKind.PLUGINS, f"Replace the plugin {plugin.name}", commands)
+            yield self._make_backup_guarded_step(StepKind.PLUGINS, f"Replace the plugin {plugin.name}", commands)
 
     def _iter_jvm_steps(self, target: NodeRelease) -> Iterator[RecoveryStep]:
         """Yield a step that adapts jvm.options to the target release, if necessary.
@@ -237,21 +241,23 @@ class UnitRunbook:
         option, obsolete = _AGENT_EDIT if needs_java_agent(target) else _SECURITY_MANAGER_EDIT
         path = f"{node.config}/jvm.options"
         edit = rf'sed -i --follow-symlinks -E -e "\$a {option}" -e "/{obsolete}/d" ' + command("{}", path)
-        yield self._make_change(StepKind.CONFIGURE, f"Adapt {path} to {target}", [edit], user=node.config_writer)
+        yield self._make_backup_guarded_step(
+            StepKind.CONFIGURE, f"Adapt {path} to {target}", [edit], user=node.config_writer
+        )
 
     def _iter_settings_steps(self, target: NodeRelease) -> Iterator[RecoveryStep]:
         node = self._node
         path = f"{node.config}/{target.engine}.yml"
         removed = list_removed_settings(node, target)
         try:
-            change = translate_settings(node.settings_file, *steps.get_translation_releases(node, target))
+            change = translate_settings(node.settings_file, *steps.get_source_and_target_releases(node, target))
             commands = build_edit_commands(path, decode_config(node.settings_file), decode_config(change.content))
         except DriverError as error:
             yield RecoveryStep(StepKind.CONFIGURE, node.host, f"Edit {path}: {error.explanation}")
         else:
             if change.content != node.settings_file:
                 text = f"Remove or rename {format_names(removed)} in {path}"
-                yield self._make_change(StepKind.CONFIGURE, text, commands, user=node.config_writer)
+                yield self._make_backup_guarded_step(StepKind.CONFIGURE, text, commands, user=node.config_writer)
         if in_unit := [name for name in removed if name not in parse_settings(node.settings_file, path)]:
             text = f"Remove {format_names(in_unit)} from ExecStart= of {node.service}"
             yield RecoveryStep(StepKind.CONFIGURE, node.host, text)
@@ -273,7 +279,7 @@ class UnitRunbook:
         commands += ["systemctl daemon-reload", command("systemctl start {}", node.service)]
         text = f"Start {node.service} with {target}"
         if warning := steps.describe_start_risk(node, target):
-            return self._make_change(StepKind.START, text, commands, warning=warning)
+            return self._make_backup_guarded_step(StepKind.START, text, commands, warning=warning)
         return RecoveryStep(StepKind.START, node.host, text, (_run_as("root", commands),))
 
 

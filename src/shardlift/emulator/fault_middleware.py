@@ -51,7 +51,7 @@ class FaultInjectionMiddleware:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         match = _PATH_PATTERN.fullmatch(scope["path"]) if scope["type"] == "http" else None
-        faulty = [] if match is None else self._find_faulty_clusters(match[1], match[2])
+        faulty = [] if match is None else self._find_clusters_with_api_faults(match[1], match[2])
         if not faulty:
             await self._app(scope, receive, send)
             return
@@ -76,7 +76,7 @@ class FaultInjectionMiddleware:
         else:
             await self._inject_fault(fault, scope, body, send)
 
-    def _find_faulty_clusters(self, project_id: str, cluster_id: str | None) -> list[SimulatedCluster]:
+    def _find_clusters_with_api_faults(self, project_id: str, cluster_id: str | None) -> list[SimulatedCluster]:
         """Return the simulated clusters that match the request path and have active API call faults."""
         try:
             if cluster_id is None:

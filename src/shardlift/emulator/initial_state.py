@@ -43,7 +43,7 @@ class InitialState:
         await restore_rows(service.store.database, self.rows)
 
 
-async def require_simulated(service: Service) -> None:
+async def require_resettable_emulator(service: Service) -> None:
     """Raise RefusedError if a reset would affect a real cluster or a shared database."""
     real = [cluster.name for cluster in (await service.list_clusters()).items if get_cluster_type(cluster.driver).real]
     if real or service.settings.database_url:

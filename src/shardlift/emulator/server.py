@@ -18,7 +18,7 @@ from shardlift.config.settings import Settings
 from shardlift.emulator import control, identity
 from shardlift.emulator.faults import create_app_with_faults
 from shardlift.emulator.images import create_patch_image, parse_custom_images
-from shardlift.emulator.initial_state import InitialState, require_simulated
+from shardlift.emulator.initial_state import InitialState, require_resettable_emulator
 from shardlift.emulator.journal import JournalMiddleware, RequestJournal
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
@@ -205,7 +205,7 @@ class Emulation:
         Raises RefusedError if there is a real cluster or a shared database.
         """
         async with self._lock:
-            await require_simulated(self._service)
+            await require_resettable_emulator(self._service)
             async with self._pause_worker():
                 await self._initial_state.restore(self._service)
                 self.journal.clear()

@@ -11,7 +11,7 @@ from http import HTTPStatus
 from urllib.parse import urlsplit
 
 from shardlift.engine.calls import Call, CallError
-from shardlift.engine.transport import ResponseTooLargeError, Transport, advise_on_status, is_redirect_status
+from shardlift.engine.transport import ResponseTooLargeError, Transport, find_http_status_remedy, is_redirect_status
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.model import Access, SshAccess
 from shardlift.model.values.addresses import format_host_port, format_url_with_port
@@ -189,7 +189,7 @@ async def fetch_cluster_name(transport: Transport) -> str:
             if error.cause is not None:
                 failure = diagnose_connection_error(url, _unwrap_client_error(error.cause))
             elif is_redirect_status(error.status):
-                failure = UsageError(str(error), field="URL", value=url, remedy=advise_on_status(error.status))
+                failure = UsageError(str(error), field="URL", value=url, remedy=find_http_status_remedy(error.status))
             else:
                 failure = (
                     _make_unavailable_error(url, error.status)

@@ -68,7 +68,9 @@ def parse_domains(body: Json) -> tuple[AuthenticationMethod, ...]:
         source = domain.get("authorization_backend", {})
         backend = _parse_type(source, "noop")
         traits = (
-            _find_ldap_traits(source.get("config", {})) if backend == "ldap" and backends & {"ldap", "ldap2"} else ()
+            _iter_ldap_group_lookup_tags(source.get("config", {}))
+            if backend == "ldap" and backends & {"ldap", "ldap2"}
+            else ()
         )
         methods.append(
             AuthenticationMethod(name, f"{backend} roles", backend in {"internal", "noop"}, frozenset(traits))
@@ -85,7 +87,7 @@ def _parse_type(part: Json, default: str) -> str:
     return _TYPES.get(name, name)
 
 
-def _find_ldap_traits(config: Json) -> Iterator[str]:
+def _iter_ldap_group_lookup_tags(config: Json) -> Iterator[str]:
     """Yield tags that describe how the security plugin resolves an LDAP user's groups.
 
     Unset options are assumed to have the plugin's default values.

@@ -463,7 +463,7 @@ def build_open_scroll_call(old: str, size: int) -> Call:
     )
 
 
-def build_next_page_call(scroll: str) -> Call:
+def build_next_scroll_page_call(scroll: str) -> Call:
     return Call(
         "POST", "/_search/scroll", body={"scroll": _SCROLL, "scroll_id": scroll}, extra_timeout_s=_FLUSH_TIMEOUT_S
     )

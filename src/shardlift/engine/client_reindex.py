@@ -52,7 +52,7 @@ class ClientReindexer:
                 copied = self.state.copied + len(hits)
                 self.state = ReindexTask(copied, page["hits"]["total"]["value"], running=True)
                 await asyncio.sleep(len(hits) / self.per_second)
-                page = await self._transport.request(calls.build_next_page_call(page["_scroll_id"]))
+                page = await self._transport.request(calls.build_next_scroll_page_call(page["_scroll_id"]))
         except EngineError as error:
             failure = error.message
         except (LookupError, TypeError) as error:

@@ -31,13 +31,13 @@ def parse_explanation(copy: ShardCopy, body: Json) -> Explanation:
     return Explanation(copy.index, copy.shard, copy.primary, can_move, decisions)
 
 
-def parse_move_verdicts(moves: Iterable[Move], body: Json) -> tuple[MoveVerdict, ...]:
+def parse_reroute_explanations(moves: Iterable[Move], body: Json) -> tuple[MoveVerdict, ...]:
     """Parse a `_cluster/reroute?explain` response, which has one explanation per move, in request order."""
     explanations = body.get("explanations", ())
-    return tuple(_parse_move_verdict(move, entry) for move, entry in zip(moves, explanations, strict=True))
+    return tuple(_parse_reroute_explanation(move, entry) for move, entry in zip(moves, explanations, strict=True))
 
 
-def _parse_move_verdict(move: Move, entry: Json) -> MoveVerdict:
+def _parse_reroute_explanation(move: Move, entry: Json) -> MoveVerdict:
     decisions = tuple(_parse_decision(decision, move.target) for decision in entry["decisions"])
     # THROTTLE only means "later", and the engine ignores it for an explicit move (MoveAllocationCommand).
     return MoveVerdict(

@@ -391,7 +391,7 @@ def parse_file_settings(info: Json) -> dict[str, str]:
     )
 
 
-def merge_master_awareness(settings: ClusterSettings, file: Mapping[str, str]) -> ClusterSettings:
+def merge_master_awareness_settings(settings: ClusterSettings, file: Mapping[str, str]) -> ClusterSettings:
     """Merge the awareness settings from the master's configuration file into the cluster's defaults."""
     aware = {key: value for key, value in file.items() if key.startswith(AWARENESS)}
     return replace(settings, defaults={**settings.defaults, **aware})

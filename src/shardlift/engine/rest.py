@@ -136,7 +136,7 @@ class RestEngine(RestSnapshots, Engine):
             ready = replace(
                 ready, served=served, open_searches=searches or {}, endpoints=len(self._transport.list_endpoints())
             )
-            settings = parsers.merge_master_awareness(
+            settings = parsers.merge_master_awareness_settings(
                 settings, next((host.settings for host in ready.hosts if host.node == elected), {})
             )
         seen = Observation(
@@ -229,7 +229,7 @@ class RestEngine(RestSnapshots, Engine):
             self._fetch(calls.ALL_SETTINGS, parsers.parse_settings_with_defaults),
             self._fetch_optional(self._fetch(calls.MASTERS_AWARENESS, parsers.parse_file_settings)),
         )
-        return parsers.merge_master_awareness(settings, master_settings or {})
+        return parsers.merge_master_awareness_settings(settings, master_settings or {})
 
     async def fetch_node_setting(self, key: str) -> Mapping[str, str | None]:
         return await self._fetch(calls.CONFIGURED, lambda body: parsers.parse_node_setting(body, key))
@@ -305,7 +305,7 @@ class RestEngine(RestSnapshots, Engine):
         call = calls.build_reroute_call(
             tuple(selected), dry_run=dry_run, metric=await self._has_state_in_reroute_response()
         )
-        return await self._fetch(call, lambda body: explanations.parse_move_verdicts(moves, body))
+        return await self._fetch(call, lambda body: explanations.parse_reroute_explanations(moves, body))
 
     async def _has_state_in_reroute_response(self) -> bool:
         """Return whether any node would include the cluster state in a reroute response.
@@ -442,7 +442,7 @@ def open_engine(nodes: Iterable[Node]) -> RestEngine:
     return _GuardedEngine(Transport({node.name: node.url for node in nodes}, request_timeout_s=_CREATED_TIMEOUT_S))
 
 
-def open_adopted_engine(nodes: Iterable[Node], access: Access, relay: Relay | None = None) -> RestEngine:
+def open_adopted_cluster_client(nodes: Iterable[Node], access: Access, relay: Relay | None = None) -> RestEngine:
     """Return a client for an adopted cluster. A node can be addressed by name if `access` includes its URL."""
     names = {node.url: node.name for node in nodes}
     endpoints = {names.get(url, url): url for url in access.urls}

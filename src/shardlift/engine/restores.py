@@ -91,7 +91,7 @@ class RestRestores:
         }
 
     async def fetch_contents(self, repository: str, snapshot: str) -> SnapshotContents:
-        contents = await self._fetch(build_contents_call(repository, snapshot), parse_contents)
+        contents = await self._fetch(build_snapshot_contents_call(repository, snapshot), parse_snapshot_contents)
         with suppress(EngineError):  # the engine reads a file for each shard, which can take minutes
             return replace(
                 contents, sizes=await self._fetch(build_index_sizes_call(repository, snapshot), parse_index_sizes)
@@ -153,7 +153,7 @@ class RestRestores:
 # Requests
 
 
-def build_contents_call(repository: str, snapshot: str) -> Call:
+def build_snapshot_contents_call(repository: str, snapshot: str) -> Call:
     params = {"filter_path": ",".join(f"snapshots.{name}" for name in _CONTENT_FIELDS)}
     return Call(
         "GET", _format_snapshot_path(repository, snapshot), params, extra_timeout_s=_EXTRA_TIMEOUT_S, master=True
@@ -205,7 +205,7 @@ def _format_snapshot_path(repository: str, snapshot: str) -> str:
 # Response parsers. They raise the same errors as those in `engine.parsers`.
 
 
-def parse_contents(body: Json) -> SnapshotContents:
+def parse_snapshot_contents(body: Json) -> SnapshotContents:
     (snapshot,) = body["snapshots"]
     return SnapshotContents(
         tuple(sorted(snapshot.get("indices", ()))),

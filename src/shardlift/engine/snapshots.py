@@ -182,10 +182,10 @@ class RestSnapshots(ABC):
         """
         if (probe := build_probe(definition)) is not None:
             await self._transport.request(
-                build_unregister_call(PROBE)
+                build_unregister_repository_call(PROBE)
             )  # fails if the account could not remove the probe
-            probed = await self._transport.request(build_register_call(PROBE, probe, verify=True))
-            await self._transport.request(build_unregister_call(PROBE))
+            probed = await self._transport.request(build_register_repository_call(PROBE, probe, verify=True))
+            await self._transport.request(build_unregister_repository_call(PROBE))
             # A repository that a crash left unregistered has nothing to lose.
             if "error" in probed and (is_read_only(definition) or name in await self.fetch_repository_definitions()):
                 raise ProbeError(
@@ -193,15 +193,15 @@ class RestSnapshots(ABC):
                     + format_engine_error(probed, ""),
                     status=probed.get("status"),
                 )
-        await self._transport.request(build_register_call(name, definition, verify=False))
-        in_use = "error" in await self._transport.request(build_unregister_call(name))
-        response = await self._transport.request(build_register_call(name, definition, verify=True))
+        await self._transport.request(build_register_repository_call(name, definition, verify=False))
+        in_use = "error" in await self._transport.request(build_unregister_repository_call(name))
+        response = await self._transport.request(build_register_repository_call(name, definition, verify=True))
         reason = format_engine_error(response, "")
         if "error" in response and not (in_use and ("currently used" in reason or "system repository" in reason)):
             raise EngineError(f"{request('PUT /_snapshot/{}', name)}: {reason}", status=response.get("status"))
 
     async def verify_repository(self, name: str) -> str:
-        response = await self._transport.request(build_verify_call(name))
+        response = await self._transport.request(build_verify_repository_call(name))
         if "error" not in response:
             return ""
         # With `http.detailed_errors.enabled: false`, the error is a string that starts with the Java class name.
@@ -429,7 +429,7 @@ def build_add_repository_call(name: str, settings: Mapping[str, str]) -> Call:
     )
 
 
-def build_register_call(name: str, definition: Mapping[str, object], *, verify: bool) -> Call:
+def build_register_repository_call(name: str, definition: Mapping[str, object], *, verify: bool) -> Call:
     """Build the request that registers a repository.
 
     With `verify`, every node tests the repository. It stays registered even if a test fails.
@@ -446,7 +446,7 @@ def build_register_call(name: str, definition: Mapping[str, object], *, verify: 
     )
 
 
-def build_verify_call(name: str) -> Call:
+def build_verify_repository_call(name: str) -> Call:
     """Build a repository verification request.
 
     The master writes a test file, and each master-eligible and data node reads it and writes its own.
@@ -460,7 +460,7 @@ def build_verify_call(name: str) -> Call:
     )
 
 
-def build_unregister_call(name: str) -> Call:
+def build_unregister_repository_call(name: str) -> Call:
     """Build the request that unregisters a repository but keeps its files. It fails if the repository is in use."""
     return Call(
         "DELETE",

@@ -67,7 +67,7 @@ class RestSystemIndices:
         return rejected
 
     async def create_with_aliases(self, body: IndexBody) -> None:
-        response = await self._transport.request(build_create_with_aliases_call(body))
+        response = await self._transport.request(build_create_index_with_aliases_call(body))
         if "error" in response:
             reason = format_engine_error(response, response)
             raise EngineError(f"cannot create {body.name}: {reason}", status=HTTPStatus.INTERNAL_SERVER_ERROR)
@@ -109,7 +109,7 @@ def build_create_documents_call(index: str, documents: Sequence[IndexDocument]) 
     )
 
 
-def build_create_with_aliases_call(index: IndexBody) -> Call:
+def build_create_index_with_aliases_call(index: IndexBody) -> Call:
     """Build the request that creates an index with its aliases.
 
     Status 500 is not retried, because the engine returns it for conflicting write aliases, which is a permanent error.

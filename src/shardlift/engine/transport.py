@@ -260,7 +260,7 @@ class _FailoverRequest:
             ) from None
         if not is_retryable(status):
             self._transport.record_response(name)
-            remedy = advise_on_status(status, sent_credentials=self._transport.sends_credentials)
+            remedy = find_http_status_remedy(status, sent_credentials=self._transport.sends_credentials)
             raise EngineError(f"{self._describe_request()}: {reason}", status=status, remedy=remedy) from None
         if _is_certificate_error(error.cause):
             self._remedy = "renew an expired certificate; if it is new, adopt the cluster again with its CA file"
@@ -306,7 +306,7 @@ def _format_redirect_target(request_url: URL, target: str) -> str:
     return to_printable(location)[:_LENGTH_MAX]
 
 
-def advise_on_status(status: int | None, *, sent_credentials: bool = True) -> str | None:
+def find_http_status_remedy(status: int | None, *, sent_credentials: bool = True) -> str | None:
     """Return the remedy for a redirect, 401 or 403 response, or None for any other status."""
     if is_redirect_status(status):
         return "Shardlift does not follow redirects: specify the engine's own URL, with https if it uses TLS"

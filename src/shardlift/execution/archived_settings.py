@@ -43,7 +43,7 @@ async def remove_archived_settings(
         for key, value in settings.get_layer(layer).items():
             if key.startswith(ARCHIVED):
                 described = describe_setting(key.removeprefix(ARCHIVED), value, newest.engine, newest.version)
-                await journal.record_archived(task_id, layer, key, described)
+                await journal.record_archived_setting(task_id, layer, key, described)
                 _log.info("removing an archived cluster setting", task=task_id, setting=described)
     journal.lease.check()
     await engine.remove_archived_settings()

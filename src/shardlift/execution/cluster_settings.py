@@ -40,7 +40,7 @@ async def apply_task_settings(undo_log: UndoLog, engine: Engine, plan: Plan) -> 
     not affect evacuations (LocalShardsBalancer).
     """
     await undo_log.set_value(REBALANCE, "none")
-    await narrow_forced_zones(undo_log, engine, plan.forced)
+    await shrink_forced_awareness_zones(undo_log, engine, plan.forced)
     concurrency = choose_recovery_concurrency(plan)
     if concurrency is not None:
         await undo_log.set_if_unset(RECOVERIES, str(concurrency))
@@ -87,7 +87,7 @@ async def restore_cluster_settings(
     return notes
 
 
-async def narrow_forced_zones(undo_log: UndoLog, engine: Engine, forced: ForcedZones | None) -> None:
+async def shrink_forced_awareness_zones(undo_log: UndoLog, engine: Engine, forced: ForcedZones | None) -> None:
     """Remove the zones that will lose all their nodes from the forced awareness setting.
 
     This runs before the first node moves. If `awareness.balance` is enabled, the shorter zone list would make the
@@ -141,12 +141,12 @@ async def _enable_zone_awareness(undo_log: UndoLog, engine: Engine, plan: Plan) 
     problem = find_zone_spread_problem(observation.nodes, observation.indices, plan.zone_attribute)
     if problem and entry is None:
         return (f"zone awareness remains disabled: {problem}",)
-    refused = await _set_permanently(undo_log, AWARENESS_ATTRIBUTES, plan.zone_attribute)
+    refused = await _apply_permanent_setting(undo_log, AWARENESS_ATTRIBUTES, plan.zone_attribute)
     current = f"{AWARENESS_ATTRIBUTES} is {plan.zone_attribute}"
     return refused or (f"zone awareness is now enabled ({current}), so the engine is relocating some shards",)
 
 
-async def _set_permanently(undo_log: UndoLog, key: str, value: str) -> tuple[str, ...]:
+async def _apply_permanent_setting(undo_log: UndoLog, key: str, value: str) -> tuple[str, ...]:
     """Change a cluster setting permanently. If the engine rejects it, return a note instead of failing the task."""
     try:
         await undo_log.set_final_value(key, value)
@@ -181,5 +181,5 @@ async def _update_forced_zones(undo_log: UndoLog, engine: Engine, forced: Forced
     )
     if is_operator_value or (entry is None and after == previous):
         return ()
-    refused = await _set_permanently(undo_log, key, ",".join(after))
+    refused = await _apply_permanent_setting(undo_log, key, ",".join(after))
     return refused or (f"{key} is now {','.join(after)}",)

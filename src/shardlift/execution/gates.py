@@ -56,10 +56,10 @@ class NextNodeGate:
                 break
             waited_s = self.context.clock.elapsed_s() - start_s
             now, pause_s = await self._observe_cluster()
-            findings = _find_closed_gates(gates, before, now)
+            findings = _find_unmet_gate_conditions(gates, before, now)
             if not findings:
                 break
-            await self._handle_closed_gates(node, gates, findings, waited_s)
+            await self._handle_unmet_gate_conditions(node, gates, findings, waited_s)
             before = now
         await self._report_wait(None)
 
@@ -91,7 +91,7 @@ class NextNodeGate:
             max(self.context.settings.gate_interval_s, POLL_IDLE_FACTOR * took_s), _MAX_POLL_INTERVAL_S
         )
 
-    async def _handle_closed_gates(
+    async def _handle_unmet_gate_conditions(
         self, node: str, gates: Gates, findings: tuple[Finding, ...], waited_s: float
     ) -> None:
         details = "; ".join(f"{finding.rule}: {finding.subject}: {finding.evidence}" for finding in findings)
@@ -115,7 +115,7 @@ class NextNodeGate:
             await self.context.journal.record_wait(self.task.id, waits)
 
 
-def _find_closed_gates(
+def _find_unmet_gate_conditions(
     gates: Gates, before: Observation | EngineError, now: Observation | EngineError
 ) -> tuple[Finding, ...]:
     if isinstance(now, EngineError):

@@ -53,7 +53,7 @@ class ClusterLoadBalancer:
         """
         client = self._require_client()
         async with self._turn:
-            removed = await self._find_removal(node.name)
+            removed = await self._find_traffic_removal_change(node.name)
             if removed is not None:
                 pools = _parse_pools(removed)
             else:
@@ -66,12 +66,12 @@ class ClusterLoadBalancer:
 
     async def restore_node(self, node: Node) -> str | None:
         """Add the node back if Shardlift removed it, and return the hook's response. Raises HookError."""
-        removed = await self._find_removal(node.name)
+        removed = await self._find_traffic_removal_change(node.name)
         if removed is None:
             return None
         client = self._require_client()
         response = await self._retry(lambda: client.restore_node(node, _parse_pools(removed)))
-        for change in await self._load_open_changes():
+        for change in await self._load_unreverted_changes():
             if change.ours == node.name:
                 await self.journal.mark_change_restored(change.id, response)
         return response
@@ -82,7 +82,7 @@ class ClusterLoadBalancer:
         Returns a note for each node that could not be added. Such nodes stay in the undo log for the next attempt. A
         rejected canary is not added back. Raises EngineError if the cluster does not report which nodes are up.
         """
-        changes = await self.journal.omit_canary_exclusions(await self._load_open_changes())
+        changes = await self.journal.omit_canary_exclusions(await self._load_unreverted_changes())
         if not changes:
             return ()
         if self.unreadable is not None:
@@ -124,10 +124,10 @@ class ClusterLoadBalancer:
             raise HookError("the cluster has no traffic hook", remedy=advise("set one with `shardlift cluster hook`"))
         return self.client
 
-    async def _find_removal(self, name: str) -> SettingChange | None:
-        return next((change for change in await self._load_open_changes() if change.ours == name), None)
+    async def _find_traffic_removal_change(self, name: str) -> SettingChange | None:
+        return next((change for change in await self._load_unreverted_changes() if change.ours == name), None)
 
-    async def _load_open_changes(self) -> tuple[SettingChange, ...]:
+    async def _load_unreverted_changes(self) -> tuple[SettingChange, ...]:
         return tuple(change for change in await self.journal.list_unrestored_changes() if change.kind == TRAFFIC)
 
 

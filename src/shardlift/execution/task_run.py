@@ -119,7 +119,7 @@ class TaskRun:
         recoveries = await self.context.engine.fetch_recoveries()
         recent = [(recovery.key, recovery.bytes) for recovery in recoveries if recovery.started_at_ms >= self._since_ms]
         if recent:
-            await self.context.journal.add_recoveries(self.task.id, recent)
+            await self.context.journal.record_shard_recovery_bytes(self.task.id, recent)
 
     async def record_node_address(self, plan: NodePlan, address: str) -> None:
         moved = self.context.relocated(plan.name, address, plan.host)

@@ -62,7 +62,7 @@ class UndoLog:
         notes: list[str] = []
         changes = [candidate for candidate in await self._journal.list_unrestored_changes() if candidate.kind == VALUE]
         settings = await self._engine.fetch_settings() if changes else ClusterSettings()
-        await self._remove_archived(settings, self._task_id)
+        await self._remove_archived_settings(settings, self._task_id)
         for change in changes:
             current = settings.get_layer(change.layer).get(change.key)
             if change.task_id != self._task_id or current == change.ours:
@@ -95,7 +95,7 @@ class UndoLog:
 
         The value is written to the layer (transient or persistent) that is in effect for this setting.
         """
-        entry = await self._find_open_change(VALUE, key)
+        entry = await self._find_unreverted_change(VALUE, key)
         settings = await self._engine.fetch_settings()
         layer = _get_effective_layer(settings, key) if entry is None else entry.layer
         current = settings.get_layer(layer).get(key)
@@ -111,14 +111,14 @@ class UndoLog:
     async def set_if_unset(self, key: str, value: str) -> None:
         """Set a cluster setting unless another client has already set it."""
         if (
-            await self._find_open_change(VALUE, key) is not None
+            await self._find_unreverted_change(VALUE, key) is not None
             or (await self._engine.fetch_settings()).get_effective_value(key) is None
         ):
             await self.set_value(key, value)
 
     async def find_value_change(self, key: str) -> SettingChange | None:
         """Return the unreverted change to a setting, which includes its previous value, or None."""
-        return await self._find_open_change(VALUE, key)
+        return await self._find_unreverted_change(VALUE, key)
 
     async def is_value_overridden(self, key: str) -> bool:
         """Return whether another client has changed a setting that this task set.
@@ -139,12 +139,12 @@ class UndoLog:
         If the task has not changed the key yet, this sets it first. Safe to repeat after a crash. A value that another
         client has set is kept.
         """
-        entry = await self._find_open_change(VALUE, key)
+        entry = await self._find_unreverted_change(VALUE, key)
         if entry is None or entry.ours == value:
             settings = await self._engine.fetch_settings()
             if entry is None or settings.get_layer(entry.layer).get(key) == entry.before:
                 await self.set_value(key, value)
-                entry = await self._find_open_change(VALUE, key)
+                entry = await self._find_unreverted_change(VALUE, key)
         if entry is not None:
             await self._journal.update_original_value(entry.id, value)
 
@@ -179,7 +179,7 @@ class UndoLog:
         Any other value means that another client has changed the setting. In that case, this method keeps that value,
         logs it so that the task does not change the limit again, and returns False.
         """
-        entry = await self._find_open_change(LIMIT, key)
+        entry = await self._find_unreverted_change(LIMIT, key)
         if entry is not None and not entry.ours:
             return False
         if entry is None and value is None:
@@ -191,7 +191,7 @@ class UndoLog:
         if known is None:
             known = () if entry is None else (entry.before, *entry.ours.split(","))
         if current not in known or layer != effective:
-            await self._release_limit(entry, layer, key, current)
+            await self._stop_managing_limit(entry, layer, key, current)
             return False
         if value is None:
             assert entry is not None, "checked above"
@@ -219,7 +219,9 @@ class UndoLog:
             last = entry.ours.split(",")[-1]
             await self._journal.update_applied_value(entry.id, ",".join(dict.fromkeys((last, value))))
 
-    async def _release_limit(self, entry: SettingChange | None, layer: str, key: str, current: str | None) -> None:
+    async def _stop_managing_limit(
+        self, entry: SettingChange | None, layer: str, key: str, current: str | None
+    ) -> None:
         if entry is None:
             await self._add_change(LIMIT, layer, key, before=current, ours="")
             return
@@ -232,7 +234,7 @@ class UndoLog:
 
     async def exclude_from_voting(self, node: str) -> bool:
         """Exclude the node from voting. Return False if the engine has no voting exclusions."""
-        if await self._find_open_change(VOTING, "", node) is None:
+        if await self._find_unreverted_change(VOTING, "", node) is None:
             await self._add_change(VOTING, "", "", before=None, ours=node)
         self._journal.lease.check()
         return await self._engine.exclude_from_voting(node)
@@ -242,9 +244,9 @@ class UndoLog:
 
         Returns None on success, or the error message if the engine refuses.
         """
-        if (entry := await self._find_open_change(JOBS, feature)) is None:
+        if (entry := await self._find_unreverted_change(JOBS, feature)) is None:
             await self._add_change(JOBS, "", feature, before=None, ours="")
-            entry = await self._find_open_change(JOBS, feature)
+            entry = await self._find_unreverted_change(JOBS, feature)
         assert entry is not None, "just added"
         self._journal.lease.check()
         try:
@@ -294,7 +296,7 @@ class UndoLog:
 
     # Rollback
 
-    async def reopen_changes(self, changes: Iterable[SettingChange]) -> None:
+    async def mark_changes_unreverted(self, changes: Iterable[SettingChange]) -> None:
         """Add earlier changes to the undo log again, so that they are reverted a second time.
 
         This is needed because a rollback restores a cluster state in which the changes are still in effect. `changes`
@@ -303,7 +305,7 @@ class UndoLog:
         for change in {
             (candidate.kind, candidate.key): candidate for candidate in changes if candidate.kind in {VALUE, JOBS}
         }.values():
-            if await self._find_open_change(change.kind, change.key) is None:
+            if await self._find_unreverted_change(change.kind, change.key) is None:
                 await self._add_change(change.kind, change.layer, change.key, before=change.before, ours=change.ours)
 
     async def reregister_repositories(self, repositories: Mapping[str, Mapping[str, object]]) -> tuple[str, ...]:
@@ -312,7 +314,7 @@ class UndoLog:
         Any repositories that an earlier crash left unregistered are also registered.
         """
         for name, definition in repositories.items():
-            if await self._find_open_change(REPOSITORY, name) is None:
+            if await self._find_unreverted_change(REPOSITORY, name) is None:
                 await self._add_change(REPOSITORY, "", name, before=json.dumps(definition), ours="")
         return await self.revert_changes(kind=REPOSITORY)
 
@@ -357,7 +359,7 @@ class UndoLog:
         for address in {"", *others} - known:
             await self._add_change(HOSTS, "", address, before=None, ours="")
 
-    async def list_open_changes(self) -> tuple[SettingChange, ...]:
+    async def list_unreverted_changes(self) -> tuple[SettingChange, ...]:
         """Return all changes that have not been reverted yet, newest first."""
         return tuple(await self._journal.list_unrestored_changes())
 
@@ -420,7 +422,7 @@ class UndoLog:
         """Restore a setting, and raise EngineError if the cluster still reports our temporary value."""
         await self._put_setting(change.layer, change.key, value, change.task_id)
         settings = await self._engine.fetch_settings()
-        await self._remove_archived(settings, change.task_id)  # this very update may have archived them
+        await self._remove_archived_settings(settings, change.task_id)  # this very update may have archived them
         current = settings.get_layer(change.layer).get(change.key)
         applied = _get_applied_values(change)
         is_still_set = (
@@ -442,16 +444,16 @@ class UndoLog:
             settings = await self._engine.fetch_settings() if error.status == _BAD_REQUEST else ClusterSettings()
             if not settings.archived_keys:
                 raise
-            if not await self._remove_archived(settings, task_id or self._task_id):
+            if not await self._remove_archived_settings(settings, task_id or self._task_id):
                 raise ArchivedSettingsError(settings) from error
             await self._engine.put_setting(layer, key, value)
 
-    async def _remove_archived(self, settings: ClusterSettings, task_id: str) -> bool:
+    async def _remove_archived_settings(self, settings: ClusterSettings, task_id: str) -> bool:
         return await remove_archived_settings(
             self._journal, self._engine, settings, task_id=task_id, expected=self._removable
         )
 
-    async def _find_open_change(self, kind: str, key: str, ours: str | None = None) -> SettingChange | None:
+    async def _find_unreverted_change(self, kind: str, key: str, ours: str | None = None) -> SettingChange | None:
         for change in await self._journal.list_unrestored_changes():
             if change.kind == kind and change.key == key and ours in {None, change.ours}:
                 return change

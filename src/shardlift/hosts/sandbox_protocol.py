@@ -19,7 +19,7 @@ _WARNING = re.compile(r'299 \S{1,200} "((?:[^"\\]|\\.)*)"')
 _ESCAPE = re.compile(r"\\(.)")
 
 
-async def exchange_requests(
+async def send_sandbox_requests(
     host: str, requests: Sequence[Request], each_s: int, relay: Callable[[bytes, float], Awaitable[bytes]]
 ) -> list[Reply]:
     """Send a batch of HTTP requests to a sandbox and parse the responses.

@@ -86,7 +86,7 @@ class MissingPrograms:
     package_manager: str = ""
 
     @classmethod
-    def from_absent(cls, absent: Collection[str], kind: str) -> MissingPrograms:
+    def from_missing_names(cls, absent: Collection[str], kind: str) -> MissingPrograms:
         """Create an instance from the names of the programs that a host lacks.
 
         Programs that the installation type (`kind`) does not need are ignored.

@@ -91,7 +91,7 @@ def find_version_obstacle(
     return None
 
 
-def list_unrouted_indices(closed: Iterable[str], shards: Iterable[ShardCopy]) -> list[str]:
+def list_closed_indices_without_routing(closed: Iterable[str], shards: Iterable[ShardCopy]) -> list[str]:
     """Return the indices that were closed before Elasticsearch 7.2. No API shows which nodes store their shards."""
     return sorted({*closed} - {copy.index for copy in shards})
 
@@ -129,7 +129,7 @@ def _find_data_loss_obstacle(canary: str, seen: RejectionContext) -> RejectionOb
 
 def _find_closed_index_obstacle(cluster: Cluster, canary: str, seen: RejectionContext) -> RejectionObstacle | None:
     member = next((node for node in seen.members if node.name == canary), None)
-    unrouted = list_unrouted_indices(seen.closed, seen.shards)
+    unrouted = list_closed_indices_without_routing(seen.closed, seen.shards)
     if not unrouted or not is_data_node(cluster.get_node(canary), member):
         return None
     suffix = (

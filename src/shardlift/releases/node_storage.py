@@ -28,7 +28,7 @@ def find_external_storage(settings: Mapping[str, str]) -> str | None:
     return None
 
 
-def limit_caches(settings: Mapping[str, str], roles: Iterable[str]) -> dict[str, str]:
+def build_sandbox_cache_overrides(settings: Mapping[str, str], roles: Iterable[str]) -> dict[str, str]:
     """Return setting overrides that shrink the searchable snapshot cache for a sandbox.
 
     The sandbox is not on the node's disk, so the original size may not fit. Elasticsearch allocates the whole cache at

@@ -60,7 +60,7 @@ async def render_metrics(service: Service, project_id: str | None) -> bytes:
         _StaticCollector(
             [
                 *_build_task_metrics(watched, now),
-                _build_held_settings_metric(names, tasks, unrestored),
+                _build_unrestored_settings_metric(names, tasks, unrestored),
                 _build_rollback_data_metric(names, clusters),
             ]
         )
@@ -144,7 +144,7 @@ def _build_rollback_data_metric(names: dict[str, tuple[str, str]], clusters: Ite
     return family
 
 
-def _build_held_settings_metric(
+def _build_unrestored_settings_metric(
     names: dict[str, tuple[str, str]], tasks: dict[str, Task], held: Iterable[tuple[str, str, str]]
 ) -> Metric:
     """Build the metric for cluster settings that Shardlift has changed and not restored.

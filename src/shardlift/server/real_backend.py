@@ -7,7 +7,7 @@ from dataclasses import replace
 from urllib.parse import urlsplit
 
 from shardlift.config.settings import Settings
-from shardlift.engine.rest import RestEngine, open_adopted_engine, open_engine
+from shardlift.engine.rest import RestEngine, open_adopted_cluster_client, open_engine
 from shardlift.errors import DriverError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.compose.connection import ComposeConnection
@@ -23,7 +23,7 @@ from shardlift.images.store import ImageStore
 from shardlift.model import Access, Cluster, Image, NewHost
 from shardlift.releases.references import resolve_release_reference
 from shardlift.store.encryption import Encryption
-from shardlift.store.hooks import decrypt_access, encrypt_access
+from shardlift.store.hooks import decrypt_connection_settings, encrypt_connection_settings
 from shardlift.system.machine import read_machine_id
 
 
@@ -43,9 +43,9 @@ class RealBackend(ClusterBackend):
     def open_engine(self, cluster: Cluster) -> RestEngine:
         if get_cluster_type(cluster.driver).created:
             return open_engine(cluster.nodes)
-        access = self._decrypt_access(cluster)
+        access = self._decrypt_connection_settings(cluster)
         relay = None if access.compose is None else self._get_compose_connection(access).services.docker.connect
-        return open_adopted_engine(cluster.nodes, access, relay)
+        return open_adopted_cluster_client(cluster.nodes, access, relay)
 
     def get_cluster_driver(self, cluster: Cluster) -> Hosts:
         """Return the driver for a cluster's hosts.
@@ -64,7 +64,7 @@ class RealBackend(ClusterBackend):
                 f"{self._settings.site!r}",
                 remedy=f"run the command on a server whose SHARDLIFT_SITE is {cluster.site!r}",
             )
-        access = self._decrypt_access(cluster)
+        access = self._decrypt_connection_settings(cluster)
         ssh = access.ssh
         if ssh is None:
             return RestOnlyHosts(lambda: self.open_engine(cluster))
@@ -77,13 +77,13 @@ class RealBackend(ClusterBackend):
             cluster.nodes, ssh.units, self._host_agents[key].get_agent, self.catalog, self._images, access=access
         )
 
-    def _decrypt_access(self, cluster: Cluster) -> Access:
+    def _decrypt_connection_settings(self, cluster: Cluster) -> Access:
         """Decrypt a cluster's connection settings.
 
         Raises DriverError if the cluster was adopted locally on a different machine. This can happen when a state
         directory is copied between machines.
         """
-        access = decrypt_access(self._encryption, cluster)
+        access = decrypt_connection_settings(self._encryption, cluster)
         if access.ssh is not None and access.ssh.machine not in {"", self._machine}:
             raise DriverError(
                 f"cluster {cluster.name} was adopted locally on a different machine",
@@ -105,7 +105,7 @@ class RealBackend(ClusterBackend):
         """
         if get_cluster_type(cluster.driver).compose:  # Compose nodes are addressed by service name
             return cluster
-        access = decrypt_access(self._encryption, cluster)
+        access = decrypt_connection_settings(self._encryption, cluster)
         old = cluster.get_node(name)
         url_host = f"[{address}]" if ":" in address else address
         url = f"{old.url.partition('://')[0]}://{url_host}:{old.http_port}"
@@ -116,7 +116,9 @@ class RealBackend(ClusterBackend):
         spare_hosts = {
             spare: zone for spare, zone in access.spare_hosts.items() if spare not in {host and host.name, address}
         }
-        sealed = encrypt_access(self._encryption, cluster, replace(access, urls=tuple(urls), spare_hosts=spare_hosts))
+        sealed = encrypt_connection_settings(
+            self._encryption, cluster, replace(access, urls=tuple(urls), spare_hosts=spare_hosts)
+        )
         return replace(moved, nodes=nodes, access=sealed)
 
     async def close(self) -> None:

@@ -31,7 +31,7 @@ from shardlift.server.backends import open_home_service
 from shardlift.service.home.profile import ensure_first_project, update_profile_url
 from shardlift.service.service import Service
 from shardlift.system import tls
-from shardlift.system.process_identity import read_process_start_mark
+from shardlift.system.process_identity import read_process_start_token
 
 _log = structlog.get_logger(__name__)
 
@@ -175,7 +175,7 @@ def _write_server_info(state_dir: Path, url: str, server: _Server) -> None:
     """Write serve.json, with the server's address and the token that grants the owner all permissions."""
     info = {
         "pid": os.getpid(),
-        "mark": read_process_start_mark(os.getpid()),
+        "mark": read_process_start_token(os.getpid()),
         "host": socket.gethostname(),
         "since": datetime.now(UTC).isoformat(timespec="seconds"),
         "url": url,

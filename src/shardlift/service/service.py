@@ -83,7 +83,7 @@ from shardlift.store.store import Store, require_idle
 from shardlift.system.clock import Clock
 from shardlift.text.remedy import advise
 from shardlift.work.admission import Admission, RequestDeadline
-from shardlift.work.checks.check import require_checkable
+from shardlift.work.checks.check import require_idle_for_check
 from shardlift.work.checks.reports import CheckReport
 from shardlift.work.restores import RestoreService
 from shardlift.work.snapshots import SnapshotService
@@ -287,11 +287,11 @@ class Service:
             )
         await require_idle(self.store.database, cluster)
 
-        async def forget_under_lease() -> None:
+        async def forget_cluster_with_lease() -> None:
             async with self.leases.hold(cluster.id) as lease:
                 await self.adoption.forget(cluster, lease, force=force)
 
-        await retry_on_late_renewal(forget_under_lease)
+        await retry_on_late_renewal(forget_cluster_with_lease)
 
     @needs_permission(Permission.SEE)
     async def list_clusters(
@@ -386,7 +386,7 @@ class Service:
         """Check a zone migration, node replacement or restart without changing anything."""
         cluster = await self.load_cluster(request.cluster_id, project_id)
         authorize_request_values(self.spare_hosts, cluster, request)
-        require_checkable(cluster)
+        require_idle_for_check(cluster)
         with self.activities.record(cluster.id):
             return await self._node_work.check(cluster, request)
 

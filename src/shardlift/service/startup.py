@@ -10,7 +10,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any
 
 from shardlift.config.settings import Settings
-from shardlift.config.state_dir import find_database_traces, make_missing_database_error, prepare_state_dir
+from shardlift.config.state_dir import find_database_evidence, make_missing_database_error, prepare_state_dir
 from shardlift.errors import UsageError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.service.service import Service
@@ -40,8 +40,8 @@ async def open_service(
     state_dir = settings.home
     await asyncio.to_thread(prepare_state_dir, state_dir)
     # Look for these files before checking the database, because a concurrent process creates the database first.
-    had_start = find_database_traces(state_dir, of_project=False)
-    had_project = find_database_traces(state_dir, of_project=True)
+    had_start = find_database_evidence(state_dir, of_project=False)
+    had_project = find_database_evidence(state_dir, of_project=True)
     if had_start and not settings.database_url and is_empty(settings.database_path):
         raise make_missing_database_error(settings.database_path, had_start)
     owner = f"{role}:{socket.gethostname()}:{os.getpid()}"

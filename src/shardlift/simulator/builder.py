@@ -68,7 +68,7 @@ def build_world(
 def build_extra_node(world: SimWorld, node: Node, image: Image) -> SimNode:
     """Build an additional, stopped node with the same hardware as the others and no shard data."""
     template = next(iter(world.nodes.values()))
-    stopped = _build_stopped_node(node, image, image.id, f"id-new-{world.allocate_number()}")
+    stopped = _build_stopped_node(node, image, image.id, f"id-new-{world.allocate_sequence_number()}")
     return replace(
         stopped,
         boot_s=template.boot_s,
@@ -83,7 +83,7 @@ def _allocate_copy(world: SimWorld, copy: SimShardCopy, data_nodes: list[SimNode
         node = data_nodes[(first + offset) % len(data_nodes)]
         if not [decision for decision in find_allocation_blockers(world, copy, node) if decision.verdict == "NO"]:
             world.routing.put(copy, CopyState.STARTED, node.name)
-            copy.aid = world.allocate_number()
+            copy.aid = world.allocate_sequence_number()
             world.shards[copy.group].in_sync.add(copy.aid)
             return
     raise ValueError(f"no node may hold {copy.label}")

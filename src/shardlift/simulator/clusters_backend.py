@@ -11,7 +11,7 @@ from shardlift.simulator import faults
 from shardlift.simulator.clusters import SimulatedCluster, SimulatedClusters
 from shardlift.simulator.driver import SimDriver
 from shardlift.simulator.engine import SimEngine
-from shardlift.simulator.entities import make_handover_key
+from shardlift.simulator.entities import make_data_transfer_key
 from shardlift.simulator.interceptors import NullInterceptor
 from shardlift.simulator.restore_calls import SimRestores
 from shardlift.simulator.world import SimWorld
@@ -130,7 +130,7 @@ class ClustersDriver(SimDriver):
             simulated.restored.discard(key)
             simulated.taken_over.discard(key)
             simulated.set_aside.pop(key, None)
-            simulated.set_aside.pop(make_handover_key(key), None)
+            simulated.set_aside.pop(make_data_transfer_key(key), None)
 
     async def delete_node(self, node: Node) -> None:
         """Delete a node. Delete the whole cluster if this was its last node or its file is corrupt."""

@@ -87,7 +87,7 @@ def restore_rollback_data(node: SimNode, kept: SimRollbackData, tree: SavedDataD
 
 def _capture_metadata(cluster: SimClusterState) -> PersistedMetadata:
     return PersistedMetadata(
-        number=cluster.allocate_number(),
+        number=cluster.allocate_sequence_number(),
         persistent=dict(cluster.persistent),
         voting_excluded=set(cluster.voting_excluded),
         upgrade_modes=set(cluster.upgrade_modes),

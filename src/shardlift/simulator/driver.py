@@ -29,7 +29,7 @@ from shardlift.simulator.entities import (
     SimDataDirectory,
     SimNode,
     SimRollbackData,
-    make_handover_key,
+    make_data_transfer_key,
 )
 from shardlift.simulator.interceptors import Interceptor, NullInterceptor
 from shardlift.simulator.world import SimWorld
@@ -69,7 +69,7 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
             if node.name in {seed.name for seed in seeds} or not world.nodes:
                 raise DriverError(f"the simulated cluster has no node {node.name}")
             known = build_extra_node(world, node, image)
-            async with self._change_host("create", node):
+            async with self._simulate_host_change("create", node):
                 world.nodes[node.name] = known
         elif not known.extra:
             known.image_id = image.id
@@ -83,7 +83,7 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
     async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> EngineProcess:
         simulated = self._get_sim_node(node)
         if simulated.pid is None:
-            async with self._change_host("start", node):
+            async with self._simulate_host_change("start", node):
                 simulated.address = node.address
                 self._get_world(node).start(simulated)
         return EngineProcess(simulated.pid or 1, float(simulated.pid or 1))
@@ -94,7 +94,7 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
         if simulated.pid is None:
             return StopResult(already_done=True, killed=False, took_s=0)
         hung = simulated.hung
-        async with self._change_host("stop", node):
+        async with self._simulate_host_change("stop", node):
             self._get_world(node).stop(simulated)
         took_s = timeout_s if hung else _STOP_S
         await self._get_world(node).clock.sleep(took_s)
@@ -103,7 +103,7 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
     async def back_up_config(self, node: Node, *, key: str) -> Backup:
         simulated = self._get_sim_node(node)
         if key not in simulated.backups:
-            async with self._change_host("backup", node):
+            async with self._simulate_host_change("backup", node):
                 simulated.backups.add(key)
         return Backup(digest="0" * 64, files=("opensearch.yml",), plugins=())
 
@@ -117,15 +117,15 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
         simulated = self._require_stopped_node(node)
         changed = False
         if fresh_data and key not in simulated.set_aside:
-            async with self._change_host("set aside", node):
+            async with self._simulate_host_change("set aside", node):
                 simulated.set_aside[key], simulated.disk = simulated.disk, {}
                 simulated.node_id, simulated.folder = (
-                    f"id-new-{self._get_world(node).allocate_number()}",
+                    f"id-new-{self._get_world(node).allocate_sequence_number()}",
                     SimDataDirectory(),
                 )
             changed = True
         if simulated.image_id != image.id:
-            async with self._change_host("switch", node):
+            async with self._simulate_host_change("switch", node):
                 simulated.image_id, simulated.engine, simulated.version = image.id, image.engine, image.version
             changed = True
         return changed
@@ -139,12 +139,12 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
             return False
         if simulated.disk and key not in simulated.set_aside:
             raise DriverError(f"the data folder of {target.name} is not empty")
-        async with self._change_host("hand over", target):
+        async with self._simulate_host_change("hand over", target):
             if simulated.disk:
-                simulated.set_aside[make_handover_key(key)] = simulated.disk
+                simulated.set_aside[make_data_transfer_key(key)] = simulated.disk
             simulated.disk, simulated_source.disk = simulated_source.disk, {}
             simulated.folder, simulated_source.folder = simulated_source.folder, SimDataDirectory()
-            new_id = f"id-new-{self._get_world(target).allocate_number()}"
+            new_id = f"id-new-{self._get_world(target).allocate_sequence_number()}"
             simulated.node_id, simulated_source.node_id = simulated_source.node_id, new_id
             simulated.taken_over.add(key)
         return True
@@ -157,7 +157,7 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
             raise DriverError(f"no backup {key} of {node.name}")
         already = key in simulated.restored
         if not already:
-            async with self._change_host("restore", node):
+            async with self._simulate_host_change("restore", node):
                 simulated.restored.add(key)
                 simulated.zone = zone or simulated.zone
         return ConfigRestoreResult(already_done=already, translated=(), kept=())
@@ -168,9 +168,9 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
     async def discard_old_data(self, node: Node, *, key: str) -> None:
         simulated = self._get_sim_node(node)
         simulated.errands.discard(key)
-        keys = [data_key for data_key in (key, make_handover_key(key)) if simulated.set_aside.get(data_key)]
+        keys = [data_key for data_key in (key, make_data_transfer_key(key)) if simulated.set_aside.get(data_key)]
         if keys:
-            async with self._change_host("discard", node):
+            async with self._simulate_host_change("discard", node):
                 simulated.set_aside |= {data_key: {} for data_key in keys}
 
     async def check_rollback_support(self, nodes: Collection[Node]) -> Mapping[str, str]:
@@ -180,7 +180,7 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
         simulated = self._get_sim_node(node)
         known = simulated.kept.get(key)
         if known is None or known.image_id != simulated.image_id:
-            async with self._change_host("keep release", node):
+            async with self._simulate_host_change("keep release", node):
                 tree = known.tree if known else None
                 simulated.kept[key] = SimRollbackData(simulated.image_id, simulated.engine, simulated.version, tree)
 
@@ -194,12 +194,12 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
             raise DriverError(
                 f"cannot keep the data of {node.name}: No space left on device", remedy="free space on its disk"
             )
-        async with self._change_host("keep data", node):
+        async with self._simulate_host_change("keep data", node):
             data_dirs.save_rollback_data(world, simulated, simulated.kept[key])
         return size_bytes
 
     async def verify_rollback_data(self, node: Node, *, key: str) -> Version | None:
-        self._require_saved_data(node, key)
+        self._require_node_rollback_data(node, key)
         return self._get_sim_node(node).kept[key].version
 
     async def rehearse_rollback(self, node: Node, *, key: str) -> Rehearsal:
@@ -217,8 +217,8 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
         if key in simulated.kept and attempt in simulated.kept[key].attempts:
             return
         self._require_stopped_node(node)
-        tree = self._require_saved_data(node, key)
-        async with self._change_host("return", node):
+        tree = self._require_node_rollback_data(node, key)
+        async with self._simulate_host_change("return", node):
             membership.leave_cluster(self._get_world(node), simulated)  # The cluster may not have noticed a kill yet.
             data_dirs.restore_rollback_data(simulated, simulated.kept[key], tree)
             simulated.kept[key].attempts.add(attempt)
@@ -226,10 +226,10 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
     async def delete_rollback_data(self, node: Node, *, key: str) -> None:
         simulated = self._get_sim_node(node)
         if key in simulated.kept:
-            async with self._change_host("free kept", node):
+            async with self._simulate_host_change("free kept", node):
                 simulated.kept.pop(key, None)
 
-    def _require_saved_data(self, node: Node, key: str) -> SavedDataDirectory:
+    def _require_node_rollback_data(self, node: Node, key: str) -> SavedDataDirectory:
         """Return the node's rollback data. Raises DriverError if it is missing, corrupt or from another node."""
         simulated = self._get_sim_node(node)
         remedy = "restore a snapshot into a new cluster"
@@ -265,7 +265,7 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
         """
         simulated = self._get_sim_node(node)
         if name not in simulated.errands:
-            async with self._change_host(action, node):
+            async with self._simulate_host_change(action, node):
                 simulated.errands.add(name)
 
     async def run_script(
@@ -274,7 +274,7 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
         simulated = self._get_sim_node(node)
         fails = b"exit 1" in script
         if key not in simulated.errands:
-            async with self._change_host("script", node):
+            async with self._simulate_host_change("script", node):
                 simulated.errands |= set() if fails else {key}
         await self._get_world(node).clock.sleep(_SCRIPT_S)
         return ProgramResult(int(fails), "simulated", _SCRIPT_S)
@@ -306,7 +306,7 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
         if simulated.pid is not None:
             world.stop(simulated)
         if simulated.extra:
-            async with self._change_host("delete", node):
+            async with self._simulate_host_change("delete", node):
                 del world.nodes[node.name]
 
     def _get_world(self, node: Node) -> SimWorld:
@@ -327,7 +327,7 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
         return simulated
 
     @asynccontextmanager
-    async def _change_host(self, action: str, node: Node) -> AsyncIterator[None]:
+    async def _simulate_host_change(self, action: str, node: Node) -> AsyncIterator[None]:
         """Wrap a single host change. Faults can be injected before or after it, but not during it."""
         await self._interceptor.before_call(f"host.{action}", node.name, effect=True)
         world = self._get_world(node)

@@ -245,7 +245,7 @@ class _BaseSimEngine(Engine):
     async def fetch_retention_leases(self, node: str) -> tuple[RetentionLease, ...]:
         async with self._simulate_call("retained", node, master=False) as world:
             return tuple(
-                _build_retained_copy(world, copy)
+                _build_retention_lease(world, copy)
                 for copy in world.list_node_copies(node)
                 if len(world.get_shard_copies(copy.group)) > 1
             )
@@ -410,7 +410,7 @@ def _compute_health(world: SimWorld, *, timed_out: bool) -> ObservedHealth:
     )
 
 
-def _build_retained_copy(world: SimWorld, copy: SimShardCopy) -> RetentionLease:
+def _build_retention_lease(world: SimWorld, copy: SimShardCopy) -> RetentionLease:
     index = world.indices[copy.index]
     docs = max(copy.documents, 1)
     behind = docs if world.now_s < index.leases_renewed_s else 0

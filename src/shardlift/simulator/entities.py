@@ -160,7 +160,7 @@ class SimNode:
             rollback_data.touched = True
 
 
-def make_handover_key(key: str) -> str:
+def make_data_transfer_key(key: str) -> str:
     """Return the key under which `transfer_data` sets aside a node's existing data.
 
     A separate key avoids overwriting the older data that `switch_image` has set aside.

@@ -31,8 +31,8 @@ _JOIN_RETRY_EVENT = "ask"
 
 
 def start_process(cluster: SimClusterState, node: SimNode) -> None:
-    node.pid = cluster.allocate_number() + 1000
-    node.ephemeral_id = f"e{cluster.allocate_number()}"
+    node.pid = cluster.allocate_sequence_number() + 1000
+    node.ephemeral_id = f"e{cluster.allocate_sequence_number()}"
     node.hung = False
     node.started_at_ms = cluster.to_wall_time_ms(cluster.now_s)
     node.writes = 0

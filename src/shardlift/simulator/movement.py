@@ -132,7 +132,7 @@ def place_new_primary(cluster: SimClusterState, copy: SimShardCopy) -> bool:
     """Allocate and start the first copy of a shard. Return False if no node can accept it."""
     target = _find_best_node(cluster, copy)
     if target is not None:
-        copy.aid = cluster.allocate_number()
+        copy.aid = cluster.allocate_sequence_number()
         cluster.routing.put(copy, CopyState.STARTED, target.name)
         cluster.shards[copy.group].in_sync.add(copy.aid)
         target.mark_data_modified()
@@ -209,7 +209,7 @@ def _start_recovery(cluster: SimClusterState, copy: SimShardCopy, target: SimNod
         cluster.routing.put(copy, CopyState.RELOCATING, copy.node, target.name)
     else:
         cluster.routing.put(copy, CopyState.INITIALIZING, target.name)
-        copy.aid = cluster.allocate_number() if data is None else data.aid
+        copy.aid = cluster.allocate_sequence_number() if data is None else data.aid
         copy.documents = 0 if data is None else data.documents
         target.disk.pop(copy.group, None)
     cluster.moves.append(
@@ -263,7 +263,7 @@ def _schedule_transfer_event(cluster: SimClusterState) -> None:
     cluster.flow = flow = _compute_transfer_rates(cluster)
     if not cluster.moves:
         return
-    cluster.flow_number = cluster.allocate_number()  # Invalidates previously scheduled events.
+    cluster.flow_number = cluster.allocate_sequence_number()  # Invalidates previously scheduled events.
     ends = [max(move.left_bytes, 0.0) / rate for move, rate in flow.rates.items()]
     begins = [move.known_s - cluster.now_s for move in cluster.moves if move not in flow.rates]
     cluster.schedule_event(min(ends + begins), "flowed", cluster.flow_number)
@@ -293,7 +293,7 @@ def _finish_recovery(cluster: SimClusterState, move: SimRecovery) -> str:
         source = copy.node or ""
         cluster.nodes[source].disk.pop(copy.group, None)
         old = copy.aid
-        copy.aid = cluster.allocate_number()
+        copy.aid = cluster.allocate_sequence_number()
         cluster.routing.put(copy, CopyState.STARTED, move.target)
         if primary is not None and not copy.primary:
             copy.documents = primary.documents

@@ -25,7 +25,7 @@ def count_documents(cluster: SimClusterState, name: str) -> int:
 def start_reindex(cluster: SimClusterState, old: str, new: str, per_second: int) -> str:
     """Start a reindex task on the elected master, and return the task ID."""
     node = cluster.elected or ""
-    task = f"{cluster.nodes[node].node_id}:{cluster.allocate_number()}"
+    task = f"{cluster.nodes[node].node_id}:{cluster.allocate_sequence_number()}"
     cluster.reindexing[task] = SimReindexTask(old, new, node, count_documents(cluster, old), per_second, cluster.now_s)
     _schedule_completion(cluster, task)
     return task
@@ -49,7 +49,7 @@ def count_copied_documents(cluster: SimClusterState, reindex: SimReindexTask) ->
 
 def _schedule_completion(cluster: SimClusterState, task: str) -> None:
     reindex = cluster.reindexing[task]
-    reindex.number = cluster.allocate_number()
+    reindex.number = cluster.allocate_sequence_number()
     seconds = (reindex.total - reindex.copied) / min(reindex.per_second, _MAX_DOCS_PER_S)
     cluster.schedule_event(seconds, "reindexed", task, reindex.number)
 

@@ -32,7 +32,7 @@ class RevertingDriver(SimDriver, RevertDriver):
             raise DriverError(f"no backup {key} of {node.name}")
         if old is None:
             raise CannotRevertError(f"the old release of {node.name} is not available")
-        async with self._change_host("revert", node):
+        async with self._simulate_host_change("revert", node):
             simulated.restored.discard(key)
         await self.stop(node, timeout_s=_STOP_TIMEOUT_S)
         await self.switch_image(node, old, key=key, fresh_data=False)

@@ -44,7 +44,7 @@ class RoutingTable:
             copy.seen = None
             copy.sized = None
             self._groups.setdefault(copy.group, []).append(copy)
-            self._add_to_indexes(copy)
+            self._add_to_lookup_tables(copy)
 
     def put(
         self,
@@ -56,13 +56,13 @@ class RoutingTable:
         reason: str | None = None,
     ) -> None:
         """Update the state and location of a shard copy. `reason` explains why it is unassigned."""
-        self._remove_from_indexes(copy)
+        self._remove_from_lookup_tables(copy)
         copy.state = state
         copy.node = node
         copy.target = target
         copy.reason = reason
         self._invalidate_cache(copy)
-        self._add_to_indexes(copy)
+        self._add_to_lookup_tables(copy)
 
     def promote(self, chosen: SimShardCopy, lost: SimShardCopy) -> None:
         """Promote the chosen replica to primary, and demote the lost primary to a replica."""
@@ -108,13 +108,13 @@ class RoutingTable:
         """
         observed = self._observed.get(sizes)
         if observed is None:
-            show = _observe_with_size if sizes else _observe_without_size
+            show = _get_shard_copy_with_size if sizes else _get_shard_copy_without_size
             observed = self._observed[sizes] = tuple([show(copy, indices) for copy in copies])
         return observed
 
     # Index maintenance
 
-    def _add_to_indexes(self, copy: SimShardCopy) -> None:
+    def _add_to_lookup_tables(self, copy: SimShardCopy) -> None:
         self._counts[copy.state] += 1
         if copy.state is CopyState.UNASSIGNED:
             self._unassigned[copy] = None
@@ -123,7 +123,7 @@ class RoutingTable:
                 self._placed.setdefault(name, {})[copy] = None
                 self._tallies.pop(name, None)
 
-    def _remove_from_indexes(self, copy: SimShardCopy) -> None:
+    def _remove_from_lookup_tables(self, copy: SimShardCopy) -> None:
         self._counts[copy.state] -= 1
         self._unassigned.pop(copy, None)
         for name in (copy.node, copy.target):
@@ -140,13 +140,13 @@ def _sort_by_position(copies: Iterable[SimShardCopy]) -> list[SimShardCopy]:
     return sorted(copies, key=lambda copy: copy.number)
 
 
-def _observe_without_size(copy: SimShardCopy, _indices: Mapping[str, SimIndex]) -> ShardCopy:
+def _get_shard_copy_without_size(copy: SimShardCopy, _indices: Mapping[str, SimIndex]) -> ShardCopy:
     if copy.seen is None:
         copy.seen = _build_shard_copy(copy, None)
     return copy.seen
 
 
-def _observe_with_size(copy: SimShardCopy, indices: Mapping[str, SimIndex]) -> ShardCopy:
+def _get_shard_copy_with_size(copy: SimShardCopy, indices: Mapping[str, SimIndex]) -> ShardCopy:
     if copy.sized is None:
         copy.sized = _build_shard_copy(copy, indices[copy.index].copy_bytes if copy.node else None)
     return copy.sized

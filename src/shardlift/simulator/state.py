@@ -99,17 +99,19 @@ class SimClusterState:
 
         The callback must return a log message or an empty string. Unlike a named event, it cannot be serialized.
         """
-        heapq.heappush(self.due, (self.now_s + seconds, self.allocate_number(), event))
+        heapq.heappush(self.due, (self.now_s + seconds, self.allocate_sequence_number(), event))
 
     def schedule_event(self, seconds: float, name: str, *arguments: str | int) -> None:
         """Schedule a named, serializable event after a delay in seconds."""
-        heapq.heappush(self.due, (self.now_s + seconds, self.allocate_number(), ScheduledEvent(name, arguments)))
+        heapq.heappush(
+            self.due, (self.now_s + seconds, self.allocate_sequence_number(), ScheduledEvent(name, arguments))
+        )
 
     def get_next_event_time_s(self) -> float | None:
         """Return the time of the next scheduled event, or None. Client writes are not events."""
         return self.due[0][0] if self.due else None
 
-    def allocate_number(self) -> int:
+    def allocate_sequence_number(self) -> int:
         self.last_number += 1
         return self.last_number
 

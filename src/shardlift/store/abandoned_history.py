@@ -21,7 +21,7 @@ _EXPOSED = "exposed_repositories"
 _CLEAN = "clean_repositories"
 
 
-async def read_histories(connection: AsyncConnection, cluster_id: str) -> tuple[AbandonedHistory, ...]:
+async def read_abandoned_histories(connection: AsyncConnection, cluster_id: str) -> tuple[AbandonedHistory, ...]:
     """Return an `AbandonedHistory` for each upgrade that an operator rolled back, oldest first.
 
     Automatic rollbacks are skipped. In those, the new version never opened a shard, so no writes were discarded.
@@ -32,7 +32,7 @@ async def read_histories(connection: AsyncConnection, cluster_id: str) -> tuple[
         if row.plan.get("automatic") or (until := await _find_first_change_time(connection, row.id)) is None:
             continue
         since = await load_upgrade_time(connection, row.plan["undoes"])
-        evidence = await connection.scalar(select(step.c.evidence).where(_filter_first_step(row.id))) or {}
+        evidence = await connection.scalar(select(step.c.evidence).where(_build_first_step_filter(row.id))) or {}
         clean = frozenset(evidence.get(_CLEAN, ()))
         histories[row.plan["undoes"]] = AbandonedHistory(row.id, since, until, evidence.get(_EXPOSED), clean)
     return tuple(histories.values())
@@ -51,9 +51,9 @@ async def load_upgrade_time(connection: AsyncConnection, upgrade_id: str) -> dat
 async def record_repositories(
     connection: AsyncConnection, rollback_id: str, exposed: Mapping[str, Sequence[str]] | None, clean: frozenset[str]
 ) -> None:
-    evidence = await connection.scalar(select(step.c.evidence).where(_filter_first_step(rollback_id))) or {}
+    evidence = await connection.scalar(select(step.c.evidence).where(_build_first_step_filter(rollback_id))) or {}
     evidence = {**evidence, _EXPOSED: exposed, _CLEAN: sorted(clean)}
-    await connection.execute(update(step).where(_filter_first_step(rollback_id)).values(evidence=evidence))
+    await connection.execute(update(step).where(_build_first_step_filter(rollback_id)).values(evidence=evidence))
 
 
 async def _find_first_change_time(connection: AsyncConnection, task_id: str) -> datetime | None:
@@ -62,5 +62,5 @@ async def _find_first_change_time(connection: AsyncConnection, task_id: str) -> 
     return at
 
 
-def _filter_first_step(task_id: str) -> ColumnElement[bool]:
+def _build_first_step_filter(task_id: str) -> ColumnElement[bool]:
     return (step.c.task_id == task_id) & (step.c.position == 0)

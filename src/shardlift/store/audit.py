@@ -12,7 +12,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from shardlift.store.audit_chain import AuditVerificationResult, ChainVerifier, compute_record_digest, get_chain_name
 from shardlift.store.codec import from_row
 from shardlift.store.database import Database
-from shardlift.store.tables import audit, audit_chain, filter_project
+from shardlift.store.tables import audit, audit_chain, build_project_filter
 
 # The verification timeout allows for millions of records. Finding surplus records takes a full scan, so pruning is
 # infrequent, and a project can exceed its limits by one sixteenth.
@@ -129,7 +129,7 @@ class AuditStore:
         only: AuditFilter | None = None,
     ) -> tuple[int, tuple[AuditRow, ...]]:
         """Return the total number of matching records and one page of them, newest first. `start` is 1-based."""
-        where = filter_project(audit, project_id)
+        where = build_project_filter(audit, project_id)
         if task_id is not None:
             where.append(audit.c.task_id == task_id)
         if only is not None:

@@ -94,7 +94,7 @@ def format_access_label(cluster_id: str) -> str:
     return f"cluster/{cluster_id}/access"
 
 
-def decrypt_access(encryption: Encryption, target: Cluster) -> Access:
+def decrypt_connection_settings(encryption: Encryption, target: Cluster) -> Access:
     """Decrypt the connection settings and credentials of an adopted cluster. Raises EngineError if it has none."""
     if target.access is None:
         adopt_command = advise_adoption(target)
@@ -102,5 +102,5 @@ def decrypt_access(encryption: Encryption, target: Cluster) -> Access:
     return from_json(Access, encryption.decrypt(target.access, format_access_label(target.id)))
 
 
-def encrypt_access(encryption: Encryption, target: Cluster, access: Access) -> str:
+def encrypt_connection_settings(encryption: Encryption, target: Cluster, access: Access) -> str:
     return encryption.encrypt(to_json(access), format_access_label(target.id))

@@ -32,7 +32,7 @@ async def add_failure(
     await connection.execute(insert(interruption).values(task_id=task_id, **values))
 
 
-async def set_wait(connection: AsyncConnection, task_id: str, waits: Wait | None, at: datetime) -> None:
+async def record_wait_interruption(connection: AsyncConnection, task_id: str, waits: Wait | None, at: datetime) -> None:
     """Mark the task's ongoing interruptions as ended, and record its new wait.
 
     If a wait of the same kind is already ongoing, its record stays open and no new one is added.

@@ -31,7 +31,12 @@ from shardlift.store.earlier_paths import convert_routes_to_jobs
 from shardlift.store.journal import Journal
 from shardlift.store.leases import Lease
 from shardlift.store.scheduling import ACTIVE_JOB, DUE_JOBS, build_due_job_params
-from shardlift.store.store import find_running_task, insert_task, make_task_conflict_error, require_still_available
+from shardlift.store.store import (
+    find_running_task,
+    insert_task,
+    make_task_conflict_error,
+    require_available_in_transaction,
+)
 from shardlift.store.tables import job, route, task
 from shardlift.text.remedy import advise
 
@@ -208,7 +213,7 @@ def make_job_conflict_error(kind: JobKind, cluster_id: str, name: str) -> BusyEr
 
 
 async def _insert_job(connection: AsyncConnection, new: Job) -> None:
-    await require_still_available(connection, new.cluster_id)
+    await require_available_in_transaction(connection, new.cluster_id)
     if new.kind is not JobKind.UPGRADE and await find_running_task(connection, new.cluster_id) is not None:
         raise make_task_conflict_error(new.cluster_id)
     rebuilds = [encode_rebuild(rebuild) for rebuild in new.rebuilds]

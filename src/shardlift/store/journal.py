@@ -16,7 +16,7 @@ from shardlift.model import Node, Policy, StepStatus, SubStep, TaskStatus, Wait
 from shardlift.model.task import get_failure_cause
 from shardlift.store.codec import decode_policy, encode_wait, from_row
 from shardlift.store.database import Database, fetch_column, fetch_rows, fetch_value
-from shardlift.store.interruptions import add_failure, set_wait
+from shardlift.store.interruptions import add_failure, record_wait_interruption
 from shardlift.store.leases import Lease
 from shardlift.store.scheduling import IS_CANARY_EXCLUSION, SPARE
 from shardlift.store.tables import UtcTime, cluster, node, recovery, setting_change, step, task
@@ -213,7 +213,7 @@ class Journal:
         `last_step`: the node and evidence of the final sub-step, which becomes SUCCESS in the same transaction.
         """
         async with self._open_fenced_transaction() as connection:
-            await connection.execute(build_task_end(task_id, status, message, at))
+            await connection.execute(build_end_task_statement(task_id, status, message, at))
             if status is TaskStatus.SUCCESS:  # The task row has the total, and no retry can follow.
                 await connection.execute(delete(recovery).where(recovery.c.task_id == task_id))
             if last_step is not None:
@@ -256,7 +256,7 @@ class Journal:
         values |= {"waiting_for": encode_wait(waits), "revision": task.c.revision + 1}
         async with self._open_fenced_transaction() as connection:
             await connection.execute(update(task).where(task.c.id == task_id).values(values))
-            await set_wait(connection, task_id, waits, self.lease.clock.now())
+            await record_wait_interruption(connection, task_id, waits, self.lease.clock.now())
 
     async def list_restored_settings(self, task_id: str) -> tuple[str, ...]:
         """Return the sorted names of the settings that the task changed and Shardlift has since reverted.
@@ -274,7 +274,7 @@ class Journal:
         )
         return tuple(sorted(set(await fetch_column(self._database, query))))
 
-    async def add_recoveries(self, task_id: str, seen: Iterable[tuple[str, int]]) -> None:
+    async def record_shard_recovery_bytes(self, task_id: str, seen: Iterable[tuple[str, int]]) -> None:
         """Record the bytes copied by shard recoveries, keeping the largest value reported for each key.
 
         The engine reports all recoveries on every poll. Stored values are read only once per lease, because no other
@@ -317,7 +317,7 @@ class Journal:
         row = insert(setting_change).values(cluster_id=self.lease.cluster_id, task_id=task_id, kind=kind)
         return row.values({"layer": "", "key": "", "ours": "", "restored": False, "note": ""} | values)
 
-    async def record_archived(self, task_id: str, layer: str, key: str, description: str) -> None:
+    async def record_archived_setting(self, task_id: str, layer: str, key: str, description: str) -> None:
         """Record an archived setting and its value before it is removed. The removal is never reverted."""
         row = self._build_change(task_id, _ARCHIVED, layer=layer, key=key[:_KEY_MAX], note=description, restored=True)
         await self._write_rows(row)
@@ -375,7 +375,7 @@ class Journal:
             await connection.execute(change, {"of_task": task_id} | values)
 
 
-def build_task_end(task_id: str | None, status: TaskStatus, message: str | None, at: datetime) -> Update:
+def build_end_task_statement(task_id: str | None, status: TaskStatus, message: str | None, at: datetime) -> Update:
     """Return the statement that marks a task as ended and clears its wait reason."""
     ended = update(task).where(task.c.id == task_id).values(status=str(status), fail_message=message, ended_at=at)
     return ended.values(hold_until=None, waiting_for=None, revision=task.c.revision + 1)

@@ -28,7 +28,7 @@ from shardlift.store.hooks import reencrypt_clusters
 from shardlift.store.saved_indices import reencrypt_saved_indices
 from shardlift.store.snapshot_objects import reencrypt_snapshot_objects
 from shardlift.store.store import insert_project
-from shardlift.store.tables import access_key, agency, filter_project, project
+from shardlift.store.tables import access_key, agency, build_project_filter, project
 from shardlift.text.remedy import advise
 
 _PROJECT_KEYS_MAX = 50
@@ -199,7 +199,7 @@ class KeyStore:
 
     async def list(self, project_id: str | None) -> tuple[KeyRow, ...]:
         """Return the keys of one project, or of all, oldest first."""
-        query = _KEYS.where(*filter_project(access_key, project_id)).order_by(access_key.c.created_at)
+        query = _KEYS.where(*build_project_filter(access_key, project_id)).order_by(access_key.c.created_at)
         return tuple(from_row(KeyRow, row) for row in await fetch_rows(self.database, query))
 
     async def rotate(self, new: NewSecrets, until: datetime, at: datetime, project_id: str | None) -> KeyRow:
@@ -267,7 +267,7 @@ class KeyStore:
             return key, None
         return (key, row.previous_until) if at < row.previous_until else None
 
-    async def record_use(self, ak: str, at: datetime, every: timedelta) -> None:
+    async def update_last_used_time(self, ak: str, at: datetime, every: timedelta) -> None:
         """Update the key's last-used time.
 
         `every` is the minimum interval between updates.
@@ -352,7 +352,7 @@ async def _count_project_rows(connection: AsyncConnection, table: Any, project_i
 
 
 async def _load_key_row(connection: AsyncConnection, ak: str, project_id: str | None) -> Row[Any]:
-    query = _KEYS.where(access_key.c.ak == ak, *filter_project(access_key, project_id))
+    query = _KEYS.where(access_key.c.ak == ak, *build_project_filter(access_key, project_id))
     row = (await connection.execute(query)).one_or_none()
     if row is None:
         remedy = advise("`shardlift key list` lists all keys")

@@ -30,7 +30,13 @@ from shardlift.store.preemption import preempt_comparison
 from shardlift.store.scheduling import CLUSTERS_WITH_WORK, LEASE_COLUMNS, build_due_job_params, build_queue_params
 from shardlift.store.tables import cluster
 from shardlift.system.clock import Clock
-from shardlift.system.pausing import PauseGate, can_pause, create_ungated_context, enable_pausing, pause_if_gate_closed
+from shardlift.system.pausing import (
+    PauseGate,
+    can_pause,
+    create_unpausable_context,
+    enable_pausing,
+    pause_if_gate_closed,
+)
 
 _log = structlog.get_logger(__name__)
 # The owner trusts its lease for only this fraction of its duration, to allow for clock drift.
@@ -200,9 +206,9 @@ class Leases:
     def is_overloaded(self) -> bool:
         """Return whether a renewal is late now, or was late recently."""
         recently = self._clock.elapsed_s() - self._renewed_late_s < _OVERLOADED_S
-        return recently or any(self._is_late(lease) for lease, _ in self._held_leases.values())
+        return recently or any(self._is_renewal_overdue(lease) for lease, _ in self._held_leases.values())
 
-    def _is_late(self, lease: Lease) -> bool:
+    def _is_renewal_overdue(self, lease: Lease) -> bool:
         return self._clock.elapsed_s() >= lease.trusted_until_s - self._lease_s * _PAUSE_MARGIN
 
     async def list_claimable(self) -> tuple[str, ...]:
@@ -306,7 +312,7 @@ class Leases:
             owned_ids = [row.id for row in rows if row.epoch == epochs[row.id]]
             until = self._clock.now().timestamp() + self._lease_s
             await connection.execute(update(cluster).where(cluster.c.id.in_(owned_ids)).values(lease_until=until))
-        if late := sum(lease.cluster_id in owned_ids and self._is_late(lease) for lease in leases):
+        if late := sum(lease.cluster_id in owned_ids and self._is_renewal_overdue(lease) for lease in leases):
             self._renewed_late_s = self._clock.elapsed_s()
             _log.warning("leases renewed late", clusters=late)
         for lease in leases:
@@ -366,10 +372,14 @@ class Leases:
         assert body is not None, "a coroutine runs in a task"
         self._held_leases[lease.cluster_id] = lease, body
         lease.is_still_held = partial(self._is_still_owner, lease)
-        lease.gate = self._create_gate(lease, body)
+        lease.gate = self._create_pause_gate(lease, body)
         if self._renewal_task is None:
-            self._renewal_task = asyncio.create_task(self._run_renewal_loop(renew_s), context=create_ungated_context())
-        monitor = asyncio.create_task(self._monitor_lease(lease, body, pause_max_s), context=create_ungated_context())
+            self._renewal_task = asyncio.create_task(
+                self._run_renewal_loop(renew_s), context=create_unpausable_context()
+            )
+        monitor = asyncio.create_task(
+            self._monitor_lease(lease, body, pause_max_s), context=create_unpausable_context()
+        )
         try:
             with nullcontext() if lease.gate is None else lease.gate.activate():
                 if lease.wait_s:
@@ -384,16 +394,16 @@ class Leases:
         finally:
             lease.over = True
             monitor.cancel()
-            if lease.gate is not None and self._is_late(lease):
+            if lease.gate is not None and self._is_renewal_overdue(lease):
                 lease.gate.revoke()  # Stop any asyncio tasks that the block left behind.
             await self._stop_renewing_and_release(lease)
         raise lease.make_error()  # Raised last, because only the release reveals a takeover.
 
-    def _create_gate(self, lease: Lease, body: asyncio.Task[Any]) -> PauseGate | None:
+    def _create_pause_gate(self, lease: Lease, body: asyncio.Task[Any]) -> PauseGate | None:
         if not self._database.shared or not can_pause():
             return None
         return PauseGate(
-            is_open=lambda: lease.over or not (lease.lost or self._is_late(lease)),
+            is_open=lambda: lease.over or not (lease.lost or self._is_renewal_overdue(lease)),
             is_lost=lambda: lease.lost,
             give_up=partial(self._cancel_work, lease, body),
         )

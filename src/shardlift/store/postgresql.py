@@ -407,7 +407,7 @@ def _require_no_other_clients(connection: Connection) -> None:
     )
 
 
-def _require_not_retired(connection: psycopg.Connection[Any]) -> None:
+def _require_not_moved_to_sqlite(connection: psycopg.Connection[Any]) -> None:
     """Raise UsageError if the contents of this database have been moved to SQLite."""
     if connection.execute("SELECT to_regclass('copied_to_sqlite')").fetchone() == (None,):
         return
@@ -430,7 +430,7 @@ def migrate(url: str) -> None:
         with _connect_sync(url, autocommit=True) as other:
             require_session_pooling(lock, other)
         version = _read_schema_version(lock)
-        _require_not_retired(lock)
+        _require_not_moved_to_sqlite(lock)
         if version >= schema.get_latest_revision():
             return
         try:

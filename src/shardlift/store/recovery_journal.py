@@ -13,11 +13,11 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from shardlift.model import RollbackData, Task, TaskStatus
 from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.job import JobKind
-from shardlift.store.abandoned_history import load_upgrade_time, read_histories, record_repositories
+from shardlift.store.abandoned_history import load_upgrade_time, read_abandoned_histories, record_repositories
 from shardlift.store.codec import from_json, to_json
 from shardlift.store.database import Database, fetch_value
 from shardlift.store.jobs import abort_job
-from shardlift.store.journal import Journal, SettingChange, build_task_end, load_undo_log
+from shardlift.store.journal import Journal, SettingChange, build_end_task_statement, load_undo_log
 from shardlift.store.scheduling import ACTIVE_JOB, ROLLBACK_DATA
 from shardlift.store.store import find_running_task, insert_task, make_task_conflict_error
 from shardlift.store.tables import cluster, job, setting_change, task
@@ -67,7 +67,7 @@ class RecoveryJournal(Journal):
     async def load_abandoned_history(self) -> tuple[AbandonedHistory, ...]:
         """Return the periods of cluster history that manual rollbacks discarded (`Cluster.abandoned`)."""
         async with self._database.read() as connection:
-            return await read_histories(connection, self.lease.cluster_id)
+            return await read_abandoned_histories(connection, self.lease.cluster_id)
 
     async def load_upgrade_time(self, upgrade_id: str) -> datetime:
         async with self._database.read() as connection:
@@ -94,7 +94,7 @@ class RecoveryJournal(Journal):
         """
         async with self._open_fenced_transaction() as connection:
             await connection.execute(
-                build_task_end(recovery.plan.undoes, TaskStatus.FAILED, message, recovery.created_at)
+                build_end_task_statement(recovery.plan.undoes, TaskStatus.FAILED, message, recovery.created_at)
             )
             await insert_recovery_task(connection, recovery)
 

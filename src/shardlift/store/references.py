@@ -14,7 +14,7 @@ from shardlift.model import TaskStatus
 from shardlift.model.task import IMAGE_CHANGING_KINDS
 from shardlift.model.values.names import format_name_suggestion
 from shardlift.store.database import Database, fetch_column
-from shardlift.store.tables import cluster, filter_project, task
+from shardlift.store.tables import build_project_filter, cluster, task
 from shardlift.text.quoting import quote_name
 from shardlift.text.remedy import advise
 
@@ -37,7 +37,7 @@ async def resolve_task_id(database: Database, ref: str, project_id: str | None, 
     prefix = ref.lower().replace("_", "-")
     async with database.read() as connection:
         is_named = (cluster.c.name == ref) | (cluster.c.id == prefix)
-        query = select(cluster.c.id, cluster.c.name).where(is_named, *filter_project(cluster, project_id))
+        query = select(cluster.c.id, cluster.c.name).where(is_named, *build_project_filter(cluster, project_id))
         clusters = (await connection.execute(query.order_by(cluster.c.id).limit(_SHOWN_MAX))).all()
         matches = [
             (candidate.name, await _find_cluster_task(connection, candidate.id, unfinished=unfinished))
@@ -53,7 +53,7 @@ async def resolve_task_id(database: Database, ref: str, project_id: str | None, 
             )
         if _ID_PREFIX.fullmatch(prefix):
             by_prefix = select(cluster.c.name, task.c.id).join_from(task, cluster).where(task.c.id.startswith(prefix))
-            by_prefix = by_prefix.where(*filter_project(task, project_id)).order_by(task.c.sequence.desc())
+            by_prefix = by_prefix.where(*build_project_filter(task, project_id)).order_by(task.c.sequence.desc())
             matches += [(row.name, row.id) for row in await connection.execute(by_prefix.limit(_SHOWN_MAX))]
     cluster_names = {task_id: name for name, task_id in matches if task_id is not None}
     if len(cluster_names) > 1:
@@ -78,7 +78,7 @@ async def resolve_task_id(database: Database, ref: str, project_id: str | None, 
 
 async def suggest_cluster_names(database: Database, ref: str, project_id: str | None) -> str:
     """Return a "did you mean" hint with similar cluster names in the project, or an empty string."""
-    query = select(cluster.c.name).distinct().where(*filter_project(cluster, project_id))
+    query = select(cluster.c.name).distinct().where(*build_project_filter(cluster, project_id))
     return format_name_suggestion(ref, await fetch_column(database, query)).rstrip()
 
 

@@ -6,12 +6,12 @@ from sqlalchemy import ColumnElement, select, update
 
 from shardlift.model import StepStatus, SubStep, Task, TaskStatus
 from shardlift.store.database import Database, write_rows
-from shardlift.store.interruptions import add_failure, set_wait
+from shardlift.store.interruptions import add_failure, record_wait_interruption
 from shardlift.store.recovery_journal import RecoveryJournal, insert_recovery_task
 from shardlift.store.tables import node, setting_change, step, task
 
 
-def _filter_running_task(task_id: str) -> tuple[ColumnElement[bool], ...]:
+def _build_running_task_filter(task_id: str) -> tuple[ColumnElement[bool], ...]:
     return task.c.id == task_id, task.c.status == str(TaskStatus.RUNNING), ~task.c.aborting
 
 
@@ -22,7 +22,7 @@ async def request_rejection(database: Database, task_id: str) -> bool:
     """
     resumed = {"paused": False, "at_rest": False, "hold_until": None, "waiting_for": None}
     waits = select(step.c.node).where(step.c.task_id == task_id, step.c.status == str(StepStatus.RUNNING)).exists()
-    rejected = update(task).where(*_filter_running_task(task_id), ~task.c.approved, waits)
+    rejected = update(task).where(*_build_running_task_filter(task_id), ~task.c.approved, waits)
     rejected = rejected.values(rejected=True, revision=task.c.revision + 1, **resumed)
     return await write_rows(database, rejected) == 1
 
@@ -43,7 +43,7 @@ class RejectionJournal(RecoveryJournal):
         ended = {"status": str(TaskStatus.FAILED), "fail_message": message, "ended_at": at, "waiting_for": None}
         end_upgrade = (
             update(task)
-            .where(*_filter_running_task(upgrade), task.c.rejected)
+            .where(*_build_running_task_filter(upgrade), task.c.rejected)
             .values(**ended, revision=task.c.revision + 1)
         )
         revision = select(task.c.revision).where(task.c.id == upgrade).scalar_subquery()
@@ -54,7 +54,7 @@ class RejectionJournal(RecoveryJournal):
         async with self._open_fenced_transaction() as connection:
             if (await connection.execute(end_upgrade)).rowcount != 1:
                 return False
-            await set_wait(connection, upgrade, None, at)
+            await record_wait_interruption(connection, upgrade, None, at)
             if (
                 await connection.execute(update(step).where(*waits).values(**failed, end=at, revision=revision))
             ).rowcount:

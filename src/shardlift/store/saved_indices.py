@@ -63,11 +63,11 @@ class SavedIndexJournal(Journal):
 
     async def discard(self, name: str) -> None:
         """Delete the state and all documents of an index."""
-        await self._write_rows(delete(table).where(_filter_key((*self._cluster_key, name))))
+        await self._write_rows(delete(table).where(_build_primary_key_filter((*self._cluster_key, name))))
 
     async def _load_text(self, name: str, page: int) -> str | None:
         key = (*self._cluster_key, name, page)
-        encrypted = await fetch_value(self._database, select(table.c.encrypted).where(_filter_key(key)))
+        encrypted = await fetch_value(self._database, select(table.c.encrypted).where(_build_primary_key_filter(key)))
         if encrypted is None:
             return None
         return zlib.decompress(base64.b64decode(self._encryption.decrypt(encrypted, _format_row_label(key)))).decode()
@@ -80,7 +80,7 @@ class SavedIndexJournal(Journal):
         async with self._open_fenced_transaction(exclusive=True) as connection:
             self._encryption.prepare(await connection.run_sync(load_used_key_ids))
             encrypted = self._encryption.encrypt(packed, _format_row_label(key))
-            await connection.execute(delete(table).where(_filter_key(key)))
+            await connection.execute(delete(table).where(_build_primary_key_filter(key)))
             await connection.execute(insert(table).values(**row, cluster_id=self.lease.cluster_id, encrypted=encrypted))
 
 
@@ -94,14 +94,14 @@ async def list_saved_indices(database: Database, project_id: str) -> list[tuple[
 async def reencrypt_saved_indices(connection: AsyncConnection, encryption: Encryption) -> None:
     """Re-encrypt all pages with the active master key, skipping those whose key is lost."""
     for key in (await connection.execute(select(*_KEY_COLUMNS))).all():
-        encrypted = await connection.scalar(select(table.c.encrypted).where(_filter_key(key)))
+        encrypted = await connection.scalar(select(table.c.encrypted).where(_build_primary_key_filter(key)))
         with suppress(EncryptionError):
             label = _format_row_label(key)
             renewed = encryption.encrypt(encryption.decrypt(str(encrypted), label), label)
-            await connection.execute(update(table).where(_filter_key(key)).values(encrypted=renewed))
+            await connection.execute(update(table).where(_build_primary_key_filter(key)).values(encrypted=renewed))
 
 
-def _filter_key(key: Sequence[object]) -> ColumnElement[bool]:
+def _build_primary_key_filter(key: Sequence[object]) -> ColumnElement[bool]:
     """Match the rows whose primary key starts with these values."""
     return and_(*(column == value for column, value in zip(_KEY_COLUMNS, key, strict=False)))
 

@@ -51,7 +51,7 @@ class SnapshotObjectStore:
                 snapshot_uuid for snapshot_uuid in await connection.scalars(query) if snapshot_uuid not in listed
             ]
             for old in (uuid, *unlisted[_UNLISTED_MAX:]):
-                await connection.execute(delete(table).where(_filter_snapshot(cluster.project_id, old)))
+                await connection.execute(delete(table).where(_build_snapshot_filter(cluster.project_id, old)))
             encrypted = self._encryption.encrypt(packed, _format_row_label(cluster.project_id, uuid))
             row = {"snapshot_uuid": uuid, "cluster_id": cluster.id, "saved_at": at, "encrypted": encrypted}
             await connection.execute(insert(table).values(project_id=cluster.project_id, **row))
@@ -59,7 +59,7 @@ class SnapshotObjectStore:
     async def load(self, project_id: str, uuid: str) -> ClusterObjects | None:
         """Return the objects saved with a snapshot, or None. Raises EncryptionError if they cannot be decrypted."""
         encrypted = await fetch_value(
-            self._database, select(table.c.encrypted).where(_filter_snapshot(project_id, uuid))
+            self._database, select(table.c.encrypted).where(_build_snapshot_filter(project_id, uuid))
         )
         if encrypted is None:
             return None
@@ -67,20 +67,22 @@ class SnapshotObjectStore:
         return from_json(ClusterObjects, zlib.decompress(base64.b64decode(packed)).decode())
 
     async def delete(self, project_id: str, uuid: str) -> None:
-        await write_rows(self._database, delete(table).where(_filter_snapshot(project_id, uuid)))
+        await write_rows(self._database, delete(table).where(_build_snapshot_filter(project_id, uuid)))
 
 
 async def reencrypt_snapshot_objects(connection: AsyncConnection, encryption: Encryption) -> None:
     """Re-encrypt all entries with the active master key, skipping those whose key is lost."""
     for project_id, uuid in (await connection.execute(select(table.c.project_id, table.c.snapshot_uuid))).all():
-        encrypted = await connection.scalar(select(table.c.encrypted).where(_filter_snapshot(project_id, uuid)))
+        encrypted = await connection.scalar(select(table.c.encrypted).where(_build_snapshot_filter(project_id, uuid)))
         with suppress(EncryptionError):
             row = _format_row_label(project_id, uuid)
             renewed = encryption.encrypt(encryption.decrypt(str(encrypted), row), row)
-            await connection.execute(update(table).where(_filter_snapshot(project_id, uuid)).values(encrypted=renewed))
+            await connection.execute(
+                update(table).where(_build_snapshot_filter(project_id, uuid)).values(encrypted=renewed)
+            )
 
 
-def _filter_snapshot(project_id: str, uuid: str) -> ColumnElement[bool]:
+def _build_snapshot_filter(project_id: str, uuid: str) -> ColumnElement[bool]:
     return and_(table.c.project_id == project_id, table.c.snapshot_uuid == uuid)
 
 

@@ -12,7 +12,7 @@ from shardlift.model import SnapshotSettings
 from shardlift.model.verification import Verifications
 from shardlift.store.codec import decode_verifications, to_json
 from shardlift.store.database import Database, fetch_rows, fetch_value, write_rows
-from shardlift.store.tables import cluster, filter_site, snapshot_note
+from shardlift.store.tables import build_site_filter, cluster, snapshot_note
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,7 @@ class SnapshotStore:
     async def list_schedules(self, site: str | None = None) -> tuple[AutomaticSnapshots, ...]:
         """Return the schedules of all clusters with automatic snapshots enabled, optionally for one site."""
         query = select(cluster.c.id, cluster.c.snapshot_settings, cluster.c.snapshots_until).where(
-            cluster.c.snapshots_until.is_not(None), filter_site(site)
+            cluster.c.snapshots_until.is_not(None), build_site_filter(site)
         )
         rows = await fetch_rows(self._database, query)
         schedules = [
@@ -70,7 +70,7 @@ class SnapshotStore:
         ]
         return tuple(schedule for schedule in schedules if schedule.settings.automatic)
 
-    async def load_notes(self, cluster_id: str) -> dict[str, SnapshotNote]:
+    async def load_snapshot_metadata(self, cluster_id: str) -> dict[str, SnapshotNote]:
         """Return the metadata of a cluster's snapshots, by snapshot name."""
         query = select(snapshot_note).where(snapshot_note.c.cluster_id == cluster_id)
         return {

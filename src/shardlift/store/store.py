@@ -16,7 +16,7 @@ from shardlift.errors import BusyError, NotFoundError, RefusedError, UsageError
 from shardlift.model import Cluster, ClusterStatus, Node, Policy, StepStatus, SubStep, Task, TaskKind, TaskStatus
 from shardlift.model.job import JobKind
 from shardlift.model.task import IMAGE_CHANGING_KINDS
-from shardlift.store.abandoned_history import IS_ROLLBACK, read_histories
+from shardlift.store.abandoned_history import IS_ROLLBACK, read_abandoned_histories
 from shardlift.store.codec import (
     decode_cluster,
     decode_node,
@@ -31,7 +31,17 @@ from shardlift.store.codec import (
 from shardlift.store.database import Database, fetch_column, fetch_rows, fetch_value, write_rows
 from shardlift.store.history import reclaim_space
 from shardlift.store.scheduling import ACTIVE_JOB, SPARE, TASK_QUEUE, build_queue_params
-from shardlift.store.tables import cluster, filter_project, job, node, project, saved_index, setting_change, step, task
+from shardlift.store.tables import (
+    build_project_filter,
+    cluster,
+    job,
+    node,
+    project,
+    saved_index,
+    setting_change,
+    step,
+    task,
+)
 from shardlift.store.task_reader import TaskReader, load_tasks_uncached
 from shardlift.text.remedy import advise
 
@@ -162,7 +172,7 @@ class Store:
         self, project_id: str | None, start: int = 1, limit: int | None = None
     ) -> tuple[int, tuple[Cluster, ...]]:
         """Return the total number of clusters and one page of them, newest first. `start` is 1-based."""
-        where = filter_project(cluster, project_id)
+        where = build_project_filter(cluster, project_id)
         async with self.database.read() as connection:
             total = await connection.scalar(select(func.count()).select_from(cluster).where(*where))
             query = select(cluster).where(*where).order_by(cluster.c.created_at.desc(), cluster.c.id)
@@ -171,7 +181,7 @@ class Store:
 
     async def load_cluster(self, ref: str, project_id: str | None = None) -> Cluster:
         """Load a cluster by ID or unique name. Raises NotFoundError, also for a cluster in another project."""
-        where = [(cluster.c.id == ref.lower()) | (cluster.c.name == ref), *filter_project(cluster, project_id)]
+        where = [(cluster.c.id == ref.lower()) | (cluster.c.name == ref), *build_project_filter(cluster, project_id)]
         async with self.database.read() as connection:
             rows = (await connection.execute(select(cluster).where(*where).limit(2))).all()
             exact = [row for row in rows if row.id == ref.lower()]
@@ -276,7 +286,7 @@ class Store:
 
     async def load_task(self, task_id: str, project_id: str | None = None) -> Task:
         """Load a task by ID. Raises the same NotFoundError whether it is missing or belongs to another project."""
-        for loaded in await self._select_tasks(task.c.id == task_id, *filter_project(task, project_id)):
+        for loaded in await self._select_tasks(task.c.id == task_id, *build_project_filter(task, project_id)):
             return loaded
         raise NotFoundError(
             f"task {task_id!r} not found",
@@ -295,7 +305,7 @@ class Store:
         """
         try:
             async with self.database.write() as connection:
-                await require_still_available(
+                await require_available_in_transaction(
                     connection, select(task.c.cluster_id).where(task.c.id == task_id).scalar_subquery()
                 )
                 result = await connection.execute(
@@ -407,9 +417,9 @@ async def insert_task(connection: AsyncConnection, new: Task) -> None:
 
     Raises BusyError if the cluster is being created or deleted, or if the rebuild of a system index is unfinished.
     """
-    await require_still_available(connection, new.cluster_id)
+    await require_available_in_transaction(connection, new.cluster_id)
     if new.plan.undoes is None:
-        await _require_no_saved_index(connection, new.cluster_id)
+        await _require_no_pending_system_index_rebuild(connection, new.cluster_id)
     rows = [
         {
             "task_id": new.id,
@@ -450,14 +460,16 @@ async def _load_cluster_details(connection: AsyncConnection, rows: Sequence[Row[
     busy = {row.cluster_id: row.kind for row in tasks if row.status == TaskStatus.RUNNING}
     clusters = {row.id: decode_cluster(row, members[row.id], busy.get(row.id)) for row in rows}
     for cluster_id in sorted({row.cluster_id for row in tasks if row.kind == TaskKind.ROLLING_BACK}):
-        clusters[cluster_id] = replace(clusters[cluster_id], abandoned=await read_histories(connection, cluster_id))
+        clusters[cluster_id] = replace(
+            clusters[cluster_id], abandoned=await read_abandoned_histories(connection, cluster_id)
+        )
     return tuple(clusters.values())
 
 
 _REMOVING = "it is being deleted"
 
 
-async def set_access(database: Database, cluster_id: str, access: str) -> None:
+async def save_connection_settings(database: Database, cluster_id: str, access: str) -> None:
     """Store the encrypted connection settings of an adopted cluster."""
     await write_rows(database, update(cluster).where(cluster.c.id == cluster_id).values(access=access))
 
@@ -507,14 +519,14 @@ def require_not_busy(cluster: Cluster) -> None:
         )
 
 
-async def require_still_available(connection: AsyncConnection, cluster_id: str | ScalarSelect[str]) -> None:
+async def require_available_in_transaction(connection: AsyncConnection, cluster_id: str | ScalarSelect[str]) -> None:
     """Raise BusyError if the cluster is being created or deleted. Call this in the transaction that adds a task."""
     row = (await connection.execute(select(cluster.c.name, cluster.c.status).where(cluster.c.id == cluster_id))).first()
     if row is not None:
         require_available(row.name, ClusterStatus(row.status))
 
 
-async def _require_no_saved_index(connection: AsyncConnection, cluster_id: str) -> None:
+async def _require_no_pending_system_index_rebuild(connection: AsyncConnection, cluster_id: str) -> None:
     name = await connection.scalar(select(saved_index.c.name).where(saved_index.c.cluster_id == cluster_id).limit(1))
     if name is not None:
         raise BusyError(

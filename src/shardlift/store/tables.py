@@ -215,12 +215,12 @@ cluster = Table(
 )
 
 
-def filter_site(site: str | None) -> ColumnElement[bool]:
+def build_site_filter(site: str | None) -> ColumnElement[bool]:
     """Return the condition that limits a query to the clusters of one site. None means all sites."""
     return true() if site is None else cluster.c.site == site
 
 
-def filter_project(table: Table, project_id: str | None) -> list[ColumnElement[bool]]:
+def build_project_filter(table: Table, project_id: str | None) -> list[ColumnElement[bool]]:
     """Return the conditions that limit a query to one project. None means all projects."""
     return [] if project_id is None else [table.c.project_id == project_id]
 

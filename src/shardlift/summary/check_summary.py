@@ -153,7 +153,7 @@ def build_url_check_verdict(report: UrlCheckReport, *, named: bool = True) -> Su
     return summary
 
 
-def build_url_path_verdict(report: UrlCheckReport) -> Summary:
+def build_url_upgrade_path_verdict(report: UrlCheckReport) -> Summary:
     """Build the verdict for the upgrade path of a cluster that was checked by URL."""
     assert report.path is not None, "the caller has checked that"
     checks = [hop.check for hop in report.path.hops]

@@ -248,7 +248,7 @@ class ClusterState:
         )
         if self.superseded and self.cluster.busy_with is not None:
             return ()  # only the newer task knows which nodes it has stopped
-        return tuple(name for name in missing if not self._has_rejoined_since_reading(name))
+        return tuple(name for name in missing if not self._has_rejoined_since_last_poll(name))
 
     @property
     def systemd_unit(self) -> str | None:
@@ -261,7 +261,7 @@ class ClusterState:
         """The nodes' configuration directory, or None if it is unknown or differs between them."""
         return _get_single_value(set(map(find_config_dir, self.seen.nodes or self.seen.earlier)))
 
-    def _has_rejoined_since_reading(self, node: str) -> bool:
+    def _has_rejoined_since_last_poll(self, node: str) -> bool:
         if self.task is None:
             return False
         rows = self.task.get_node_steps(node)

@@ -335,7 +335,9 @@ def summarize_upgrade_path(
             describe_client_impact(cluster_state),
             version,
         )
-        return Summary(SummaryState.WAITING, *_describe_path_wait(cluster_state, path, target, so_far), facts=facts)
+        return Summary(
+            SummaryState.WAITING, *_describe_waiting_upgrade_path(cluster_state, path, target, so_far), facts=facts
+        )
     act = build_action_required_fact(
         cluster_state, may_act=may_act, answer="Yes", reason="The upgrade can wait indefinitely"
     )
@@ -384,7 +386,9 @@ def summarize_upgrade_path(
     )
 
 
-def _describe_path_wait(cluster_state: ClusterState, path: UpgradePath, target: str, so_far: str) -> tuple[str, str]:
+def _describe_waiting_upgrade_path(
+    cluster_state: ClusterState, path: UpgradePath, target: str, so_far: str
+) -> tuple[str, str]:
     """Return the headline and the detail text for a waiting upgrade path that continues automatically."""
     name = cluster_state.cluster.name
     waits = path.waits

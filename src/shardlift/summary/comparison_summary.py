@@ -111,7 +111,7 @@ def _evaluate_outcome(outcome: Outcome) -> tuple[bool, str]:
     return not missed, f"{requests} returned the same results{scores}{gap}"
 
 
-def _describe_tally(tally: Tally) -> str:
+def _describe_comparison_counts(tally: Tally) -> str:
     extra_counts = {
         "with different scores": tally.rescored,
         "with warnings": tally.warned,
@@ -126,7 +126,9 @@ def _describe_tally(tally: Tally) -> str:
 def _iter_comparison_facts(comparison: Comparison, outcome: Outcome) -> Iterator[Fact]:
     host = f"In a sandbox on the host of {comparison.node}"
     yield Fact("Versions", f"{format_release(comparison.source)} and {comparison.target.partition(':')[2]}", host)
-    yield from (Fact(_SOURCES[source][0], _describe_tally(tally)) for source, tally in outcome.tallies.items())
+    yield from (
+        Fact(_SOURCES[source][0], _describe_comparison_counts(tally)) for source, tally in outcome.tallies.items()
+    )
     if not outcome.tallies:  # records written by release 1f3a1b29 have no tallies
         yield Fact(
             "Queries", _format_source_counts({SOURCES[key]: count for key, count in outcome.compared.items()}) or "None"

@@ -10,7 +10,7 @@ from shardlift.model.downtime import measure_downtime_s
 from shardlift.model.task import IMAGE_CHANGING_KINDS, describe_failure
 from shardlift.summary.cluster_state import ClusterState, get_last_membership_change
 from shardlift.summary.facts import describe_client_impact
-from shardlift.summary.modes import choose_wording
+from shardlift.summary.modes import choose_task_wording
 from shardlift.summary.wording import format_count, format_node_list, format_timespan
 
 _OFFER = re.compile(r"; `shardlift task rollback [^;]{1,200}")  # only in messages that earlier releases stored
@@ -40,7 +40,7 @@ def build_live_status(cluster_state: ClusterState) -> LiveStatus:
         if cluster_state.superseded
         else (
             _describe_health(cluster_state),
-            _describe_clients(cluster_state),
+            _describe_client_impact(cluster_state),
             _describe_mixed_versions(cluster_state),
         )
     )
@@ -48,10 +48,10 @@ def build_live_status(cluster_state: ClusterState) -> LiveStatus:
         return LiveStatus("", "", *now, "", "")
     end = (
         _describe_success(cluster_state, task) if task.status is TaskStatus.SUCCESS else "",
-        _extract_notes(cluster_state, task),
+        _extract_failure_notes(cluster_state, task),
     )
     version = str(target.version) if task.kind in IMAGE_CHANGING_KINDS and target is not None else ""
-    return LiveStatus(choose_wording(cluster_state, task).title, version, *now, *end)
+    return LiveStatus(choose_task_wording(cluster_state, task).title, version, *now, *end)
 
 
 def _describe_health(cluster_state: ClusterState) -> str:
@@ -82,7 +82,7 @@ def _describe_health(cluster_state: ClusterState) -> str:
     return f"{health.status}: {busy}" if busy else str(health.status)
 
 
-def _describe_clients(cluster_state: ClusterState) -> str:
+def _describe_client_impact(cluster_state: ClusterState) -> str:
     if cluster_state.seen.health is None and not cluster_state.is_serving_without_data:
         return "get no response until the cluster is back" if cluster_state.is_in_downtime else ""
     fact = describe_client_impact(cluster_state)
@@ -102,7 +102,7 @@ def _describe_mixed_versions(cluster_state: ClusterState) -> str:
     )
 
 
-def _extract_notes(cluster_state: ClusterState, task: Task) -> str:
+def _extract_failure_notes(cluster_state: ClusterState, task: Task) -> str:
     """Extract the notes on recovery and unrestored settings from the task's failure message.
 
     The failure cause is removed, because the summary already shows it.
@@ -135,5 +135,5 @@ def _describe_success(cluster_state: ClusterState, task: Task) -> str:
         else []
     )
     details += [] if task.fail_message else ["all settings restored"]
-    wording = choose_wording(cluster_state, task)
+    wording = choose_task_wording(cluster_state, task)
     return ", ".join((f"{cluster_state.cluster.name} {wording.result}{wording.describe_duration(took)}", *details))

@@ -1,6 +1,6 @@
 """Summary wording for each task mode.
 
-The mode is resolved only in `choose_wording`, just as the executor selects a task's procedure in one place.
+The mode is resolved only in `choose_task_wording`, just as the executor selects a task's procedure in one place.
 """
 
 from __future__ import annotations
@@ -137,5 +137,5 @@ _WORDINGS = {
 }
 
 
-def choose_wording(cluster_state: ClusterState, task: Task) -> RollingWording:
+def choose_task_wording(cluster_state: ClusterState, task: Task) -> RollingWording:
     return _WORDINGS[task.mode](cluster_state, task)

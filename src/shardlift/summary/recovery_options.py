@@ -101,7 +101,7 @@ def _describe_missing_backups(snapshots: SnapshotCoverage, missing: Sequence[str
     )
 
 
-def describe_snapshot_gap(snapshots: SnapshotCoverage | None) -> str:
+def describe_insufficient_snapshots(snapshots: SnapshotCoverage | None) -> str:
     """Explain why the snapshots are not sufficient to restore the cluster.
 
     Returns an empty string if they are sufficient.
@@ -118,7 +118,7 @@ def describe_snapshot_gap(snapshots: SnapshotCoverage | None) -> str:
 def describe_point_of_no_return(snapshots: SnapshotCoverage | None, now: datetime) -> str:
     """Warn that approving a canary is irreversible, and give the age of the last usable snapshot."""
     final = "Approval cannot be undone: afterwards, only a snapshot restores the old version."
-    if gap := describe_snapshot_gap(snapshots):
+    if gap := describe_insufficient_snapshots(snapshots):
         return text("{} {}.", final, gap)
     assert snapshots is not None, "that is a gap"
     if snapshots.oldest_at is None:
@@ -137,7 +137,7 @@ def list_snapshot_warnings(checks: Mapping[str, CheckReport], *, snapshot: bool)
         gap = (
             ""
             if snapshot or check.recovery_method is RecoveryMethod.ROLLBACK
-            else describe_snapshot_gap(check.snapshots)
+            else describe_insufficient_snapshots(check.snapshots)
         )
         if gap:
             when = " after you approve the canary" if check.recovery_method is RecoveryMethod.REJECT else ""

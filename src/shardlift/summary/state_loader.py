@@ -65,7 +65,9 @@ async def load_cluster_states(
     tasks = await service.load_latest_tasks([cluster.id for cluster in clusters], brief=True)
     paths = await service.upgrade_paths.list_running()
     releases = _ReleaseCache(service)
-    await asyncio.gather(*(_refresh_reading(service, cluster, tasks.get(cluster.id), fresh_s) for cluster in clusters))
+    await asyncio.gather(
+        *(_poll_cluster_if_stale(service, cluster, tasks.get(cluster.id), fresh_s) for cluster in clusters)
+    )
     # Build the states only now, because with many clusters, even the first responses can arrive late.
     states = [
         _build_cluster_state(service, releases, cluster, tasks.get(cluster.id), tasks.get(cluster.id))
@@ -101,7 +103,7 @@ async def load_cluster_state(
     else:
         path = next((candidate for candidate in paths if candidate.find_hop_number(task.id)), None)
     task = task if superseded else newest
-    await _refresh_reading(service, cluster, newest, fresh_s)
+    await _poll_cluster_if_stale(service, cluster, newest, fresh_s)
     state = replace(
         _build_cluster_state(service, _ReleaseCache(service), cluster, newest, task), path=path, superseded=superseded
     )
@@ -137,7 +139,7 @@ async def attach_recovery_task(service: Service, cluster_state: ClusterState) ->
     )
 
 
-async def _refresh_reading(service: Service, cluster: Cluster, task: Task | None, fresh_s: float) -> None:
+async def _poll_cluster_if_stale(service: Service, cluster: Cluster, task: Task | None, fresh_s: float) -> None:
     """Query the cluster if its cached reading is stale.
 
     A reading is stale if it is more than `fresh_s` seconds old, or if the task has since stopped or started a node.
@@ -152,14 +154,14 @@ def _build_cluster_state(
     service: Service, releases: _ReleaseCache, cluster: Cluster, newest: Task | None, task: Task | None
 ) -> ClusterState:
     seen = service.monitor.get_cached_reading(cluster.id)
-    if newest is not None and _is_reading_stale(seen, newest):
+    if newest is not None and _is_cached_status_stale(seen, newest):
         seen = ClusterReading(service.clock.now())
     cluster = service.adoption.apply_observed_versions(cluster, seen.nodes) if seen.nodes else cluster
     target = None if task is None else releases.find_by_id(cluster, task.image_id)
     return ClusterState(cluster, seen, service.clock.now(), task, target, newer=releases.find_latest_target(cluster))
 
 
-def _is_reading_stale(seen: ClusterReading, task: Task) -> bool:
+def _is_cached_status_stale(seen: ClusterReading, task: Task) -> bool:
     """Return whether a reading is stale because it predates the end of a full-cluster restart."""
     if is_in_downtime(task):
         return True

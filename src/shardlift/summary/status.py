@@ -10,7 +10,7 @@ from shardlift.planning.estimates.transfer_progress import iter_evacuation_progr
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import AuditRecord, Fact, SummaryState
 from shardlift.summary.facts import build_version_fact, describe_client_impact
-from shardlift.summary.modes import choose_wording
+from shardlift.summary.modes import choose_task_wording
 from shardlift.summary.phase import Phase
 from shardlift.summary.rollback_data import build_rollback_data_fact
 from shardlift.summary.task_summary import describe_node_activity
@@ -176,7 +176,7 @@ def _describe_node_progress(cluster_state: ClusterState, task: Task) -> dict[str
                 else describe_node_activity(row),
             )
     following = next((name for name in task.total if name not in progress), None)
-    if following and task.status is TaskStatus.RUNNING and choose_wording(cluster_state, task).is_node_by_node:
+    if following and task.status is TaskStatus.RUNNING and choose_task_wording(cluster_state, task).is_node_by_node:
         progress[following] = None, "next"
     return progress
 

@@ -8,7 +8,7 @@ from shardlift.model import Health, WaitKind
 from shardlift.summary.cluster_state import ClusterProblem, ClusterState
 from shardlift.summary.cluster_summary import describe_lost_shards, is_blocked_by_old_indices
 from shardlift.summary.failure import get_short_failure_cause
-from shardlift.summary.modes import choose_wording
+from shardlift.summary.modes import choose_task_wording
 from shardlift.summary.phase import Phase
 from shardlift.summary.rollback_data import describe_rollback_data
 from shardlift.summary.task_summary import describe_remaining_downtime, estimate_remaining_s, list_closed_gates
@@ -79,7 +79,7 @@ def _describe_progress(cluster_state: ClusterState, may_act: bool) -> tuple[str,
         return "Incomplete:", "its creation or deletion is in progress, or was interrupted"
     node = as_node_name(cluster_state.failure.node if cluster_state.failure else task.displayed_node or "")
     left_s = estimate_remaining_s(cluster_state)
-    activity = choose_wording(cluster_state, task).activity.capitalize()
+    activity = choose_task_wording(cluster_state, task).activity.capitalize()
     verb = "Continues" if task.begun_at else "Starts"
     if left_s is not None:
         activity = text(

@@ -44,7 +44,7 @@ async def summarize_cluster(
     `more` holds extra facts to show for a healthy cluster.
     """
     if not cluster_state.is_idle:
-        return await summarize_task_or_path(service, cluster_state, may_act=may_act, may_rebuild=may_rebuild)
+        return await summarize_task_or_upgrade_path(service, cluster_state, may_act=may_act, may_rebuild=may_rebuild)
     summary = (
         summarize_idle_cluster(cluster_state, *more)
         if cluster_state.problem is None
@@ -55,7 +55,7 @@ async def summarize_cluster(
     )
 
 
-async def summarize_task_or_path(
+async def summarize_task_or_upgrade_path(
     service: Service,
     cluster_state: ClusterState,
     *,
@@ -136,7 +136,9 @@ async def summarize_task_offline(service: Service, cluster: Cluster, task: Task)
     cluster_state = ClusterState(
         cluster, ClusterReading(now), now, task, find_target_image(service, cluster, task.image_id)
     )
-    return await summarize_task_or_path(service, await attach_recovery_task(service, cluster_state), may_act=True)
+    return await summarize_task_or_upgrade_path(
+        service, await attach_recovery_task(service, cluster_state), may_act=True
+    )
 
 
 async def summarize_upgrade_check(

@@ -35,10 +35,10 @@ from shardlift.summary.failure import (
     get_log_excerpt,
     get_short_failure_cause,
 )
-from shardlift.summary.modes import RollingWording, choose_wording
+from shardlift.summary.modes import RollingWording, choose_task_wording
 from shardlift.summary.node_timing import estimate_node_duration_s
 from shardlift.summary.phase import Absence, Phase, get_absent_nodes
-from shardlift.summary.recovery_options import describe_point_of_no_return, describe_snapshot_gap
+from shardlift.summary.recovery_options import describe_insufficient_snapshots, describe_point_of_no_return
 from shardlift.summary.rollback_data import explain_automatic_rollback
 from shardlift.summary.undo_summary import summarize_undone_upgrade
 from shardlift.summary.wording import (
@@ -146,7 +146,7 @@ class _TaskSummarizer:
 
     @property
     def _wording(self) -> RollingWording:
-        return choose_wording(self.cluster_state, self.task)
+        return choose_task_wording(self.cluster_state, self.task)
 
     @property
     def _remaining_nodes(self) -> int:
@@ -324,7 +324,7 @@ class _TaskSummarizer:
     def _resume_verb(self) -> str:
         return "continue" if self.task.begun_at else "start"
 
-    def summarize_window_wait(self) -> Summary:
+    def summarize_maintenance_window_wait(self) -> Summary:
         task = self.task
         now = self.cluster_state.now
         opens = format_time_phrase(at, now) if (at := self.cluster_state.window_opens_at) else "later"
@@ -394,7 +394,7 @@ class _TaskSummarizer:
         reason = "Approve or reject the canary" if can_reject else "Approve the canary"
         reason += " soon, because replicas are missing" * bool(missing)
         is_final = self.task.kind is TaskKind.UPGRADING
-        gap = describe_snapshot_gap(cluster_state.snapshots) if is_final else ""
+        gap = describe_insufficient_snapshots(cluster_state.snapshots) if is_final else ""
         actions = [replace(approve, confirmation=gap and f"{gap}, and approval cannot be undone")]
         if can_reject:
             actions.append(self._make_action(ActionKind.REJECT, text("Reject {}", canary)))
@@ -648,7 +648,7 @@ _SUMMARIES: Mapping[Phase, Callable[[_TaskSummarizer], Summary]] = {
     Phase.RUNS: _TaskSummarizer.summarize_running_task,
     Phase.PAUSES: _TaskSummarizer.summarize_pending_pause,
     Phase.ENDS: _TaskSummarizer.summarize_pending_abort,
-    Phase.WINDOW: _TaskSummarizer.summarize_window_wait,
+    Phase.WINDOW: _TaskSummarizer.summarize_maintenance_window_wait,
     Phase.LIMITS: _TaskSummarizer.summarize_gate_wait,
     Phase.QUEUE: _TaskSummarizer.summarize_queued_task,
     Phase.UNREACHED: _TaskSummarizer.summarize_unreachable_cluster,

@@ -15,7 +15,7 @@ from shardlift.summary.failure import (
     get_log_excerpt,
     get_short_failure_cause,
 )
-from shardlift.summary.modes import RejectionWording, RollbackWording, choose_wording
+from shardlift.summary.modes import RejectionWording, RollbackWording, choose_task_wording
 from shardlift.summary.wording import NOUNS, as_message, as_node_name, format_time_phrase, join_text, text, to_sentence
 from shardlift.text.quoting import command
 
@@ -30,7 +30,7 @@ def summarize_undone_upgrade(
     assert task is not None, "the caller has looked"
     assert undo_task is not None, "the caller has looked"
     old = next((node.from_version for node in task.plan.nodes if node.from_version), "the old version")
-    wording = choose_wording(cluster_state, undo_task)
+    wording = choose_task_wording(cluster_state, undo_task)
     started = format_time_phrase(undo_task.created_at, cluster_state.now)
     assert isinstance(wording, RollbackWording | RejectionWording), "only these undo an upgrade"
     headline, detail = wording.describe_undone_upgrade(

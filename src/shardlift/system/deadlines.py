@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Self
 
-from shardlift.system.pausing import get_gate
+from shardlift.system.pausing import get_pause_gate
 
 STOP_CHECK_VALID_S = 30.0
 """How long the checks before a node's stop remain valid."""
@@ -58,7 +58,7 @@ class Stopwatch:
         self._limit_s = limit_s
         self._on_limit = on_limit
         self._loop = asyncio.get_running_loop()
-        self._gate = get_gate()
+        self._gate = get_pause_gate()
         self._counted_s = 0.0
 
     def __enter__(self) -> Self:

@@ -139,12 +139,12 @@ def can_pause() -> bool:
     return task is not None and isinstance(task.get_coro(), _PausableCoroutine) and _gate.get() is None
 
 
-def get_gate() -> PauseGate | None:
+def get_pause_gate() -> PauseGate | None:
     """Return the gate of the current task."""
     return _gate.get()
 
 
-def create_ungated_context() -> Context:
+def create_unpausable_context() -> Context:
     """Return a copy of the current context in which asyncio tasks are never paused.
 
     Use it for a shared task that has no side effects of its own.

@@ -8,7 +8,7 @@ _STAT_STATE = 0  # field index in /proc/PID/stat, counted after the command's cl
 _STAT_START_TICKS = 19
 
 
-def read_process_start_mark(pid: int) -> str | None:
+def read_process_start_token(pid: int) -> str | None:
     """Return a token that distinguishes a process from later ones with its PID, or None if it is dead or a zombie.
 
     On Linux, it consists of the boot ID and the start time in clock ticks. Setting the system clock changes neither.

@@ -34,7 +34,7 @@ from shardlift.store.snapshots import SnapshotStore
 from shardlift.store.store import Store, require_idle, require_not_busy
 from shardlift.system.clock import Clock
 from shardlift.text.formatting import collapse_findings
-from shardlift.work.checks.check import check_cluster_rules, check_intent, check_rules
+from shardlift.work.checks.check import check_cluster_rules, check_requested_operation, check_rules
 from shardlift.work.checks.reports import CheckReport
 from shardlift.work.checks.task_history import add_node_duration_estimate
 from shardlift.work.repository_verification import RepositoryVerifier
@@ -114,7 +114,7 @@ class Admission:
                 report, rule_input = await check_cluster_rules(self.backend, self.clock, cluster, image, intent)
                 draft = self._build_task(cluster, intent, report, rule_input)
 
-            async def try_admit() -> Task:
+            async def try_admit_task() -> Task:
                 async with self._lock_hosts(cluster, lease) as held_lease:
                     task, check = await self._prepare_and_check(
                         cluster, image, intent, draft=draft, lease=held_lease, deadline=deadline
@@ -127,7 +127,7 @@ class Admission:
                     await (keep or self.store.add_task)(task)
                 return task
 
-            task = await (retry_on_late_renewal(try_admit) if lease is None else try_admit())
+            task = await (retry_on_late_renewal(try_admit_task) if lease is None else try_admit_task())
         return await self.store.load_task(task.id)
 
     @needs_permission(Permission.RUN_TASKS)
@@ -153,7 +153,7 @@ class Admission:
                 await require_idle(self.store.database, cluster)  # the cleanup would remove a task's image
                 try:
                     await self.backend.get_cluster_driver(cluster).prepare_image(image)
-                    return await check_intent(self.backend, self.clock, cluster, image, intent)
+                    return await check_requested_operation(self.backend, self.clock, cluster, image, intent)
                 finally:
                     await self._remove_staged_packages(cluster, lease)
 

@@ -25,13 +25,13 @@ async def find_copy_obstacles(indices: IndicesApi, bodies: Sequence[IndexBody]) 
         obstacle = find_filter_obstacle(body, filters)
         if obstacle is None and body.name.startswith(".") and body.data_stream is None:
             with suppress(EngineError):  # a plan needs no permission to search
-                obstacle = await check_visibility(indices, body)
+                obstacle = await check_document_visibility(indices, body)
         if obstacle is not None:
             obstacles[body.name] = obstacle
     return obstacles
 
 
-async def check_visibility(indices: IndicesApi, index: IndexBody) -> CopyObstacle | None:
+async def check_document_visibility(indices: IndicesApi, index: IndexBody) -> CopyObstacle | None:
     """Return an obstacle if none of the index's documents are visible to the account.
 
     This queries the index, because role definitions do not show that an index is protected.

@@ -29,7 +29,7 @@ from shardlift.planning.estimates.recovery_rate import assess_load
 from shardlift.planning.paths.copy_evidence import (
     UNFILTERED_ACCOUNT,
     CopyObstacle,
-    build_protection_obstacle,
+    build_protected_index_obstacle,
     find_filter_obstacle,
 )
 from shardlift.planning.paths.reindexing import (
@@ -48,7 +48,7 @@ from shardlift.planning.rules.rule_input import format_index_setting_request
 from shardlift.system.clock import Clock
 from shardlift.text.quoting import request
 from shardlift.text.remedy import advise
-from shardlift.work.copy_checks import check_visibility
+from shardlift.work.copy_checks import check_document_visibility
 
 T = TypeVar("T")
 ProgressCallback = Callable[[int, int], None]
@@ -164,15 +164,15 @@ class Reindexer:
             await self._retry_while_unreachable(lambda: self._write_api.put_settings(old.name, {WRITE_BLOCK: None}))
         except EngineError as error:
             if error.status == HTTPStatus.FORBIDDEN:
-                _raise_for_obstacle(old, build_protection_obstacle(error.message))
+                _raise_if_rebuild_blocked(old, build_protected_index_obstacle(error.message))
             raise
 
     async def _require_readable(self, old: IndexBody) -> None:
-        _raise_for_obstacle(
+        _raise_if_rebuild_blocked(
             old, find_filter_obstacle(old, await self._retry_while_unreachable(self._engine.indices.fetch_read_filters))
         )
-        _raise_for_obstacle(
-            old, await self._retry_while_unreachable(lambda: check_visibility(self._engine.indices, old))
+        _raise_if_rebuild_blocked(
+            old, await self._retry_while_unreachable(lambda: check_document_visibility(self._engine.indices, old))
         )
 
     async def _verify_copy(self, old: IndexBody, new: str) -> None:
@@ -201,7 +201,7 @@ class Reindexer:
             await self._retry_while_unreachable(lambda: self._write_api.rollover(name, old.name))
         await self._write_api.create(build_replacement_index(old, new))
 
-    async def _neutralize_templates(self, new: str) -> None:
+    async def _override_template_settings(self, new: str) -> None:
         """Override any index template settings that would alter documents copied into the new index.
 
         Raises RefusedError if a template disables or filters `_source`.
@@ -217,7 +217,7 @@ class Reindexer:
 
     async def _copy_and_swap(self, old: IndexBody, new: str, *, blocked: bool) -> None:
         """Copy the documents and replace the old index. If `blocked`, the new index gets a write block too."""
-        await self._neutralize_templates(new)
+        await self._override_template_settings(new)
         # Do this even after a crash, or if an operator set the block, because earlier writes may still be in flight.
         await self._retry_while_unreachable(lambda: self._write_api.block_writes(old.name))
         await self._copy_documents(old.name, new)
@@ -379,7 +379,7 @@ class Reindexer:
             await self._clock.sleep(_POLL_INTERVAL_S)
 
 
-def _raise_for_obstacle(index: IndexBody, obstacle: CopyObstacle | None) -> None:
+def _raise_if_rebuild_blocked(index: IndexBody, obstacle: CopyObstacle | None) -> None:
     if obstacle is not None:
         message = f"Shardlift cannot rebuild {index.name}: {obstacle.reason} ({obstacle.evidence})"
         raise RefusedError(message, remedy=obstacle.remedy)

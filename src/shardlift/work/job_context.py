@@ -32,7 +32,7 @@ class JobContext:
     snapshots: SnapshotService
     private: SensitiveValueCache
 
-    def get_time_after(self, seconds: float) -> datetime:
+    def get_time_from_now(self, seconds: float) -> datetime:
         return self.admission.clock.now() + timedelta(seconds=seconds)
 
     def find_next_image(self, job: Job) -> Image | None:
@@ -44,7 +44,7 @@ class JobContext:
         """Build the wait status of a hop that is blocked until an operator acts."""
         names = {"cluster": self.cluster.name, "image": image.reference}
         evidence |= {"commands": list(commands)} if (commands := get_commands(reason)) else {}
-        return Wait(WaitKind.HOP_BLOCKED, reason, names | evidence, self.get_time_after(again_s))
+        return Wait(WaitKind.HOP_BLOCKED, reason, names | evidence, self.get_time_from_now(again_s))
 
     async def raise_if_aborted(self, job: Job) -> None:
         """Raise AbortedError if the job was aborted after the runner loaded it."""

@@ -99,7 +99,7 @@ class JobProcessor:
             error = ShardliftError(message, remedy="check the log, and report the error")
         if job.kind is JobKind.UPGRADE:
             return await _record_wait(
-                ctx, job, Wait(WaitKind.OTHER, error.message, until=ctx.get_time_after(RETRY_DELAY_S))
+                ctx, job, Wait(WaitKind.OTHER, error.message, until=ctx.get_time_from_now(RETRY_DELAY_S))
             )
         await self._audit_failure(job, error.code)  # first, because a command exits as soon as it sees the failure
         await ctx.journal.record_job_failure(job.id, error.as_dict())

@@ -19,10 +19,10 @@ from shardlift.model import Cluster, EngineKind, Image, Rebuild, ReindexPlan, Wa
 from shardlift.model.job import Job
 from shardlift.model.requests import build_upgrade_intent
 from shardlift.planning.paths.reindexing import (
-    exclude_rebuilds,
+    exclude_blocked_rebuilds,
     find_rebuild_problem,
     list_incompatible_indices,
-    list_not_in_snapshot,
+    list_indices_without_snapshot,
     plan_rebuilds,
 )
 from shardlift.store.database import StoreError
@@ -32,7 +32,7 @@ from shardlift.work.copy_checks import find_copy_obstacles
 from shardlift.work.index_rebuilder import ProgressCallback, Reindexer
 from shardlift.work.job_context import LONG_RETRY_DELAY_S, JobContext, format_error_with_remedy
 from shardlift.work.system_indices.checks import SystemIndexChecker, can_read_protected_indices
-from shardlift.work.system_indices.job_steps import create_system_rebuilder, release_hosts
+from shardlift.work.system_indices.job_steps import clean_up_hosts_after_rebuild, create_system_index_rebuilder
 
 _RECHECK_DELAY_S = 300.0  # each check contacts all hosts
 
@@ -67,18 +67,18 @@ async def find_old_indices(
         if system_indices and all(node.engine is EngineKind.OPENSEARCH for node in observation.nodes):
             checker = SystemIndexChecker(cluster, engine, backend.get_cluster_driver(cluster))
             in_place = await checker.select_indices(observation, bodies)
-            plan = await checker.exclude_unready(plan_rebuilds(observation, image, bodies, in_place), bodies)
+            plan = await checker.exclude_unready_indices(plan_rebuilds(observation, image, bodies, in_place), bodies)
         else:
             plan = plan_rebuilds(observation, image, bodies)
             if plan.rebuilds and await can_read_protected_indices(engine, observation):
                 checker = SystemIndexChecker(cluster, engine, backend.get_cluster_driver(cluster))
-                plan = await checker.exclude_protected(plan)
+                plan = await checker.exclude_protected_indices(plan)
         copied = [
             bodies[rebuild.index]
             for rebuild in plan.rebuilds
             if rebuild.new and not rebuild.in_place and rebuild.index in bodies
         ]
-        return exclude_rebuilds(plan, await find_copy_obstacles(engine.indices, copied))
+        return exclude_blocked_rebuilds(plan, await find_copy_obstacles(engine.indices, copied))
 
 
 async def find_indices_without_backup(
@@ -91,7 +91,7 @@ async def find_indices_without_backup(
         observation = await engine.observe(
             backups=True, abandoned=cluster.abandoned, verifications=cluster.verifications
         )
-        return list_not_in_snapshot(names, observation)
+        return list_indices_without_snapshot(names, observation)
 
 
 async def rebuild_indices(ctx: JobContext, job: Job) -> None:
@@ -145,10 +145,12 @@ async def cancel_rebuilds(ctx: JobContext, job: Job) -> None:
     async with ctx.admission.backend.open_engine(ctx.cluster) as engine:
         reindexer = _create_reindexer(ctx, engine, _ignore_progress)
         for rebuild in sorted(current.rebuilds, key=lambda rebuild: rebuild.in_place):
-            rebuilder = await create_system_rebuilder(ctx, engine, _ignore_progress) if rebuild.in_place else reindexer
+            rebuilder = (
+                await create_system_index_rebuilder(ctx, engine, _ignore_progress) if rebuild.in_place else reindexer
+            )
             await rebuilder.cancel_rebuild(rebuild)
         if any(entry.in_place for entry in current.rebuilds):
-            await release_hosts(ctx, engine)
+            await clean_up_hosts_after_rebuild(ctx, engine)
 
 
 def _create_reindexer(ctx: JobContext, engine: Engine, report: ProgressCallback) -> Reindexer:
@@ -212,7 +214,9 @@ async def _run_rebuilds(
                 progress.update(stage=stage, done_documents=None, total_documents=None)
                 try:
                     rebuilder = (
-                        await create_system_rebuilder(ctx, engine, record_counts) if rebuild.in_place else reindexer
+                        await create_system_index_rebuilder(ctx, engine, record_counts)
+                        if rebuild.in_place
+                        else reindexer
                     )
                     await rebuilder.rebuild_index(rebuild)
                 except ShardliftError as error:
@@ -224,7 +228,7 @@ async def _run_rebuilds(
                     if isinstance(error, EngineError) and error.status is None:
                         break  # no node is responding
                 if rebuild.in_place and not any(later.in_place for later in rebuilds[number:]):
-                    await release_hosts(ctx, engine)
+                    await clean_up_hosts_after_rebuild(ctx, engine)
 
     async def update_progress() -> None:
         await ctx.raise_if_aborted(job)

@@ -76,7 +76,7 @@ def _check_maintenance_window(ctx: JobContext, job: Job) -> Wait | None:
 
     A snapshot taken now would be outdated by the time the window opens.
     """
-    now = ctx.get_time_after(0)
+    now = ctx.get_time_from_now(0)
     opens = get_next_window_start(job.request.policy.windows, now)
     if opens <= now:
         return None
@@ -85,16 +85,18 @@ def _check_maintenance_window(ctx: JobContext, job: Job) -> Wait | None:
 
 
 def _make_snapshot_wait(ctx: JobContext, name: str) -> Wait:
-    return Wait(WaitKind.OTHER, f"its snapshot {name} to finish", until=ctx.get_time_after(_POLL_S))
+    return Wait(WaitKind.OTHER, f"its snapshot {name} to finish", until=ctx.get_time_from_now(_POLL_S))
 
 
 async def _ensure_snapshot(ctx: JobContext, name: str, image: Image) -> Wait | None:
     """Start the snapshot unless it exists. Return None once it is complete and usable."""
-    soon = ctx.get_time_after(_POLL_S)
+    soon = ctx.get_time_from_now(_POLL_S)
     description = f"Before the upgrade to {image.reference}"
     try:
         snapshot = await ctx.snapshots.find(ctx.cluster, name)
-        snapshot = snapshot or await ctx.snapshots.create_with_lease(ctx.journal.lease, ctx.cluster, name, description)
+        snapshot = snapshot or await ctx.snapshots.create_snapshot_with_lease(
+            ctx.journal.lease, ctx.cluster, name, description
+        )
     except (FencedError, StoreError):
         raise
     except BusyError as error:

@@ -17,7 +17,11 @@ from shardlift.model import Cluster, Snapshot, SnapshotState
 from shardlift.model.restore import NameKind, SnapshotContents
 from shardlift.model.snapshot import VerificationStatus
 from shardlift.planning.restore.plan import RestorePlan, describe_overwrite
-from shardlift.planning.restore.safety_snapshot import is_shard_unreadable, list_unsaved_indices, warn_about_unassigned
+from shardlift.planning.restore.safety_snapshot import (
+    is_shard_unreadable,
+    list_unsaved_indices,
+    warn_about_unassigned_primaries,
+)
 from shardlift.planning.restore.selection import AUDIT_LOG, SECURITY_FEATURE, SYSTEM_PREFIXES
 from shardlift.store.leases import Lease
 from shardlift.store.snapshots import SnapshotNote
@@ -35,7 +39,7 @@ _SNAPSHOT_TIMEOUT_S = 1500.0  # less than the command line waits for a response
 _UNRELIABLE = "the safety snapshot may fail to restore, because its repository failed verification"
 
 
-def list_safety_warnings(snapshot: Snapshot | None) -> tuple[str, ...]:
+def list_safety_snapshot_warnings(snapshot: Snapshot | None) -> tuple[str, ...]:
     """Return a warning if the safety snapshot's repository did not pass verification. That never blocks a restore."""
     if snapshot is None or snapshot.seen.verification is VerificationStatus.PASSED:
         return ()
@@ -86,7 +90,10 @@ class OverwriteGuard:
         if confirm != self.target.name:
             if failure := await self.snapshots.find_verification_error(self.target):
                 warnings = (*warnings, f"{_UNRELIABLE}: {failure}")
-            warnings = (*warnings, *warn_about_unassigned(self.plan.replaced, await self.engine.fetch_shards()))
+            warnings = (
+                *warnings,
+                *warn_about_unassigned_primaries(self.plan.replaced, await self.engine.fetch_shards()),
+            )
             raise UsageError(
                 ". Warning: ".join((describe_overwrite(self.plan, self.target.name), *warnings)),
                 field="confirm",
@@ -98,9 +105,9 @@ class OverwriteGuard:
         name = f"before-restore-{self.clock.now():%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
         try:
             note = SnapshotNote("Taken before a restore replaced these indices or the global state")
-            snapshot = await self.snapshots.create_partial(self.lease, self.target, name, note, indices)
+            snapshot = await self.snapshots.create_partial_snapshot(self.lease, self.target, name, note, indices)
         except NoRepositoryError as error:
-            if self._is_new_cluster():
+            if self._is_target_cluster_empty():
                 return SafetySnapshotResult()
             raise RefusedError(f"cannot take the safety snapshot: {error.message}", remedy=error.remedy) from None
         except EngineError as error:
@@ -206,7 +213,7 @@ class OverwriteGuard:
             await request_deadline.require_client_connected()
         return SnapshotContents(()) if snapshot.state is SnapshotState.FAILED else contents
 
-    def _is_new_cluster(self) -> bool:
+    def _is_target_cluster_empty(self) -> bool:
         """Return whether the target cluster has no user data.
 
         Such a cluster often has only a read-only repository, so it may be restored without a safety snapshot.

@@ -42,7 +42,7 @@ from shardlift.planning.restore.plan import (
     require_compatible_snapshot,
     require_restore_space,
 )
-from shardlift.planning.restore.safety_snapshot import warn_about_unsaved
+from shardlift.planning.restore.safety_snapshot import warn_about_unsaved_indices
 from shardlift.store.encryption import EncryptionError
 from shardlift.store.leases import Lease, LeaseAcquirer
 from shardlift.store.snapshot_objects import SnapshotObjectStore
@@ -53,7 +53,7 @@ from shardlift.text.quoting import command, quote_name
 from shardlift.text.remedy import advise
 from shardlift.work.admission import RequestDeadline
 from shardlift.work.restore_completion import RestoreFinisher
-from shardlift.work.restore_overwrite import OverwriteGuard, list_safety_warnings
+from shardlift.work.restore_overwrite import OverwriteGuard, list_safety_snapshot_warnings
 from shardlift.work.snapshots import SnapshotService, fetch_cluster_snapshot, lock_cluster, validate_index_patterns
 
 _FIRST_FEATURES_ONLY = Version(8, 0, 0)
@@ -184,7 +184,7 @@ class RestoreService:
         set_audit_action(
             "snapshot.restore", subject=snapshot.name if target.id == source.id else f"{source.name}/{snapshot.name}"
         )
-        _require_finished(snapshot, source)
+        _require_finished_snapshot(snapshot, source)
         saved, warnings = await self._load_saved_objects(source, snapshot)
         async with lock_cluster(self._store, self._backend, self._hold_lease, target) as (engine, lease):
             nodes, settings = await asyncio.gather(engine.fetch_nodes_with_load(), engine.fetch_settings(defaults=True))
@@ -211,7 +211,7 @@ class RestoreService:
             )
             confirm = target.name if into and options.confirm == into else options.confirm
             safety = await overwrite.prepare(confirm, deadline, warnings)
-            warnings += (*list_safety_warnings(safety.snapshot), *warn_about_unsaved(safety.unsaved))
+            warnings += (*list_safety_snapshot_warnings(safety.snapshot), *warn_about_unsaved_indices(safety.unsaved))
             order = _build_restore_request(repository, snapshot.name, plan, renaming, contents)
             elsewhere = snapshot.foreign or saved is None or target.id != source.id
             completion = RestoreFinisher(engine, lease, target, snapshot.name, saved, oldest, elsewhere)
@@ -311,7 +311,7 @@ async def _locate_snapshot(cluster: Cluster, engine: Engine, ref: str) -> tuple[
     )
 
 
-def _require_finished(snapshot: ObservedSnapshot, source: Cluster) -> None:
+def _require_finished_snapshot(snapshot: ObservedSnapshot, source: Cluster) -> None:
     list_command = command("shardlift snapshot list {}", source.name)
     if snapshot.state is SnapshotState.RUNNING:
         raise BusyError(

@@ -154,14 +154,14 @@ class SnapshotService:
             return await self._create_snapshot(lease, cluster, engine, name, SnapshotNote(description), indices=indices)
 
     @needs_permission(Permission.INTERNAL)
-    async def create_with_lease(self, lease: Lease, cluster: Cluster, name: str, description: str) -> Snapshot:
+    async def create_snapshot_with_lease(self, lease: Lease, cluster: Cluster, name: str, description: str) -> Snapshot:
         """Start a snapshot of all indices for a job that holds the lease. Raises the same errors as `create`."""
         async with self._backend.open_engine(cluster) as engine:
             await self._require_safe_repository(cluster, engine)
             return await self._create_snapshot(lease, cluster, engine, name, SnapshotNote(description))
 
     @needs_permission(Permission.TAKE_SNAPSHOTS)
-    async def create_partial(
+    async def create_partial_snapshot(
         self, lease: Lease, cluster: Cluster, name: str, about: SnapshotNote, indices: Sequence[str]
     ) -> Snapshot:
         """Start a partial snapshot of the global state and the readable shards of the given indices.
@@ -234,7 +234,7 @@ class SnapshotService:
                     engine,
                     [
                         snapshot
-                        for snapshot in await self._list_with_automatic_details(cluster, engine)
+                        for snapshot in await self._list_snapshots_with_selected_details(cluster, engine)
                         if snapshot.automatic
                     ],
                 )
@@ -279,11 +279,11 @@ class SnapshotService:
     async def _take_scheduled_snapshot(self, schedule: AutomaticSnapshots, name: str) -> None:
         cluster = await self._store.load_cluster(schedule.cluster_id)
         async with self._lock_cluster(cluster) as (engine, lease):
-            listed = await self._list_with_automatic_details(cluster, engine, name)
+            listed = await self._list_snapshots_with_selected_details(cluster, engine, name)
             # If another cluster's snapshot has this name, this one fails and the error is logged.
             if name in {entry.seen.name for entry in listed if not entry.seen.foreign}:
                 return  # the process crashed after taking the snapshot, but before recording it
-            await self._delete_expired(lease, cluster, engine, listed)
+            await self._delete_expired_snapshots(lease, cluster, engine, listed)
             snapshot = await self._create_snapshot(
                 lease, cluster, engine, name, SnapshotNote(automatic=True), indices=schedule.settings.indices
             )
@@ -300,7 +300,7 @@ class SnapshotService:
                 )
             _log.info("automatic snapshot", cluster=cluster.name, snapshot=name)
 
-    async def _delete_expired(
+    async def _delete_expired_snapshots(
         self, lease: Lease, cluster: Cluster, engine: Engine, listed: tuple[Snapshot, ...]
     ) -> None:
         """Delete expired automatic snapshots.
@@ -454,7 +454,7 @@ class SnapshotService:
         Only snapshots taken by Shardlift count. Lifecycle policies keep a snapshot for each mounted index, and those
         could otherwise use up the limit.
         """
-        own_count = len((await self._snapshot_store.load_notes(cluster.id)).keys() & names)
+        own_count = len((await self._snapshot_store.load_snapshot_metadata(cluster.id)).keys() & names)
         if own_count >= _SNAPSHOTS_MAX:
             raise UsageError(
                 f"Shardlift has already taken {own_count} snapshots of {cluster.name}",
@@ -496,9 +496,11 @@ class SnapshotService:
                 ),
             ) from None
 
-    async def _list_with_automatic_details(self, cluster: Cluster, engine: Engine, *more: str) -> tuple[Snapshot, ...]:
+    async def _list_snapshots_with_selected_details(
+        self, cluster: Cluster, engine: Engine, *more: str
+    ) -> tuple[Snapshot, ...]:
         """List all snapshots, fetching details only for automatic ones and those named in `more`."""
-        notes = await self._snapshot_store.load_notes(cluster.id)
+        notes = await self._snapshot_store.load_snapshot_metadata(cluster.id)
         return await self._list_snapshots(
             cluster, engine, {*more, *(name for name, note in notes.items() if note.automatic)}
         )
@@ -521,7 +523,7 @@ class SnapshotService:
         except NoRepositoryError:
             return ()
         seen, notes = await asyncio.gather(
-            engine.list_snapshots(repository, detailed), self._snapshot_store.load_notes(cluster.id)
+            engine.list_snapshots(repository, detailed), self._snapshot_store.load_snapshot_metadata(cluster.id)
         )
         current = await self._store.load_cluster(cluster.id)
         error = ""

@@ -64,7 +64,7 @@ async def wait_for_previous_hop(ctx: JobContext, job: Job) -> Wait | None:
     return (
         None
         if hop.status is TaskStatus.SUCCESS
-        else Wait(WaitKind.OTHER, "its last hop", until=ctx.get_time_after(RETRY_DELAY_S))
+        else Wait(WaitKind.OTHER, "its last hop", until=ctx.get_time_from_now(RETRY_DELAY_S))
     )
 
 
@@ -112,14 +112,14 @@ def _handle_refused_hop(ctx: JobContext, job: Job, image: Image, error: Shardlif
     if blocking:
         reason = f"{hop}, which cannot start. " + _describe_findings(blocking)
     if isinstance(error, BusyError):
-        return Wait(WaitKind.OTHER, reason, until=ctx.get_time_after(RETRY_DELAY_S))
+        return Wait(WaitKind.OTHER, reason, until=ctx.get_time_from_now(RETRY_DELAY_S))
     evidence: dict[str, object] = {"findings": [finding.as_dict() for finding in blocking]}
     if transient := _find_transient_blocker(job, blocking):
-        now = ctx.get_time_after(0)
+        now = ctx.get_time_from_now(0)
         evidence["since"] = since = str((job.waits and job.waits.evidence.get("since")) or now.isoformat())
         if (now - datetime.fromisoformat(since)).total_seconds() < ctx.admission.settings.safety_timeout_s:
             reason = f"the cluster to stabilize before {hop}: {transient.reason}"
-            return Wait(WaitKind.OTHER, reason, {"since": since}, ctx.get_time_after(_STABILITY_POLL_S))
+            return Wait(WaitKind.OTHER, reason, {"since": since}, ctx.get_time_from_now(_STABILITY_POLL_S))
     prepared = {finding.rule for finding in blocking} & {rule.id for rule in HOST_RULES}
     retry_s = (
         LONG_RETRY_DELAY_S if prepared else _HOST_RETRY_DELAY_S if isinstance(error, DriverError) else RETRY_DELAY_S

@@ -103,7 +103,7 @@ async def test_failed_rebuild_removes_write_block_when_cluster_recovers(lab: Sim
 
 
 @pytest.mark.lab(images=(ES_8, ES_9), runs=ES_8)
-async def test_only_write_blocked_index_is_rebuilt_after_backup_restore(lab: SimulationLab, wording) -> None:
+async def test_backup_restore_resumes_rebuild_only_for_write_blocked_index(lab: SimulationLab, wording) -> None:
     operation_id = await crash_during_rebuild(lab)
     async with lab.service.store.database.write() as connection:
         await connection.run_sync(pause_restored_tasks, lab.clock.now())

@@ -144,7 +144,7 @@ def large():
         yield url
 
 
-def test_scripts_cover_every_command(monkeypatch):
+def test_output_width_scenarios_cover_every_command(monkeypatch):
     used = "".join(SCRIPTS.values())
     missing = {
         name

@@ -51,7 +51,7 @@ async def test_planned_downtime_is_reported_without_querying_cluster(views: Clus
     assert headline in await views.fetch_page_text(f"/tasks/{task.id}")
 
 
-async def test_rollback_is_offered_until_confirmed_in_web_ui(views: ClusterViews, wording) -> None:
+async def test_web_ui_offers_rollback_and_requires_confirmation(views: ClusterViews, wording) -> None:
     lab = views.lab
     task = await lab.finish_upgrade(await submit_full_restart_upgrade(lab))
     summary, task_path = (await views.fetch_status())["summary"], f"/tasks/{task.id}"

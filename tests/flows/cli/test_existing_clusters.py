@@ -248,7 +248,7 @@ def test_nodes_are_ordered_by_custom_awareness_attribute(shardlift) -> None:
         assert [node["name"][-1] for node in report["forecast"]["nodes"]] == list("142530")
 
 
-def test_check_reports_indices_expected_during_upgrade(check, wording) -> None:
+def test_check_predicts_index_creation_during_upgrade(check, wording) -> None:
     """A new index is created every ten minutes, and the upgrade takes up to twelve."""
     output = check(RestCluster(THREE_NODES, indices=450, new_each_s=600))[2]
     assert next(line for line in output.splitlines() if "[new_indices_due]" in line) == wording

@@ -137,7 +137,7 @@ async def test_names_are_escaped_in_web_ui_notifications_and_log(
             await service.store.add_task(task)
             notices = Notifier(service)
             await notices.queue_new_events()
-            await notices.send_pending()
+            await notices.send_pending_notifications()
             transport = httpx.ASGITransport(create_app(service))
             async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
                 await client.get(

@@ -52,7 +52,7 @@ async def test_authentication_reminder_is_shown_before_approval(
         await driving
 
 
-async def test_authentication_reminder_survives_restart_until_finalized(
+async def test_authentication_reminder_is_shown_until_upgrade_is_finalized(
     lab: SimulationLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ready, expected = CASES["external"]

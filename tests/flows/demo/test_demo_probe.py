@@ -9,7 +9,7 @@ import pytest
 
 from shardlift.demo.client import ClientRequest, ClusterClient
 from shardlift.demo.probe import Probe, Rates, RequestStats
-from shardlift.demo.verification import WriteVerification, verify_probe
+from shardlift.demo.verification import WriteVerification, verify_probe_writes
 from shardlift.errors import EngineError
 from tests.support.clusters.fake_cluster import DocumentFaults, FakeDocumentCluster
 from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
@@ -25,7 +25,7 @@ async def run_and_verify_probe(
     """Run the probe until the cluster has received enough writes, then verify the documents."""
     async with ClusterClient(cluster.urls, timeout_s=5, deadline_s=deadline_s) as client:
         probe = await run_probe(client, cluster)
-        return probe, await verify_probe(client, cluster.urls, probe)
+        return probe, await verify_probe_writes(client, cluster.urls, probe)
 
 
 async def run_probe(client: ClusterClient, cluster: FakeDocumentCluster) -> Probe:
@@ -121,7 +121,7 @@ async def test_unreadable_node_raises_error_instead_of_reporting_loss(wording):
             probe = await run_probe(client, cluster)
             cluster.faults = DocumentFaults(hang_up=frozenset({2}))
             with pytest.raises(EngineError) as raised:
-                await verify_probe(client, cluster.urls, probe)
+                await verify_probe_writes(client, cluster.urls, probe)
             problem, _, _client_error = raised.value.message.partition(": ")
             assert problem == wording
 

@@ -79,7 +79,7 @@ async def test_canary_stays_empty_across_crashes_and_pause(lab: SimulationLab) -
     assert EXCLUDE_NAME not in lab.world.persistent
 
 
-async def test_abort_while_canary_awaits_approval(lab: SimulationLab) -> None:
+async def test_abort_during_canary_approval_wait_reverts_settings(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=CANARY)
     async with lab.run_tasks_in_background() as driving:
         await lab.wait_until_blocked(task, WaitKind.APPROVAL)
@@ -90,7 +90,7 @@ async def test_abort_while_canary_awaits_approval(lab: SimulationLab) -> None:
     assert lab.world.count_lost_writes() == {}
 
 
-async def test_retry_excludes_canary_before_start(lab: SimulationLab) -> None:
+async def test_retry_reapplies_allocation_exclusion_before_canary_starts(lab: SimulationLab) -> None:
     """The failure reverts all settings, so the retry must reapply the exclusion before the node starts."""
     task = await lab.submit_upgrade(policy=CANARY)
     canary = lab.world.nodes[task.total[0]]

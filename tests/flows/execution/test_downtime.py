@@ -93,7 +93,7 @@ async def test_full_restart_does_not_stop_nodes_again_after_crash(lab: Simulatio
     await assert_original_state(lab)
 
 
-async def test_full_disk_restarts_nodes_and_retry_saves_rollback_data(lab: SimulationLab, wording) -> None:
+async def test_nodes_restart_on_old_version_if_disk_is_full_and_retry_succeeds(lab: SimulationLab, wording) -> None:
     task = await submit_full_restart_upgrade(lab)
     failed = await lab.run_tasks(
         trigger_once(StepEvent("begun", MASTER, SubStep.NODE_SHUTDOWN), lambda: lab.world.fill_disk(MASTER))
@@ -262,7 +262,7 @@ async def test_node_started_without_its_data_is_reported_immediately(lab: Simula
         assert describe_client_impact(state).why == wording
 
 
-async def test_node_without_its_data_fails_rejoin_before_timeout(lab: SimulationLab, wording) -> None:
+async def test_rejoin_step_fails_early_if_node_starts_without_its_data(lab: SimulationLab, wording) -> None:
     task = await submit_full_restart_upgrade(lab)
     lab.world.nodes[DATA].stray = True
     await lab.run_tasks()

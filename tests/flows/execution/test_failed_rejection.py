@@ -127,7 +127,7 @@ async def test_script_without_reject_action_leaves_canary_running(
     await assert_canary_reverted(lab, upgrade)
 
 
-async def test_failed_rejection_does_not_start_canary_that_could_bootstrap(
+async def test_canary_stays_down_after_failed_rejection_if_it_could_form_new_cluster(
     lab: SimulationLab, upgrade: Task, tmp_path: Path
 ) -> None:
     assert (await run_script(lab, upgrade, tmp_path, "failing"))[-1] == "reject 2.19.4"

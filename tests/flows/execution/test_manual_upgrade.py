@@ -159,7 +159,7 @@ async def test_host_command_requires_adopted_cluster(lab: SimulationLab, wording
     assert raised.value.message == wording
 
 
-async def test_host_command_waits_while_crashed_servers_command_may_run(lab: SimulationLab) -> None:
+async def test_host_command_waits_for_timeout_of_command_started_by_crashed_server(lab: SimulationLab) -> None:
     """The crashed server used a different state directory, so this one cannot tell when its host command exits."""
     task, database = await lab.submit_upgrade(policy=MANUAL_POLICY), lab.service.store.database
     ran = lab.service.settings.home / "ran"

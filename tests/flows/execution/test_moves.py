@@ -167,7 +167,7 @@ async def test_migration_to_unconfigured_zone_is_rejected(lab: SimulationLab, mo
     assert (raised.value.field, raised.value.value) == ("target_az", C)
 
 
-async def test_busy_or_partially_upgraded_cluster_rejects_moves(lab: SimulationLab, wording) -> None:
+async def test_busy_or_partially_upgraded_cluster_rejects_restart_or_migration(lab: SimulationLab, wording) -> None:
     task = await lab.service.start_move(RestartRequest(lab.cluster.id))
     with pytest.raises(BusyError, match="REBOOTING"):
         await lab.service.start_move(make_migrate_request(lab))

@@ -110,7 +110,7 @@ async def test_last_node_cannot_be_reverted(lab: SimulationLab, hosts: Revertibl
         ("elasticsearch:7.10.2", "opensearch:1.3.20", True),
     ],
 )
-def test_whether_older_node_can_rejoin_depends_on_engine_and_version(old: str, new: str, refuses: bool) -> None:
+def test_cluster_rejects_old_version_node_depending_on_engine_and_version(old: str, new: str, refuses: bool) -> None:
     before, after = (
         SimpleNamespace(engine=EngineKind(engine), version=Version.parse(version))
         for engine, version in (old.split(":"), new.split(":"))

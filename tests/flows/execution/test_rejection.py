@@ -108,7 +108,7 @@ async def test_only_one_of_concurrent_approve_and_reject_succeeds(lab: Simulatio
     assert await request_rejection(lab.service.store.database, task.id) is now.rejected
 
 
-async def test_rejection_ends_pause_and_blocks_later_approval(lab: SimulationLab, wording) -> None:
+async def test_rejecting_canary_resumes_paused_task_and_blocks_later_approval(lab: SimulationLab, wording) -> None:
     task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=CANARY)
     async with lab.run_tasks_in_background() as driving:
         await lab.wait_until_blocked(task, WaitKind.APPROVAL)
@@ -336,7 +336,7 @@ async def test_rejection_runs_host_command_actions_in_order(lab: SimulationLab, 
     await assert_canary_reverted(lab, task)
 
 
-async def test_rejection_aborts_upgrade_path(lab: SimulationLab) -> None:
+async def test_rejecting_canary_aborts_upgrade_path(lab: SimulationLab) -> None:
     paths = lab.service.upgrade_paths
     await lab.service.upgrades.start(
         UpgradeRequest(lab.cluster.id, NEW.id, Strategy.IN_PLACE, policy=CANARY), kind=UpgradeKind.PATH
@@ -358,7 +358,7 @@ class CleanupRecordingDriver(SimDriver):
         self.tidied += (key, *hosts)
 
 
-async def test_backup_is_kept_while_rejection_can_be_retried(lab: SimulationLab) -> None:
+async def test_node_backup_is_kept_until_failed_canary_rejection_is_retried(lab: SimulationLab) -> None:
     hosts = CleanupRecordingDriver(lab.world)
     lab.service.backend._driver = hosts
     task = await start_canary_upgrade(lab)

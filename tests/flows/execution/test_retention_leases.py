@@ -33,7 +33,9 @@ async def test_first_node_waits_for_retention_leases_after_bulk_load(lab: Simula
 
 
 @pytest.mark.parametrize(("renewed_after_s", "waits"), [(6, True), (29, False)])
-async def test_node_waits_for_leases_only_if_renewal_is_soon(lab: SimulationLab, renewed_after_s, waits) -> None:
+async def test_node_waits_for_retention_leases_only_if_renewal_is_imminent(
+    lab: SimulationLab, renewed_after_s, waits
+) -> None:
     lab.world.persistent[RECOVERY_LIMIT] = "20mb"
     lab.simulate_bulk_load("index-0", renewed_after_s=renewed_after_s)
     task = await lab.submit_upgrade(Strategy.IN_PLACE)

@@ -31,7 +31,7 @@ async def run_local_script(script: str, key: str = "one", timeout_s: float = 20)
     )
 
 
-async def test_script_runs_once_per_key(home: Path) -> None:
+async def test_script_runs_once_per_idempotency_key(home: Path) -> None:
     script = 'echo "$SHARDLIFT_NODE" | tee -a ~/ran'
     for _ in range(2):
         result = await run_local_script(script)

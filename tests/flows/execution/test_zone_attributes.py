@@ -60,7 +60,7 @@ async def test_indices_can_be_created_throughout_zone_migration(lab: SimulationL
 
 
 @pytest.mark.lab(zones=(A, B, C))
-async def test_only_new_forced_zones_remain_after_crashes(lab: SimulationLab) -> None:
+async def test_zone_migration_updates_forced_awareness_zones_despite_crashes(lab: SimulationLab) -> None:
     enable_rack_awareness(lab, "configured", balance=True)
     task = await lab.service.start_move(make_migrate_request(lab))
     await lab.crash_at_every_step(task.id)

@@ -189,7 +189,7 @@ async def test_legacy_node_switches_to_cluster_user_on_restart(cluster_id: str) 
         assert not can_read(before, data / "nodes" / "0" / "shard")
 
 
-async def test_data_set_aside_by_previous_user_can_be_discarded(cluster_id: str) -> None:
+async def test_old_data_owned_by_previous_os_user_can_be_deleted(cluster_id: str) -> None:
     async with open_cluster_host(cluster_id, node_user="nobody") as host:
         aside, before = host.root / "data.t1", resolve_node_user("nobody")
         for directory in (aside, aside / "nodes", aside / "backups"):

@@ -20,11 +20,11 @@ from shardlift.config.settings import Settings
 from shardlift.hosts.agent.rollback_driver import make_rollback_key
 from shardlift.hosts.compose.connection import ComposeConnection
 from shardlift.hosts.compose.helper import build_agent_command
-from shardlift.hosts.compose.image_switch import require_undoable, switch_to_old_image
+from shardlift.hosts.compose.image_switch import require_revertible_edits, switch_to_old_image
 from shardlift.hosts.compose.services import Services
 from shardlift.server.backends import open_home_service
 from shardlift.store.encryption import Encryption
-from shardlift.store.hooks import decrypt_access
+from shardlift.store.hooks import decrypt_connection_settings
 
 RECORDINGS = sorted((Path(__file__).parents[2] / "data" / "compose").glob("*.tar.xz"))
 # A fake Docker engine on which the old images have been pruned.
@@ -77,7 +77,7 @@ async def recording(
     settings = Settings(home=fast_home / "state")
     async with open_home_service(settings) as service:
         cluster = await service.load_cluster("shop")
-    access = decrypt_access(Encryption(settings.master_key_path), cluster)
+    access = decrypt_connection_settings(Encryption(settings.master_key_path), cluster)
     assert access.ssh.machine, "commands run locally"
     assert cluster.kept.release == "opensearch:2.19.4"
     (tmp_path / "docker").write_text(DOCKER.replace("DOCKER_ID", access.compose.docker_id))
@@ -98,7 +98,7 @@ async def test_rollback_restores_old_data_and_project_files(recording: RecordedC
     assert read_files(root / "volume/nodes") != old_data
     assert read_files(root / "shop") != read_files(root / "original")
 
-    await require_undoable(services, state.upgrade)
+    await require_revertible_edits(services, state.upgrade)
     recording.run_helper("return", "attempt")
     for service in state.upgrade.plans:
         await switch_to_old_image(services, service)

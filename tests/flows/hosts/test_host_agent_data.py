@@ -120,7 +120,7 @@ def test_unverified_data_path_must_be_emptied_manually(host, node_id, wording):
     assert empty_stopped_node(host, node_id) == ""
 
 
-def test_other_nodes_data_moved_by_earlier_release_is_restored(host):
+def test_data_of_other_node_is_restored_if_earlier_release_moved_it(host):
     neighbor = add_node(host, "data", "n" * 22)
     host.run(f"{UNIT} cd $HOST/data; mkdir .old-k1; mv nodes .old-k1; : >$task/$unit/emptied")
     host.write("etc/opensearch.yml", f"path.data: {host.directory}/data disk/es\n")
@@ -129,7 +129,7 @@ def test_other_nodes_data_moved_by_earlier_release_is_restored(host):
     assert list_data_files(host) == neighbor
 
 
-def test_restarted_node_is_emptied_again(host):
+def test_data_path_is_emptied_again_after_node_restart(host):
     for _ in range(3):
         add_node(host, "data")
         assert host.run(f"{UNIT} exec 8<$HOST/data/nodes/0/node.lock; confirm_data_paths </dev/null") == ""

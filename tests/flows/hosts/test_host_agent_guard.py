@@ -86,7 +86,7 @@ def test_systemd_drop_in_explains_purpose_and_removal(host: AgentShell, work: st
     assert host.run(f"{SETUP} start") == (wording if work.endswith("guard_on") else "")
 
 
-def test_note_cannot_inject_directives_or_mark_install_complete(host: AgentShell, wording) -> None:
+def test_drop_in_comment_cannot_inject_directives_or_mark_install_complete(host: AgentShell, wording) -> None:
     note = prepare_note_command(host, b"complete\n[Service]\nExecStartPre=/bin/false\n")
     assert host.run(f"{SETUP} look; {note}; guard_on; start") == wording(name="incomplete installation")
     assert read_drop_in_directives(host) == ["[Unit]", f"ConditionPathExists=!{host.directory / GUARD}"]
@@ -97,13 +97,13 @@ def test_note_cannot_inject_directives_or_mark_install_complete(host: AgentShell
     [b"a\rUser=root\n", b"a\0b\n", b"a\\\n", b"a" * 2001 + b"\n", b"no end", b"\xff\n"],
     ids=["carriage-return", "nul", "backslash", "too-long", "no-newline", "not-ascii"],
 )
-def test_agent_rejects_note_that_is_not_plain_text(host: AgentShell, text: bytes, wording) -> None:
+def test_agent_rejects_drop_in_comment_that_is_not_plain_text(host: AgentShell, text: bytes, wording) -> None:
     assert host.run(f"{SETUP} {prepare_note_command(host, text)}") == wording(name="invalid text")
     assert host.run(f"{SETUP} note {'0' * 64} <$HOST/note") == wording(name="wrong digest")
     assert not list(host.directory.glob("state/tasks/*/*/note"))
 
 
-async def test_note_is_sanitized_before_it_is_sent_to_agent(host: AgentShell) -> None:
+async def test_drop_in_comment_is_sanitized_before_it_is_sent_to_agent(host: AgentShell) -> None:
     class ForwardingHost(ScriptedAgentHost):
         async def run_as_root(self, argv, *, stdin=b"", timeout_s):
             if "note" not in argv:

@@ -58,7 +58,7 @@ def host() -> Iterator[AgentShell]:
         yield shell
 
 
-def test_no_interference_is_reported_on_typical_host(host: AgentShell) -> None:
+def test_no_interfering_programs_are_reported_on_typical_host(host: AgentShell) -> None:
     assert host.run(CHECK_SCRIPT) == ""
 
 

@@ -49,7 +49,7 @@ cd "$HOST/etc" && find . -type f | sort | while read -r one; do echo "$one $(sta
 """
 
 
-def test_move_copies_config_and_modes_but_keeps_host_certificates(host: AgentShell) -> None:
+def test_host_move_copies_config_and_file_modes_but_keeps_target_certificates(host: AgentShell) -> None:
     host.write("parcel", "own\tcerts/node.pk8\n")
     for name, mode in (
         ("opensearch.yml", 0o660),

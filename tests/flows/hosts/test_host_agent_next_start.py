@@ -95,12 +95,12 @@ async def test_keystore_password_is_not_included_in_report(host: AgentShell) -> 
         f'Environment="{VARIABLE}=/etc/my secret"',
     ],
 )
-async def test_password_source_is_uncertain_with_customized_unit(host: AgentShell, own: str) -> None:
+async def test_keystore_password_source_is_uncertain_with_custom_systemd_unit(host: AgentShell, own: str) -> None:
     host.write("own", f"{own}\n")
     assert not (await fetch_host_report(host)).password.certain
 
 
-async def test_password_source_is_uncertain_with_unreadable_env_file(host: AgentShell) -> None:
+async def test_keystore_password_source_is_uncertain_with_unreadable_env_file(host: AgentShell) -> None:
     host.write("default", f"{VARIABLE}={host.directory}/secret\n", 0o000)
     assert not (await fetch_host_report(host)).password.certain
 

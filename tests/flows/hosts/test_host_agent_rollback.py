@@ -221,7 +221,7 @@ def test_data_counts_as_modified_only_after_shard_is_opened(host: AgentShell) ->
     assert run_agent(host, "untouched") == "untouched\tno\n"
 
 
-def test_save_and_rollback_require_stopped_node(host: AgentShell, wording) -> None:
+def test_saving_and_restoring_rollback_data_require_stopped_node(host: AgentShell, wording) -> None:
     save_rollback_data(host)
     host.write("active", "active")
     assert run_agent(host, "keep", "data") == wording(name="save refused")
@@ -258,7 +258,7 @@ def test_check_detects_data_that_cannot_be_saved_for_rollback(host: AgentShell, 
     assert (read_node_files(host), [*host.directory.rglob("*kept*")]) == (before, [])
 
 
-def test_full_disk_leaves_no_partial_save_or_rollback(host: AgentShell, wording) -> None:
+def test_full_disk_leaves_no_partial_rollback_data_or_partially_restored_node(host: AgentShell, wording) -> None:
     needs.require_root()
     disk, owner = host.directory / "disk", host.directory.stat()
     subprocess.run(["mount", "-t", "tmpfs", "-o", f"size=64k,uid={owner.st_uid}", "small", disk], check=True)

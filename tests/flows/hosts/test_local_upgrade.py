@@ -225,7 +225,7 @@ async def test_missing_data_directory_is_recreated(host: FakeLocalHost) -> None:
     assert not list(host.root.glob("data.*"))
 
 
-async def test_data_directory_handover_is_idempotent(host: FakeLocalHost, wording) -> None:
+async def test_data_transfer_from_spare_node_is_idempotent(host: FakeLocalHost, wording) -> None:
     spare = replace(host.node, name="spare")
     await host.create_node()
     await host.driver.create_node(spare, host.target, seeds=(host.node,), heap_mib=256)
@@ -245,7 +245,7 @@ async def test_data_directory_handover_is_idempotent(host: FakeLocalHost, wordin
     assert (host.root / "host.log").read_text().count('"hand over"') == 1
 
 
-async def test_data_written_before_handover_is_kept_until_discard(host: FakeLocalHost) -> None:
+async def test_data_written_before_transfer_is_kept_until_old_data_is_discarded(host: FakeLocalHost) -> None:
     """The node starts between `switch_image` and `transfer_data`. Only `discard_old_data` may delete its data."""
     spare = replace(host.node, name="spare")
     await host.create_node()
@@ -267,7 +267,7 @@ async def test_data_written_before_handover_is_kept_until_discard(host: FakeLoca
 
 
 @pytest.mark.parametrize("done", ["emptied", "renamed"])
-async def test_data_handover_resumes_after_crash(host: FakeLocalHost, done: str) -> None:
+async def test_data_transfer_from_spare_node_resumes_after_crash(host: FakeLocalHost, done: str) -> None:
     """Simulate a crash after each rename. The existing directories show which work remains."""
     spare = replace(host.node, name="spare")
     await host.create_node()

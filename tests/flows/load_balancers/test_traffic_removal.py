@@ -193,7 +193,7 @@ async def test_abort_adds_node_back_to_load_balancer(lab: SimulationLab) -> None
 
 
 @pytest.mark.parametrize(("leftovers", "count"), [(Leftovers.FAIL, 7), (Leftovers.GO_ON, 7), (Leftovers.FAIL, None)])
-async def test_in_flight_timeout_fails_or_continues_as_configured(
+async def test_task_fails_or_continues_as_configured_if_connection_drain_times_out(
     lab: SimulationLab, leftovers: Leftovers, count: int | None, wording
 ) -> None:
     first = lab.cluster.nodes[0].name
@@ -225,7 +225,7 @@ async def test_connection_drain_ends_when_last_request_completes(lab: Simulation
     assert 25 < row.evidence["waited_s"] < 40
 
 
-async def test_hook_is_rejected_if_no_node_matches_its_types(lab: SimulationLab) -> None:
+async def test_traffic_hook_is_rejected_if_its_node_types_match_no_node(lab: SimulationLab) -> None:
     hook = TrafficHook(HookKind.HAPROXY, types=(InstanceType.ESS,), socket="/s", backends=("n",))
     await lab.service.set_hook(lab.cluster.id, hook)
     with pytest.raises(UsageError) as raised:

@@ -81,7 +81,7 @@ async def test_eta_includes_rebalancing_after_zone_migration(lab: SimulationLab)
     assert (done.ended_at - last).total_seconds() > 2 * max(drains_s)
 
 
-async def test_earlier_writes_delay_only_first_node(lab: SimulationLab) -> None:
+async def test_only_first_node_waits_for_retention_leases_after_bulk_load(lab: SimulationLab) -> None:
     """The first node waits until the engine has renewed its retention leases."""
     hold = SubStep.ALLOCATION_HOLD
     lab.world.persistent["indices.recovery.max_bytes_per_sec"] = "2mb"

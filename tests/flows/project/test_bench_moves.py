@@ -11,7 +11,7 @@ from tests.support.clusters.eta_tasks import ORDERS, make_task_at_step, replace_
 from trials.virtual_time import run_in_virtual_time
 
 
-def test_drain_meets_target_where_naive_script_gets_stuck() -> None:
+def test_drain_meets_data_transfer_target_while_naive_drain_gets_stuck() -> None:
     async def measure_strategy(strategy: str) -> Any:
         async with moves.open_simulated_cluster(5, 4, 100 << 20) as stage:
             return await moves.measure_strategy(stage, strategy, 1)
@@ -25,7 +25,7 @@ def test_drain_meets_target_where_naive_script_gets_stuck() -> None:
     assert plain.ended.startswith("STUCK"), plain
 
 
-def test_boot_time_counts_each_batch_and_spare_node() -> None:
+def test_total_startup_time_includes_each_batch_and_spare_node() -> None:
     """Each of the four nodes takes a minute to boot."""
     task = make_task_at_step(4 * ORDERS)
     assert moves._sum_startup_time_s(task) == 240

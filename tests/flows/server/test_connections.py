@@ -264,7 +264,7 @@ def test_oldest_idle_connection_is_evicted(pages: StubApp) -> None:
         assert all(connection.recv(1 << 16).startswith(b"HTTP/1.1 200") for connection in slow)
 
 
-def test_address_at_limit_is_refused_if_no_connection_is_idle(pages: StubApp) -> None:
+def test_client_at_connection_limit_is_refused_if_no_connection_is_idle(pages: StubApp) -> None:
     with serve_in_thread(pages.app, connections_max=4) as url, ExitStack() as stack:
         slow = GET.replace(b"/ ", b"/slow ", 1)
         working = [stack.enter_context(closing(connect(url, slow))) for _ in range(2)]

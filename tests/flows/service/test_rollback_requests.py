@@ -47,7 +47,7 @@ async def test_abort_and_finalize_require_administrator_after_rollback_starts(vi
     (await views.call("POST", f"/api/v1/tasks/{rollback.id}/finalize")).raise_for_status()
 
 
-async def test_rollback_of_earlier_upgrade_does_not_restrict_finalize(views: ClusterViews) -> None:
+async def test_finalize_needs_no_administrator_after_rollback_of_earlier_upgrade(views: ClusterViews) -> None:
     lab = views.lab
     await lab.service.rollbacks.rollback(await lab.finish_upgrade(await submit_full_restart_upgrade(lab)))
     assert (await lab.run_tasks()).status is TaskStatus.SUCCESS

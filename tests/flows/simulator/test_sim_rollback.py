@@ -66,7 +66,7 @@ def test_inconsistent_rollback_data_is_saved_again(template: Path) -> None:
     )
 
 
-def test_second_stop_does_not_change_rollback_point(template: Path) -> None:
+def test_stopping_manually_started_node_does_not_change_rollback_point(template: Path) -> None:
     assert run_rollback_trial(template, *schedule_faults("host.switch", 0, MANUAL_START, KILLED)).outcome == "rollback"
 
 

@@ -174,14 +174,14 @@ async def test_upgrade_path_interrupted_in_second_hop_completes(commit: str, fas
 
 
 @WITH_PATHS
-async def test_failed_hop_continues_after_retry(commit: str, fast_home: Path) -> None:
+async def test_upgrade_path_continues_after_failed_upgrade_is_retried(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "failed-hop"):
         await service.retry((await _load_upgrade_path(service, "failed-hop")).task_id or "")
         await _wait_for_path_success(service, "failed-hop", OS_2)
 
 
 @WITH_PATHS
-async def test_blocked_hop_starts_after_reindex_is_allowed(commit: str, fast_home: Path) -> None:
+async def test_blocked_upgrade_path_continues_after_reindex_is_allowed(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "blocked-hop"):
         assert "index_compatible" in ((await _load_upgrade_path(service, "blocked-hop")).waiting_for or "")
         await service.upgrade_paths.allow_rebuilds(await service.load_cluster("blocked-hop"))

@@ -153,7 +153,7 @@ async def test_status_shows_sandbox_host_during_comparison(slow: HangingSandbox,
     assert await fetch_comparison_facts() == []
 
 
-async def test_comparison_yields_to_task_preparing_hosts(slow: HangingSandbox, wording) -> None:
+async def test_query_comparison_stops_when_upgrade_prepares_hosts(slow: HangingSandbox, wording) -> None:
     async with slow.start_runner():
         job = await slow.start_comparison()
         await slow.starts.wait()
@@ -162,7 +162,7 @@ async def test_comparison_yields_to_task_preparing_hosts(slow: HangingSandbox, w
         assert slow.removed == [True]
 
 
-async def test_comparison_yields_to_stored_task_and_keeps_downloads(slow: HangingSandbox) -> None:
+async def test_query_comparison_stops_when_task_is_created_and_keeps_downloads(slow: HangingSandbox) -> None:
     async with slow.start_runner():
         job = await slow.start_comparison()
         await slow.starts.wait()

@@ -224,7 +224,7 @@ async def test_old_lease_holder_stops_before_new_holder_starts(machine: StalledP
 
 
 @pytest.mark.parametrize("limit_s", [0, 5, 60])
-async def test_work_fails_if_stall_exceeds_pause_limit(machine: StalledProcess, limit_s: float) -> None:
+async def test_work_fails_if_late_lease_renewal_pauses_it_too_long(machine: StalledProcess, limit_s: float) -> None:
     async def run_with_pause_limit() -> None:
         async with machine.hold_lease():
             machine.database.stall()

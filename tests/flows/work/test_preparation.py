@@ -203,7 +203,7 @@ def make_indices_compatible(lab: SimulationLab) -> None:
 
 
 @pytest.mark.lab(images=(OLDER, OLD, NEW), runs=OLDER)
-async def test_each_hop_inherits_request_options(slow: SimulationLab) -> None:
+async def test_each_upgrade_in_path_inherits_request_options(slow: SimulationLab) -> None:
     make_indices_compatible(slow)
     request = UpgradeRequest(
         slow.cluster.id, NEW.id, Strategy.IN_PLACE, agency="ours", policy=Policy(canary=True), rehearse=False

@@ -36,7 +36,7 @@ async def yield_to_event_loop(count: int) -> None:
 
 
 @pytest.mark.lab(images=(ES_710, OS_1, OS_2), runs=ES_710)
-async def test_no_hop_continues_after_upgrade_path_is_aborted(lab: SimulationLab, tmp_path: Path) -> None:
+async def test_no_upgrade_continues_after_upgrade_path_is_aborted(lab: SimulationLab, tmp_path: Path) -> None:
     request = UpgradeRequest(lab.cluster.id, OS_2.reference, strategy=Strategy.IN_PLACE)
     await lab.service.upgrades.start(replace(request, via=(OS_1.reference,)))
     await lab.run_tasks()  # finishes the first hop, so the next one is due

@@ -131,7 +131,7 @@ async def test_queued_upgrade_waits_while_repository_fails_verification(lab: Sim
     assert list((await fetch_verification_statuses(lab)).values()) == ["passed"]
 
 
-async def test_snapshots_since_last_verification_stay_failed_after_repair(lab: SimulationLab) -> None:
+async def test_unverified_snapshots_stay_marked_as_failed_after_repository_repair(lab: SimulationLab) -> None:
     await take_external_snapshot(lab, "earlier")
     await create_snapshot(lab, "verified")
     await take_external_snapshot(lab, "unnoticed")
@@ -149,7 +149,7 @@ async def test_snapshots_since_last_verification_stay_failed_after_repair(lab: S
 @pytest.mark.parametrize(
     ("location", "findings"), [("elsewhere", [WARN]), ("snapshots/after-rollback-0a1b2c3d", [BLOCK, WARN])]
 )
-async def test_verification_failure_survives_rotation_but_not_relocation(
+async def test_verification_failure_persists_after_repository_rotation_but_not_relocation(
     lab: SimulationLab, location: str, findings: list
 ) -> None:
     await fail_verification(lab)

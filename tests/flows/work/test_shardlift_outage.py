@@ -80,7 +80,7 @@ def driver(lab: SimulationLab) -> NoteRecordingDriver:
 
 
 @pytest.mark.parametrize("strategy", [Strategy.IN_PLACE, Strategy.DRAIN])
-async def test_host_note_lists_requests_that_restore_cluster_settings(
+async def test_recovery_note_on_host_lists_requests_that_restore_cluster_settings(
     lab: SimulationLab, driver: NoteRecordingDriver, strategy: Strategy
 ) -> None:
     lab.world.transient["cluster.routing.rebalance.enable"] = "primaries"
@@ -98,7 +98,9 @@ async def test_host_note_lists_requests_that_restore_cluster_settings(
     assert lab.settings == before
 
 
-async def test_host_move_leaves_note_on_both_hosts(lab: SimulationLab, driver: NoteRecordingDriver, wording) -> None:
+async def test_host_move_writes_recovery_note_to_both_hosts(
+    lab: SimulationLab, driver: NoteRecordingDriver, wording
+) -> None:
     task = await lab.service.start_move(ReplaceRequest(lab.cluster.id, lab.cluster.nodes[1].id, host="spare"))
     host = task.plan.nodes[0].host
     assert host is not None

@@ -100,7 +100,9 @@ async def create_site(lab: SimulationLab, index: IndexBody = OBJECTS, *, snapsho
 
 
 @pytest.mark.parametrize("index", [OBJECTS, SECURITY, replace(OBJECTS, settings={WRITE_BLOCK: "true"})])
-async def test_crash_around_every_change_loses_nothing(lab: SimulationLab, index: IndexBody) -> None:
+async def test_system_index_rebuild_loses_no_data_after_crash_at_any_point(
+    lab: SimulationLab, index: IndexBody
+) -> None:
     site, visited = await create_site(lab, index), set()
 
     def crash_once(*point: str) -> None:
@@ -127,7 +129,9 @@ async def test_crash_around_every_change_loses_nothing(lab: SimulationLab, index
         (("after", "create_documents"), OLD.version),
     ],
 )
-async def test_abort_leaves_complete_index(lab: SimulationLab, point: tuple[str, str], version: Version) -> None:
+async def test_aborted_system_index_rebuild_keeps_all_documents(
+    lab: SimulationLab, point: tuple[str, str], version: Version
+) -> None:
     site = await create_site(lab)
     await site.crash_at(point)
     await site.jobs.abort(site.job_id, lab.clock.now())
@@ -135,7 +139,7 @@ async def test_abort_leaves_complete_index(lab: SimulationLab, point: tuple[str,
     await site.assert_complete(version)
 
 
-async def test_abort_of_running_job_closes_the_gap(lab: SimulationLab) -> None:
+async def test_aborting_running_rebuild_recreates_deleted_system_index(lab: SimulationLab) -> None:
     site, deleted = await create_site(lab), asyncio.Event()
     await site.start()
     site.inject(DELETED, deleted.set)
@@ -146,7 +150,7 @@ async def test_abort_of_running_job_closes_the_gap(lab: SimulationLab) -> None:
     await site.assert_complete(OLD.version)
 
 
-async def test_abort_waits_for_delayed_deletion(lab: SimulationLab) -> None:
+async def test_aborted_rebuild_waits_for_delayed_index_deletion(lab: SimulationLab) -> None:
     site = await create_site(lab)
     await site.crash_at(("before", "delete_index"))
     await site.jobs.abort(site.job_id, lab.clock.now())
@@ -163,7 +167,9 @@ async def test_abort_waits_for_delayed_deletion(lab: SimulationLab) -> None:
         (("before", "create_documents"), EngineError("unavailable_shards_exception", status=503)),
     ],
 )
-async def test_temporary_error_is_retried(lab: SimulationLab, point: tuple[str, str], error: EngineError) -> None:
+async def test_system_index_rebuild_retries_transient_errors(
+    lab: SimulationLab, point: tuple[str, str], error: EngineError
+) -> None:
     def fail() -> None:
         raise error
 
@@ -183,7 +189,7 @@ async def test_temporary_error_is_retried(lab: SimulationLab, point: tuple[str, 
         (SECURITY, SECURITY.name, "defaults", False, JobStatus.SUCCESS),
     ],
 )
-async def test_index_created_during_gap_is_replaced(
+async def test_system_index_recreated_by_plugin_during_rebuild_is_replaced(
     lab: SimulationLab, index: IndexBody, name: str, key: str, *, is_kept: bool, status: JobStatus
 ) -> None:
     site, written = await create_site(lab, index), {key: {"by": "plugin"}}
@@ -196,7 +202,9 @@ async def test_index_created_during_gap_is_replaced(
 
 
 @pytest.mark.parametrize("point", [("before", "delete_index"), ("after", "put_index_settings")])
-async def test_deletion_after_crash_is_not_undone(lab: SimulationLab, point: tuple[str, str]) -> None:
+async def test_resumed_rebuild_does_not_restore_document_deleted_after_crash(
+    lab: SimulationLab, point: tuple[str, str]
+) -> None:
     site = await create_site(lab)
     await site.crash_at(point)
     await site.indices.put_settings(OBJECTS.name, {WRITE_BLOCK: None})
@@ -213,7 +221,7 @@ async def test_index_with_hidden_documents_is_not_deleted(lab: SimulationLab) ->
     await site.assert_complete(FIRST.version)
 
 
-async def test_requirements_are_checked_again_before_deletion(lab: SimulationLab) -> None:
+async def test_rebuild_rechecks_requirements_before_deleting_system_index(lab: SimulationLab) -> None:
     site = await create_site(lab)
     await site.start()
     await lab.service.backend.open_engine(lab.cluster).put_setting(
@@ -224,7 +232,9 @@ async def test_requirements_are_checked_again_before_deletion(lab: SimulationLab
 
 
 @pytest.mark.parametrize("restores_snapshot", [False, True])
-async def test_rejected_document_stays_saved(lab: SimulationLab, *, restores_snapshot: bool) -> None:
+async def test_rebuild_keeps_saved_copy_of_document_that_engine_rejects(
+    lab: SimulationLab, *, restores_snapshot: bool
+) -> None:
     site = await create_site(lab)
     site.state.invalid = {"3"}
     await site.start()
@@ -239,7 +249,7 @@ async def test_rejected_document_stays_saved(lab: SimulationLab, *, restores_sna
 
 
 @pytest.mark.databases
-async def test_gap_blocks_other_work_and_survives_key_rotation(lab: SimulationLab) -> None:
+async def test_interrupted_rebuild_blocks_other_work_and_survives_key_rotation(lab: SimulationLab) -> None:
     site = await create_site(lab)
     await site.crash_at(DELETED)
     with pytest.raises(BusyError):
@@ -260,7 +270,7 @@ async def test_gap_blocks_other_work_and_survives_key_rotation(lab: SimulationLa
     await site.assert_complete(OLD.version)
 
 
-async def test_newly_eligible_index_does_not_prevent_resuming(lab: SimulationLab) -> None:
+async def test_rebuild_resumes_even_if_another_outdated_index_appears(lab: SimulationLab) -> None:
     site = await create_site(lab)
     await site.crash_at(DELETED)
     await site.indices.add_index(IndexBody("books"), SOURCES, FIRST.version)
@@ -270,7 +280,7 @@ async def test_newly_eligible_index_does_not_prevent_resuming(lab: SimulationLab
     assert await site.run() is JobStatus.SUCCESS
 
 
-async def test_refusal_without_the_option_names_it(lab: SimulationLab) -> None:
+async def test_rebuild_plan_suggests_system_indices_option_if_omitted(lab: SimulationLab) -> None:
     await create_site(lab, SECURITY)
     plan = await lab.service.rebuilder.plan(lab.cluster, NEW)
     assert (plan.rebuilds, ["--system-indices" in finding.remedy for finding in plan.findings]) == ((), [True])

@@ -102,7 +102,7 @@ async def list_task_images(lab: SimulationLab) -> list[str]:
     return [lab.service.backend.get_image(task.image_id).reference for task in reversed(page.items)]
 
 
-async def test_check_describes_each_hop_without_changes(lab: SimulationLab, wording) -> None:
+async def test_check_describes_each_upgrade_in_path_without_starting_any(lab: SimulationLab, wording) -> None:
     report = await lab.service.upgrades.check(make_upgrade_request(lab, via=ALL_HOPS))
     assert [(hop.hop.source, hop.hop.image.reference) for hop in report.hops] == [
         ("elasticsearch:6.8.23", "elasticsearch:7.10.2"),
@@ -253,7 +253,7 @@ async def test_index_rebuild_is_completed_or_undone_after_crash(lab: SimulationL
         )
 
 
-async def test_runner_starts_hop_only_if_it_handles_upgrade_jobs(lab: SimulationLab) -> None:
+async def test_runner_continues_upgrade_path_only_if_it_handles_upgrade_jobs(lab: SimulationLab) -> None:
     """Without a server, `task watch` and `reindex` must not start the next hop."""
     await start_upgrade_path(lab, (ES_710.reference,), image=OS_1.reference)
     await fake_task_success(lab)
@@ -297,7 +297,9 @@ async def test_blocked_upgrade_path_resumes_automatically(lab: SimulationLab) ->
 
 
 @pytest.mark.parametrize("reindex", [False, True])
-async def test_busy_cluster_needs_operator_only_after_timeout(lab: SimulationLab, reindex: bool, wording) -> None:
+async def test_upgrade_path_on_busy_cluster_requires_operator_only_after_timeout(
+    lab: SimulationLab, reindex: bool, wording
+) -> None:
     await start_upgrade_path(lab, ALL_HOPS, reindex=reindex)
     if reindex:  # the third hop also requires an index rebuild
         await fake_task_success(lab)
@@ -314,7 +316,7 @@ async def test_busy_cluster_needs_operator_only_after_timeout(lab: SimulationLab
     assert (await run_until_idle(lab)).begun > busy.begun
 
 
-async def test_aborting_hop_task_aborts_upgrade_path(lab: SimulationLab) -> None:
+async def test_aborting_current_task_aborts_upgrade_path(lab: SimulationLab) -> None:
     started = await start_upgrade_path(lab)
     assert started.task_id is not None
     await lab.service.abort(started.task_id)
@@ -388,7 +390,7 @@ async def test_request_options_apply_to_every_hop(lab: SimulationLab) -> None:
     [({"policy": Policy(downtime=True, by_hand=True)}, 2), ({"policy": Policy(downtime=True)}, 1)],
     ids=["without rollback data", "with rollback data"],
 )
-async def test_rebuilt_indices_are_snapshotted_only_if_hop_needs_it(
+async def test_rebuilt_indices_are_snapshotted_only_if_next_upgrade_requires_it(
     lab: SimulationLab, options: dict, snapshots: int
 ) -> None:
     await start_upgrade_path(lab, snapshot=True, reindex=True, **options)

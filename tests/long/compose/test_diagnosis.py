@@ -57,7 +57,7 @@ def assert_recovered(project, version):
     make_project_operator(project).assert_healthy()
 
 
-def test_restart_loop_with_old_index_goes_back_and_is_reindexed(project):
+def test_diagnosis_suggests_revert_and_reindex_if_old_index_causes_restart_loop(project):
     images.build_engine(project.docker, f"opensearch:{ONE}", unpack_unsecured_engine)
     start_opensearch(project, ONE, {"search": ["discovery.type=single-node"]})
     project.replace(ONE, TWO, ".env")
@@ -79,7 +79,7 @@ def test_restart_loop_with_old_index_goes_back_and_is_reindexed(project):
     assert project.read(".env") == f"VERSION={THREE}\n"
 
 
-def test_skipped_major_version_goes_back_and_upgrades_in_two_hops(project):
+def test_diagnosis_suggests_revert_and_two_upgrades_if_major_version_was_skipped(project):
     images.build_engine(project.docker, f"opensearch:{ONE}", unpack_unsecured_engine)
     images.build_engine(project.docker, "opensearch:2.19.6", unpack_unsecured_engine)  # the catalog's latest 2.x
     start_opensearch(project, ONE, {"search": ["discovery.type=single-node"]})
@@ -95,7 +95,7 @@ def test_skipped_major_version_goes_back_and_upgrades_in_two_hops(project):
     assert_recovered(project, THREE)
 
 
-def test_old_version_on_newer_data_goes_forward(project):
+def test_diagnosis_suggests_newer_version_if_old_version_finds_newer_data(project):
     start_elasticsearch(project, EIGHT)
     project.replace(EIGHT, SEVEN)
     recreate_until_failure(project)
@@ -115,7 +115,7 @@ def test_old_version_on_newer_data_goes_forward(project):
     assert_recovered(project, EIGHT)
 
 
-def test_rejected_mapping_goes_back_with_moved_data_and_unflushed_writes(project):
+def test_revert_after_rejected_mapping_recovers_moved_data_and_unflushed_writes(project):
     start_elasticsearch(project, SEVEN, {"sent": {"type": "date", "format": "week_year"}})
     # Version 8 would otherwise fail earlier, on the relative log path in the old file.
     project.run_compose("exec", "-T", "search", "sed", "-i", "/Xlog/d", "config/jvm.options")
@@ -133,7 +133,7 @@ def test_rejected_mapping_goes_back_with_moved_data_and_unflushed_writes(project
     assert_recovered(project, SEVEN)
 
 
-def test_last_node_follows_upgraded_nodes_forward(project):
+def test_diagnosis_suggests_upgrading_last_node_if_others_are_upgraded(project):
     discovery = ["discovery.seed_hosts=one,two,three", "cluster.initial_cluster_manager_nodes=one,two,three"]
     settings = {"one": discovery, "two": discovery, "three": [*discovery, "gateway.recover_after_nodes=1"]}
     start_opensearch(project, TWO, settings)

@@ -117,7 +117,7 @@ def write_continuously(project: SampleProject) -> Iterator[None]:
         assert project.request("POST", f"/books/_count?preference={copy}", query).json()["count"] == len(acknowledged)
 
 
-def test_no_writes_are_lost_in_rejection_or_crashing_rolling_upgrade(project: SampleProject) -> None:
+def test_no_writes_are_lost_if_canary_is_rejected_or_server_crashes_mid_upgrade(project: SampleProject) -> None:
     """Only one node publishes its port. The server is killed with `kill -9` after each sub-step takes effect."""
     start_three_nodes(project, fake=False)
     project.request(

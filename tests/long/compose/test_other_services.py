@@ -116,7 +116,7 @@ def test_sidecars_are_reattached_after_each_task(project: SampleProject) -> None
     project.assert_no_leftovers()
 
 
-def test_pending_edit_blocks_upgrade_and_rollback(project: SampleProject) -> None:
+def test_unapplied_compose_file_change_blocks_upgrade_and_rollback(project: SampleProject) -> None:
     start_fake_node(project, DASHBOARDS_SERVICE + _PROXY)
     project.adopt()
     for args, version in ((UPGRADE, FAKE_NEW), (ROLLBACK, FAKE_OLD)):
@@ -161,7 +161,7 @@ def test_compose_edit_during_task_is_not_applied_automatically(
     project.assert_compose_up_is_noop()
 
 
-def test_rejection_reattaches_sidecars_and_skips_dashboards_edits(project: SampleProject) -> None:
+def test_rejecting_canary_reattaches_sidecars_and_does_not_recreate_dashboards(project: SampleProject) -> None:
     for version in (FAKE_OLD, FAKE_NEW):
         build_dashboards(project.docker, "opensearch-dashboards", version)
     extra_services = DASHBOARDS_SERVICE.replace("[search]", "[one]").replace("//search", "//one")

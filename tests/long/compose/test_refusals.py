@@ -52,7 +52,7 @@ def test_data_inside_container_blocks_upgrade(project: SampleProject, *, compose
     assert compose or "shardlift cluster adopt docker-cluster --compose DIRECTORY" in printed
 
 
-def test_single_remedy_preserves_data_and_configuration(project: SampleProject) -> None:
+def test_one_remedy_copies_both_data_and_config_out_of_container(project: SampleProject) -> None:
     write_fake_node(project)
     project.replace(_DATA, "")
     project.start_services()

@@ -89,7 +89,7 @@ def test_remedies_remove_index_and_cluster_blocks(shardlift, node: httpx.Client)
     )
 
 
-def test_exhausted_shard_limits_are_raised(shardlift, node: httpx.Client) -> None:
+def test_remedies_raise_exhausted_shard_limits(shardlift, node: httpx.Client) -> None:
     put_settings(node, {"cluster.max_shards_per_node": 2, "cluster.routing.allocation.total_shards_limit": 2})
     assert not can_create_index(node)
     follow_remedies(node, check_existing_problems(shardlift, node))

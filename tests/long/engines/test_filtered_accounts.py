@@ -12,7 +12,7 @@ from shardlift.engine.transport import Transport
 from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
 from shardlift.model.read_filters import FilterKind, ReadFilter, ReadFilters
-from shardlift.work.copy_checks import check_visibility
+from shardlift.work.copy_checks import check_document_visibility
 from tests.support.engine import full_distribution
 from tests.support.engine.cluster import LocalEngineCluster, clone_images_dir, run_real_cluster
 from tests.support.engine.secured import SecuredCluster, SecuredNode, run_secured_cluster, unpack_engine
@@ -40,7 +40,9 @@ async def detect_filters(cluster: SecuredCluster, restriction: dict[str, Any]) -
         body = await engine.indices.fetch_index("books")
         assert body is not None
         assert await engine.indices.count_stored_documents("books", body.primaries) == 3
-        return await engine.indices.fetch_read_filters(), await check_visibility(engine.indices, body) is not None
+        return await engine.indices.fetch_read_filters(), await check_document_visibility(
+            engine.indices, body
+        ) is not None
 
 
 async def test_document_and_field_filters_are_detected() -> None:

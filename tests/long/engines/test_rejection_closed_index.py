@@ -18,7 +18,7 @@ from tests.support.engine.managed_cluster import extract_remedy_request, manage_
 _DOCUMENTS, _REPLICAS = 60, 1
 
 
-async def test_rejection_preserves_shards_of_closed_index() -> None:
+async def test_canary_rejection_preserves_shards_of_closed_index() -> None:
     async with run_real_cluster("elasticsearch:6.8.23") as real, manage_cluster(real) as managed:
         service = managed.service
         await managed.request_engine(

@@ -14,7 +14,7 @@ from shardlift.images.catalog import ImageCatalog
 from shardlift.model import Finding, Version, ZoneChange
 from shardlift.planning.paths.reindexing import plan_rebuilds
 from shardlift.system.clock import SystemClock
-from shardlift.work.checks.check import check_intent
+from shardlift.work.checks.check import check_requested_operation
 from tests.support.engine.blocking_states import (
     ALLOCATION,
     build_cluster_settings_request,
@@ -103,7 +103,9 @@ async def fetch_findings(managed: ManagedCluster, case: RemedyCase) -> list[Find
         findings = plan_rebuilds(seen, image, bodies).findings
     else:
         cluster = await managed.service.load_cluster(managed.cluster_id)
-        findings = (await check_intent(managed.service.backend, SystemClock(), cluster, image, case.intent)).findings
+        findings = (
+            await check_requested_operation(managed.service.backend, SystemClock(), cluster, image, case.intent)
+        ).findings
     return [finding for finding in findings if finding.rule == case.rule]
 
 

@@ -24,7 +24,7 @@ def run_failing_command(home: Path, line: str) -> str:
 
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("registered", ["before", "after"])
-def test_snapshots_after_rollback_are_restorable_once_rotated(registered: str) -> None:
+def test_snapshots_after_rollback_are_restorable_once_repository_is_rotated(registered: str) -> None:
     """`registered` selects whether the repository is registered before or after the upgrade."""
     with create_engine_state_dir() as home:
         clone_images_dir(home, OLD, NEW)

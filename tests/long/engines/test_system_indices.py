@@ -51,7 +51,7 @@ def apply_default_init_remedy(site: SystemIndexSite) -> None:
     assert site.list_findings() == []
 
 
-def test_default_init_is_found_in_the_environment_of_one_unit(site: SystemIndexSite) -> None:
+def test_allow_default_init_securityindex_is_detected_in_systemd_environment(site: SystemIndexSite) -> None:
     rack, directory = site.books.rack, "/etc/systemd/system/opensearch.service.d"
     start = rack.run("h3", "systemctl cat opensearch | grep ^ExecStart=").strip()
     drop_in = f"[Service]\nEnvironment=MORE=-E{DEFAULT_INIT}=true\nExecStart=\n{start} $MORE\n"
@@ -67,7 +67,7 @@ def test_default_init_is_found_in_the_environment_of_one_unit(site: SystemIndexS
     assert site.list_findings() == []
 
 
-def test_killed_shardlift_resumes_after_each_step(site: SystemIndexSite) -> None:
+def test_system_index_rebuild_resumes_after_server_crash_at_each_step(site: SystemIndexSite) -> None:
     operation = site.start_rebuild(SECURITY, RebuildStep.BLOCKED)
     for step in list(RebuildStep)[1:]:
         site.server.kill()
@@ -109,7 +109,7 @@ def test_rebuild_survives_killed_master_after_each_step(site: SystemIndexSite) -
     site.assert_rebuilt()
 
 
-def test_security_index_survives_loss_of_all_processes_and_cluster_removal(site: SystemIndexSite) -> None:
+def test_security_index_rebuild_resumes_after_full_outage_and_cluster_readoption(site: SystemIndexSite) -> None:
     site.start_rebuild(SECURITY, RebuildStep.SAVED)
     site.server.kill()
     site.root.delete(f"/{SECURITY}").raise_for_status()
@@ -123,7 +123,7 @@ def test_security_index_survives_loss_of_all_processes_and_cluster_removal(site:
     site.assert_rebuilt()
 
 
-def test_documents_that_a_plugin_writes_during_the_gap_are_kept(site: SystemIndexSite) -> None:
+def test_rebuild_keeps_documents_written_by_plugin_after_index_deletion(site: SystemIndexSite) -> None:
     """One stand-in writes continuously, and recreates its index with dynamic mappings. Another writes to an alias."""
     acknowledged, stop, has_written = {}, Event(), Event()
 
@@ -156,7 +156,7 @@ def test_documents_that_a_plugin_writes_during_the_gap_are_kept(site: SystemInde
     site.assert_rebuilt({MONITORS: acknowledged, SAVED_OBJECTS: {"new": (None, {"title": "New"})}})
 
 
-async def test_cluster_reaches_opensearch_3_under_a_client(site: SystemIndexSite) -> None:
+async def test_system_index_rebuild_under_load_allows_upgrade_to_opensearch_3(site: SystemIndexSite) -> None:
     site.root.put("/books?wait_for_active_shards=all").raise_for_status()
     refusal = json.loads(site.run("check", "books", "--to", TARGET, "--json", code=3))
     (remedy,) = (finding["commands"][0] for finding in refusal["findings"] if finding["subject"] == SECURITY)

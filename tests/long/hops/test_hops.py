@@ -85,7 +85,7 @@ async def test_upgrade_path_from_elasticsearch_6_to_opensearch_3() -> None:
         assert await real.fetch_settings() == {"persistent": {}, "transient": {}}
 
 
-async def test_old_indices_are_rebuilt_between_two_hops() -> None:
+async def test_old_indices_are_rebuilt_on_intermediate_version() -> None:
     """Upgrading Elasticsearch 7.17 to 9.5 rebuilds the 7.x indices on 8.19. These builds have no `_reindex` API."""
     releases = (ES_717, ES_819, ES_9)
     async with run_loaded_cluster(make_data_node_group(3), zones=("zone-a",), upgrade_path=releases) as real:

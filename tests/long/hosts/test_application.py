@@ -53,7 +53,7 @@ def run_security_admin(books: BooksCluster, arguments: str) -> None:
     books.rack.run("h1", f"{_SECURITY_ADMIN} {arguments}")
 
 
-def test_application_works_during_rejection_and_rolling_upgrade(
+def test_application_works_during_canary_rejection_and_rolling_upgrade(
     rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     books = create_full_cluster(rack, tmp_path, len(HOSTS))

@@ -95,7 +95,7 @@ def assert_special_queries_match(app: SampleApplication) -> None:
     assert matching >= {"knn", "has_child", "has_parent", "percolate", "term on a flat object's key"}
 
 
-def test_gate_fails_on_breaking_changes_and_passes_once_fixed(
+def test_ci_gate_fails_on_breaking_changes_and_passes_once_fixed(
     rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     books, file = create_full_cluster(rack, tmp_path, 1), tmp_path / "queries.txt"

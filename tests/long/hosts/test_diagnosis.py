@@ -42,7 +42,7 @@ def assert_recovered(node, version):
     node.operator.assert_healthy()
 
 
-def test_skipped_major_version_goes_back_and_upgrades_in_two_hops(rack, fast_home):
+def test_node_that_skipped_major_version_is_reverted_then_upgraded_in_two_steps(rack, fast_home):
     node = PackageNode(rack, fast_home, "elasticsearch")
     node.create("7.10.2")
     start_with_documents(node)
@@ -60,7 +60,7 @@ def test_skipped_major_version_goes_back_and_upgrades_in_two_hops(rack, fast_hom
     assert_recovered(node, "8.19.0")
 
 
-def test_removed_setting_goes_forward_to_keep_converted_keystore(rack, fast_home):
+def test_node_with_removed_setting_stays_on_new_version_if_keystore_is_converted(rack, fast_home):
     node = PackageNode(rack, fast_home, "elasticsearch")
     node.create("7.17.29", f"{_NO_X_PACK}node.max_local_storage_nodes: 1\n")
     node.run(f"{_KEYSTORE} add --stdin bootstrap.password", "Hidden-horse-3\n")
@@ -77,7 +77,7 @@ def test_removed_setting_goes_forward_to_keep_converted_keystore(rack, fast_home
     assert "bootstrap.password" in node.run(f"{_KEYSTORE} list")
 
 
-def test_rejected_mapping_goes_back_with_moved_data(rack, fast_home):
+def test_node_with_rejected_mapping_is_reverted_to_old_version_and_data_layout(rack, fast_home):
     node = PackageNode(rack, fast_home, "elasticsearch")
     node.create("7.17.29", _NO_X_PACK)
     node.run(f"{_KEYSTORE} add --stdin bootstrap.password", "Hidden-horse-3\n")
@@ -93,7 +93,7 @@ def test_rejected_mapping_goes_back_with_moved_data(rack, fast_home):
     assert "translog.ckp" in node.run("sudo find /tmp/saved/indices")
 
 
-def test_old_version_on_newer_data_goes_forward(rack, fast_home):
+def test_downgraded_node_is_recovered_by_reinstalling_newer_version(rack, fast_home):
     node = PackageNode(rack, fast_home, "opensearch")
     node.create("3.4.0", _NO_SECURITY)
     start_with_documents(node)
@@ -115,7 +115,7 @@ def test_old_version_on_newer_data_goes_forward(rack, fast_home):
     assert_recovered(node, "3.4.0")
 
 
-def test_restart_loop_with_outdated_plugin_goes_back_and_upgrades(rack, fast_home):
+def test_node_in_restart_loop_with_outdated_plugin_is_reverted_then_upgraded(rack, fast_home):
     node = PackageNode(rack, fast_home, "opensearch")
     node.create("2.19.4", _NO_SECURITY)
     plugin = f"file:///srv/share/plugins/{OPENSEARCH_PLUGIN}-2.19.4.0.zip"
@@ -140,7 +140,7 @@ def test_restart_loop_with_outdated_plugin_goes_back_and_upgrades(rack, fast_hom
         assert OPENSEARCH_PLUGIN in client.get("/_cat/plugins").text
 
 
-def test_outdated_plugin_is_replaced_if_version_must_stay(rack, fast_home):
+def test_outdated_plugin_is_replaced_if_data_requires_installed_version(rack, fast_home):
     node = PackageNode(rack, fast_home, "opensearch")
     node.create("3.4.0", _NO_SECURITY)
     start_with_documents(node)
@@ -162,7 +162,7 @@ def test_outdated_plugin_is_replaced_if_version_must_stay(rack, fast_home):
     assert_recovered(node, "3.4.0")
 
 
-def test_rpm_package_goes_back_to_previous_version(rack, fast_home):
+def test_failed_rpm_upgrade_is_recovered_by_reverting_then_upgrading(rack, fast_home):
     node = PackageNode(rack, fast_home, "elasticsearch", "rpm")
     node.create("8.19.0", f"{_NO_X_PACK}cluster.routing.allocation.disk.watermark.enable_for_single_data_node: true\n")
     start_with_documents(node)

@@ -116,7 +116,9 @@ def create_site(rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("commit", _WITH_ROLLBACK)
-def test_rollback_data_is_restored(create_site: CreateSite, commit: str, kind: str, tmp_path: Path) -> None:
+def test_upgrade_by_earlier_release_can_be_rolled_back(
+    create_site: CreateSite, commit: str, kind: str, tmp_path: Path
+) -> None:
     site = create_site(commit, kind, count=1)
     if kind == "archive":
         archive = build_fake_releases() / format_archive_name("opensearch", TARGET)
@@ -132,7 +134,7 @@ def test_rollback_data_is_restored(create_site: CreateSite, commit: str, kind: s
 
 
 @pytest.mark.parametrize("commit", _WITH_ROLLBACK)
-def test_rollback_data_is_finalized(create_site: CreateSite, commit: str) -> None:
+def test_upgrade_by_earlier_release_can_be_finalized(create_site: CreateSite, commit: str) -> None:
     site = create_site(commit, count=1)
     site.earlier.run(*_DOWNTIME)
     site.update_shardlift(agent=True).run("task", "finalize", "books")
@@ -153,7 +155,7 @@ def test_rollback_is_retried_after_failed_package_restore(create_site: CreateSit
     assert site.books.request("HEAD", "/newer").status_code == 404
 
 
-def test_canary_of_earlier_release_can_be_approved(create_site: CreateSite) -> None:
+def test_canary_upgraded_by_earlier_release_can_be_approved(create_site: CreateSite) -> None:
     site = create_site()
     site.upgrade_canary()
     operator = site.update_shardlift(agent=True)
@@ -176,7 +178,7 @@ def test_canary_rejection_requires_agent_update(create_site: CreateSite, commit:
 
 
 @pytest.mark.parametrize("call", [f"install:{VERSION}", "discard"])
-def test_resumed_rejection_restores_unrelated_files(create_site: CreateSite, call: str) -> None:
+def test_resumed_canary_rejection_restores_unrelated_files_in_data_path(create_site: CreateSite, call: str) -> None:
     """The canary is stopped if `install` failed, and is already running the old version if `discard` failed."""
     site = create_site()
     canary = site.upgrade_canary()

@@ -58,7 +58,7 @@ def test_upgrade_survives_closed_terminal_and_can_be_rolled_back(rack: Rack, tmp
     asyncio.run(wait_for_host_cleanup(rack, books.hosts, recovered=True))
 
 
-def test_diagnosis_needs_no_adoption_and_can_be_interrupted(rack: Rack, tmp_path: Path) -> None:
+def test_diagnosis_works_on_unregistered_cluster_and_can_be_interrupted(rack: Rack, tmp_path: Path) -> None:
     create_fake_cluster(rack, tmp_path, "archive", count=1)
     install_bundle(rack)
     for signal, code in (("INT", "130"), ("KILL", "137")):

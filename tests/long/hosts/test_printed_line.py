@@ -60,7 +60,7 @@ def test_printed_downtime_commands_download_stop_and_start_in_order(rack: Rack) 
     assert states == [["1", "active", "2.19.4"], ["1", "inactive", "2.19.4"], ["2", "active", "3.4.0"]]
 
 
-def test_printed_command_reverts_canary_only_without_initial_masters(rack: Rack) -> None:
+def test_printed_command_reverts_canary_only_if_initial_master_nodes_is_unset(rack: Rack) -> None:
     rack.reset_disk("h1")
     rack.boot("h1")
     rack.run("h1", INSTALL.replace("FAKES", build_fake_releases().name))

@@ -50,7 +50,7 @@ def create_replaced_node(rack: Rack, directory: Path, kind: str = "deb", prepare
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_restart_is_blocked_and_rollback_restores_running_release(
+def test_preinstalled_target_blocks_restart_and_rollback_restores_old_version(
     kind: str, rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     books = create_fake_cluster(rack, tmp_path, kind, 1, prepare="" if kind == "archive" else _ADD_PLUGIN)
@@ -94,7 +94,7 @@ def test_rollback_is_unavailable_without_package_of_running_release(
 
 
 @pytest.mark.parametrize("kind", ["deb", "archive"])
-def test_rejection_restores_running_release(
+def test_canary_rejection_restores_old_version_if_target_was_preinstalled(
     kind: str, rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     books = create_fake_cluster(rack, tmp_path, kind)

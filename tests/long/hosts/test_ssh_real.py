@@ -90,7 +90,7 @@ async def test_changed_host_key_blocks_new_connections(connect: Connect) -> None
     assert (await connect("h3").run(["true"], timeout_s=TIMEOUT_S)).code == 0
 
 
-async def test_sudo_with_correct_wrong_and_missing_password(connect: Connect) -> None:
+async def test_sudo_accepts_correct_password_and_reports_wrong_or_missing_one(connect: Connect) -> None:
     host = connect("h1", user="opw", sudo_password="secret")
     for data in (b"one", b"two\n"):  # with cached credentials, sudo would pass the password on as input
         assert (await host.run_as_root(["tee", "/root/file"], stdin=data, timeout_s=TIMEOUT_S)).stdout == data

@@ -42,7 +42,7 @@ def other_rack(system: str) -> Iterator[Rack]:
 
 
 @pytest.mark.parametrize("system", _SOFTWARE)
-def test_upgrade_and_rollback(
+def test_upgrade_and_rollback_work_on_debian_13_and_with_rust_coreutils(
     system: str, other_rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rack = other_rack

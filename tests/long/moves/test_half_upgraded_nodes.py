@@ -58,7 +58,7 @@ class ManualLauncher:
                 env={
                     "PATH": os.environ["PATH"],
                     "OPENSEARCH_JAVA_HOME": str(
-                        jvm.ensure_accessible(java, user, self.real.stage.settings.home / "jvms").home
+                        jvm.ensure_jvm_accessible(java, user, self.real.stage.settings.home / "jvms").home
                     ),
                     "OPENSEARCH_PATH_CONF": str(directory / "config"),
                     "OPENSEARCH_TMPDIR": str(tmp),

@@ -16,7 +16,7 @@ import pytest
 from shardlift.demo.client import ClientRequest, ClusterClient, RequestResult
 from shardlift.demo.probe import Probe
 from shardlift.demo.sample_data import INDICES
-from shardlift.demo.verification import count_documents, verify_probe
+from shardlift.demo.verification import count_documents, verify_probe_writes
 from shardlift.errors import HookError
 from shardlift.load_balancers.haproxy import Haproxy
 from shardlift.model import Node, Strategy, TrafficHook
@@ -158,7 +158,7 @@ async def run_with_probe(
             stop.set()
             await running
         assert client.calls == probe.writes.sent + probe.searches.sent, "the client sent each call once"
-        verified = await verify_probe(reader, real.stage.urls, probe)
+        verified = await verify_probe_writes(reader, real.stage.urls, probe)
         loaded = sum([await count_documents(reader, index, {"term": {"run.keyword": "loaded"}}) for index in INDICES])
     log_progress(
         f"{probe.writes.sent} writes, {probe.searches.sent} searches, failed {probe.writes.failed} and "

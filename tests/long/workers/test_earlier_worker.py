@@ -52,7 +52,9 @@ async def create_simulated_cluster(service: Service, project: str, name: str, im
     )
 
 
-async def test_older_worker_starts_no_job_hop_or_unprepared_task(fast_home: Path, tmp_path: Path) -> None:
+async def test_older_worker_does_not_start_upgrade_with_pending_reindex_or_rehearsal(
+    fast_home: Path, tmp_path: Path
+) -> None:
     release = extract_earlier_release(tmp_path)
     with run_postgres_server() as server, ExitStack() as workers:
         url = create_instrumented_database(server)

@@ -16,7 +16,7 @@ from shardlift.demo.client import ClusterClient
 from shardlift.demo.environment import fetch_images, fetch_node_versions
 from shardlift.demo.probe import Probe, Rates
 from shardlift.demo.sample_data import INDICES, create_indices, load_documents
-from shardlift.demo.verification import verify_probe
+from shardlift.demo.verification import verify_probe_writes
 from shardlift.model import Cluster, InstanceType, TaskStatus
 from shardlift.model.requests import CreateClusterRequest, NodeGroup, UpgradeRequest
 from shardlift.server.backends import open_home_service
@@ -69,7 +69,7 @@ async def open_cluster_under_load(service: Service, project_id: str, number: int
                 stop.set()
                 await running
             assert (probe.writes.failures, probe.searches.failures) == ([], [])
-            verification = await verify_probe(client, urls, probe)
+            verification = await verify_probe_writes(client, urls, probe)
             assert verification.is_successful, verification
             print(
                 f"{cluster.name}: all {verification.acknowledged} writes found; "

@@ -108,7 +108,7 @@ def test_application_works_after_upgrade_rollback_and_restore(
         app.check_features()
 
 
-def test_rejection_preserves_repository_inside_data_path(
+def test_canary_rejection_preserves_repository_inside_data_path(
     create_cluster: CreateCluster, fast_home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shared = f"{BACKUPS}/{tmp_path.parent.name}-{tmp_path.name}"

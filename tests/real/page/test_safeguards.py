@@ -46,7 +46,7 @@ def test_duplicate_cluster_name_and_missing_repository_are_reported(site: WebUiS
         assert site.call_api("GET", "clusters/books")["cluster_id"] != known
 
 
-def test_plan_shows_rollback_method_and_warns_if_dead_node_is_running(
+def test_plan_shows_rollback_method_and_warns_if_node_marked_dead_is_running(
     site: WebUiServer, context: BrowserContext
 ) -> None:
     site.add_default_cluster("books", speed=200)

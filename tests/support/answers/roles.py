@@ -27,7 +27,7 @@ UNGRANTED_CALLS = {
             "calls.build_reindex_slices_call",
         ),
         *("calls.build_rethrottle_call", "calls.build_cancel_task_call"),
-        *("calls.build_open_scroll_call", "calls.build_next_page_call", "calls.build_bulk_call"),
+        *("calls.build_open_scroll_call", "calls.build_next_scroll_page_call", "calls.build_bulk_call"),
         *(
             "calls.build_get_data_stream_call",
             "calls.build_rollover_call",
@@ -40,7 +40,7 @@ UNGRANTED_CALLS = {
         "system_indices.SECURITY_HEALTH",
         "system_indices.build_multi_get_call",
         "system_indices.build_create_documents_call",
-        "system_indices.build_create_with_aliases_call",
+        "system_indices.build_create_index_with_aliases_call",
         "system_indices.build_flush_index_call",
     },
     "the times of a search through a canary, which are left out without the privilege": {

@@ -9,7 +9,7 @@ import pytest
 from shardlift.errors import EngineError
 from shardlift.model import IndexBody
 from shardlift.model.system_indices import IndexDocument
-from shardlift.planning.paths.system_definitions import build_guarded_index, demote_write_aliases
+from shardlift.planning.paths.system_definitions import build_ingest_blocked_index, demote_write_aliases
 from tests.support.answers.scene_context import SceneContext
 
 _INDEX = ".plugin-config"
@@ -22,7 +22,7 @@ async def scene_system_indices(stage: SceneContext) -> None:
     api = stage.admin.system_indices
     assert not await api.is_unrestricted()
     mappings = {"properties": {"page": {"type": "long"}}}
-    index = build_guarded_index(IndexBody(_INDEX, {}, mappings, {"config": {"is_write_index": True}}))
+    index = build_ingest_blocked_index(IndexBody(_INDEX, {}, mappings, {"config": {"is_write_index": True}}))
     await api.create_with_aliases(index)
     await stage.wait_until_stable()
     with pytest.raises(EngineError, match="already_exists"):

@@ -14,7 +14,7 @@ from shardlift.model.requests import Credentials
 from shardlift.server.auth.signing import sign_request
 from shardlift.server.web.live import SIGNED_OUT_EVENT
 from shardlift.store.encryption import Encryption
-from shardlift.store.hooks import encrypt_access
+from shardlift.store.hooks import encrypt_connection_settings
 from shardlift.system.clock import SystemClock
 from tests.support.api.api_project import NEW, ApiProject
 from tests.support.api.rights import RouteCall
@@ -82,6 +82,6 @@ async def add_ssh_cluster(world: ApiProject) -> Cluster:
     nodes = tuple(replace(node, rest_url=f"http://{node.address}:9200") for node in cluster.nodes)
     cluster = replace(cluster, nodes=nodes)  # as after an adoption: Shardlift does not allocate these addresses
     access = Access((), ssh=SshAccess(None, None, {node.name: "opensearch" for node in cluster.nodes}))
-    sealed = encrypt_access(Encryption(world.service.settings.master_key_path), cluster, access)
+    sealed = encrypt_connection_settings(Encryption(world.service.settings.master_key_path), cluster, access)
     await world.service.store.add_cluster(cluster := replace(cluster, access=sealed))
     return cluster

@@ -58,6 +58,6 @@ RECOVERY_MUTATIONS: Mapping[str, MutationFactory] = {
     "returns after writes": roll_back_despite_writes,
     "failed node stays down": lambda: patch.object(revert, "_reinstall_old_version", do_nothing),
     "only the first returns": roll_back_first_node_only,
-    "kept settings are forgotten": lambda: patch.object(UndoLog, "reopen_changes", do_nothing),
+    "kept settings are forgotten": lambda: patch.object(UndoLog, "mark_changes_unreverted", do_nothing),
     "exclusion ends with the upgrade": remove_canary_exclusion_early,
 }

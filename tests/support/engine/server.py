@@ -15,7 +15,7 @@ from pathlib import Path
 from shardlift.cli.connection.local_server import find_local_server
 from shardlift.demo.client import ClusterClient
 from shardlift.demo.probe import Probe
-from shardlift.demo.verification import verify_probe
+from shardlift.demo.verification import verify_probe_writes
 from tests.support.engine.cluster import RATES
 from tests.support.engine.secured import ADMIN
 from tests.support.fake_hosts.certificates import make_client_ssl_context
@@ -79,6 +79,6 @@ async def generate_traffic(urls: Sequence[str], ca: Path, *, after: Sequence[str
             stop.set()
             await running
         assert (probe.writes.failures, probe.searches.failures) == ([], [])
-        result = await verify_probe(client, after or urls, probe)
+        result = await verify_probe_writes(client, after or urls, probe)
         assert (result.lost, result.surplus) == ((), 0)
         assert result.acknowledged > 100

@@ -134,14 +134,14 @@ CASES = {
         failure_probes.is_evacuation_blocked,
     ),
     "an exclusion hides another": RemedyCase(
-        "leftovers.iter_foreign_exclusions",
+        "leftovers.iter_external_allocation_exclusions",
         "no_leftover_excludes",
         THIRD,
         (*_PAIR, build_layered_setting_request(f"{ALLOCATION}.exclude._name", "test-1", THIRD)),
         failure_probes.is_evacuation_blocked,
     ),
     "an exclusion names a node and a stranger": RemedyCase(
-        "leftovers.iter_foreign_exclusions",
+        "leftovers.iter_external_allocation_exclusions",
         "no_leftover_excludes",
         THIRD,
         (*_PAIR, build_cluster_settings_request(**{f"{ALLOCATION}.exclude._name": f"gone,{THIRD}"})),

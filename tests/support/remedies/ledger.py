@@ -51,9 +51,9 @@ _DELETED = f"{_RESTORES}test_restoring_indices_creates_only_their_dependencies"
 _DAMAGED = f"{_RESTORES}test_damaged_index_is_replaced_after_safety_snapshot"
 _ILM = f"{_RESTORES}test_ilm_is_suspended_only_for_indices_it_would_delete"
 _EXISTING = "long/engines/test_existing_problems.py::"
-_SKIPPED = "long/hosts/test_diagnosis.py::test_skipped_major_version_goes_back_and_upgrades_in_two_hops"
-_PLUGIN = "long/hosts/test_diagnosis.py::test_outdated_plugin_is_replaced_if_version_must_stay"
-_MAPPING = f"{_COMPOSE}test_diagnosis.py::test_rejected_mapping_goes_back_with_moved_data_and_unflushed_writes"
+_SKIPPED = "long/hosts/test_diagnosis.py::test_node_that_skipped_major_version_is_reverted_then_upgraded_in_two_steps"
+_PLUGIN = "long/hosts/test_diagnosis.py::test_outdated_plugin_is_replaced_if_data_requires_installed_version"
+_MAPPING = f"{_COMPOSE}test_diagnosis.py::test_revert_after_rejected_mapping_recovers_moved_data_and_unflushed_writes"
 
 LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     # Requests printed by rules
@@ -76,10 +76,10 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "leftovers.cluster_writable": VerifiedRemedy(
         2, but="the move to a remote store, which needs a repository in the files"
     ),
-    "leftovers.iter_foreign_exclusions": VerifiedRemedy(2),
+    "leftovers.iter_external_allocation_exclusions": VerifiedRemedy(2),
     "leftovers.format_settings_removal": VerifiedRemedy(1),
     "leftovers.voting_exclusions_clean": VerifiedRemedy(1),
-    "placement._find_exhausted_limit": VerifiedRemedy(1, f"{_EXISTING}test_exhausted_shard_limits_are_raised"),
+    "placement._find_exhausted_limit": VerifiedRemedy(1, f"{_EXISTING}test_remedies_raise_exhausted_shard_limits"),
     "placement.closed_indices_replicated": VerifiedRemedy(2, _OLD, but="the deletion"),
     "placement.copies_fit": VerifiedRemedy(1),
     "placement.dangling_indices": VerifiedRemedy(2, f"{_CASES}test_remedy_imports_or_deletes_dangling_index"),
@@ -123,7 +123,7 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
         but="the upgrade mode, which needs x-pack-ml",
     ),
     "rejection._find_closed_index_obstacle": VerifiedRemedy(
-        1, "long/engines/test_rejection_closed_index.py::test_rejection_preserves_shards_of_closed_index"
+        1, "long/engines/test_rejection_closed_index.py::test_canary_rejection_preserves_shards_of_closed_index"
     ),
     "reindexing._UNFOLLOW": UnverifiedRemedy(4, _MODULE.format("x-pack-ccr")),
     "index_rebuilder._find_resumable_copy": VerifiedRemedy(1, _REBUILD),
@@ -166,7 +166,7 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "manual_upgrade.build_upgrade_command": VerifiedRemedy(1, _LINE),
     "manual_rejection._build_revert_command": VerifiedRemedy(
         1,
-        "long/hosts/test_printed_line.py::test_printed_command_reverts_canary_only_without_initial_masters",
+        "long/hosts/test_printed_line.py::test_printed_command_reverts_canary_only_if_initial_master_nodes_is_unset",
         but="dnf and plugins",
     ),
     "cluster_summary._iter_repair_steps": VerifiedRemedy(
@@ -196,7 +196,7 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "commands.run_sudo": VerifiedRemedy(1, f"{_AGENT}test_remedy_disables_sudo_requiretty"),
     "task_summary._build_remedy_steps": UnverifiedRemedy(1, "it only searches files"),
     # Commands on Docker hosts
-    "pending_edits.advise_pending_edit": VerifiedRemedy(
+    "pending_edits.advise_resolving_pending_edit": VerifiedRemedy(
         1, f"{_COMPOSE}test_other_services.py::test_compose_edit_during_task_is_not_applied_automatically"
     ),
     "checks._format_compose_up_advice": VerifiedRemedy(
@@ -237,18 +237,18 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
         1, "unit/diagnosis/test_edit_commands.py::test_random_edits_produce_planned_text"
     ),
     "edit_commands.build_edit_commands": VerifiedRemedy(
-        1, "long/hosts/test_diagnosis.py::test_removed_setting_goes_forward_to_keep_converted_keystore"
+        1, "long/hosts/test_diagnosis.py::test_node_with_removed_setting_stays_on_new_version_if_keystore_is_converted"
     ),
     "steps.iter_layout_commands": VerifiedRemedy(2, _MAPPING),
     "systemd_steps.__init__": VerifiedRemedy(1, _SKIPPED),
     "systemd_steps._iter_access_steps": VerifiedRemedy(1, _PLUGIN),
     "systemd_steps._iter_backup_commands": VerifiedRemedy(6, _SKIPPED),
     "systemd_steps._iter_keystore_steps": VerifiedRemedy(5, _SKIPPED, but="a keystore that is not the package's own"),
-    "systemd_steps._wrap_install": VerifiedRemedy(
-        3, "long/hosts/test_diagnosis.py::test_old_version_on_newer_data_goes_forward"
+    "systemd_steps._wrap_install_command": VerifiedRemedy(
+        3, "long/hosts/test_diagnosis.py::test_downgraded_node_is_recovered_by_reinstalling_newer_version"
     ),
     "systemd_steps._iter_jvm_steps": VerifiedRemedy(
-        1, "long/hosts/test_diagnosis.py::test_restart_loop_with_outdated_plugin_goes_back_and_upgrades"
+        1, "long/hosts/test_diagnosis.py::test_node_in_restart_loop_with_outdated_plugin_is_reverted_then_upgraded"
     ),
     "systemd_steps._iter_plugin_steps": VerifiedRemedy(3, _PLUGIN),
     "systemd_steps._make_start_step": VerifiedRemedy(4, _PLUGIN),

@@ -136,7 +136,7 @@ async def test_rejected_requests_do_not_evict_accepted_records(fast_home: Path) 
         assert len(kept) == 1 + 20, "refused requests have a limit of their own"
 
 
-async def test_links_from_read_only_key_do_not_evict_accepted_records(fast_home: Path) -> None:
+async def test_sign_in_links_from_read_only_key_do_not_evict_other_audit_records(fast_home: Path) -> None:
     async with open_api(fast_home, audit_records_max=20, key_rate_per_s=0) as api:
         project = await api.service.create_project("one")
         viewer = await api.service.keys.create(project.project_id, viewer=True)
@@ -164,7 +164,7 @@ async def test_audit_log_truncates_long_values(fast_home: Path) -> None:
         assert (len(row.actor), len(row.action)) == (140, 64)
 
 
-def test_audit_note_outside_request_is_ignored() -> None:
+def test_audit_action_set_outside_request_is_ignored() -> None:
     set_audit_action("upgrade", cluster_id="c")
     with use_audit_entry(AuditEntry("css")) as act:
         set_audit_action("upgrade", cluster_id="c")

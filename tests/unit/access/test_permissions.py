@@ -126,7 +126,7 @@ async def test_key_cannot_affect_sessions_of_other_users(own: ApiProject, level:
     for token in (api.app.state.owner_token, own.credentials.token):
         links += [(await create_sign_in_link(api, token, shared=shared)).rpartition("/")[2] for shared in (False, True)]
     others = [(await sessions.redeem_link(link)).token for link in links]
-    before = await sessions.find_users(others), [await sessions.find_link_user(link) for link in links]
+    before = await sessions.find_users(others), [await sessions.find_user_by_sign_in_link(link) for link in links]
     shared = await sessions.list_shared_links(SessionUser("root", Role.OWNER, None))
     assert (len(before[0]), len(shared)) == (6, 3)
 
@@ -134,7 +134,10 @@ async def test_key_cannot_affect_sessions_of_other_users(own: ApiProject, level:
     for call in (candidate for candidate in CALLS if candidate.method != "GET"):
         for link in shared if "{link_id}" in call.path else shared[:1]:
             await caller.send(call, names | {"link_id": link.id, "link": link.id})
-    assert (await sessions.find_users(others), [await sessions.find_link_user(link) for link in links]) == before
+    assert (
+        await sessions.find_users(others),
+        [await sessions.find_user_by_sign_in_link(link) for link in links],
+    ) == before
     actors = {row.actor for row in (await own.service.audit.list(limit=1000)).items}
     assert {f"person:root (key {caller.key.ak[:8]})", caller.key.ak} <= actors
     assert "person:root" not in actors

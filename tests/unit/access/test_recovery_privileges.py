@@ -16,7 +16,7 @@ SECURED = replace(make_observed_node(NAMES[0]), plugins=(ObservedPlugin("opensea
 REPOSITORIES = (ObservedRepository("own"),)
 
 
-async def test_opensearch_privilege_check_needs_security_and_repository() -> None:
+async def test_opensearch_privileges_are_checked_only_if_secured_and_repository_exists() -> None:
     sent: list[tuple[str, Call]] = []
     async with open_replay_context("opensearch:2.19.4", "way_back_privileges", sent) as stage:
         for skipped in (make_observation(nodes=(SECURED,)), make_observation(repositories=REPOSITORIES)):

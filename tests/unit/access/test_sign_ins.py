@@ -68,7 +68,7 @@ async def test_legacy_session_name_includes_access_key(api: ApiClient, key: Cred
     assert (await api.service.sessions.find_user("token")).name == f"root (key {key.ak[:8]})"
 
 
-async def test_link_limit_evicts_only_links_of_same_key(api: ApiClient, key: Credentials) -> None:
+async def test_shared_link_limit_evicts_only_links_of_same_access_key(api: ApiClient, key: Credentials) -> None:
     other = await api.service.keys.create(key.project_id)
     browsers = [
         await sign_in_as_owner(api),
@@ -94,7 +94,7 @@ async def test_rate_limit_applies_per_key_regardless_of_user_name(api: ApiClient
     ).status_code == 429
 
 
-async def test_revoking_all_links_includes_other_names_and_old_tokens(
+async def test_revoking_all_shared_links_ignores_user_name_and_key_rotation(
     api: ApiClient, key: Credentials, wording
 ) -> None:
     link = await create_sign_in_link(api, key.token, "ann", shared=True)

@@ -26,7 +26,7 @@ from opentelemetry.proto.trace.v1.trace_pb2 import Status
 from sqlalchemy import insert, select
 from structlog.testing import capture_logs
 
-from shardlift.background.apprise_channel import open_receivers, send_apprise_notification
+from shardlift.background.apprise_channel import create_apprise_receivers, send_apprise_notification
 from shardlift.background.notifications import Notifier, iter_task_events, post_signed_request
 from shardlift.background.traces import send_trace
 from shardlift.config.settings import Settings
@@ -83,7 +83,7 @@ async def test_notification_is_delivered_once_across_restarts(fast_home: Path, r
             """
             notices = Notifier(api.service)
             await notices.queue_new_events()
-            await notices.send_pending()
+            await notices.send_pending_notifications()
             return [json.loads(body)["event"] for body, _ in WebhookReceiver.got]
 
         assert await deliver_notifications() == [], "the receiver refuses the first one"
@@ -155,7 +155,7 @@ async def test_slack_and_email_notifications_contain_summary(fast_home: Path, re
             await (await make_api_project(api)).store_task(at_rest=True, created_at=api.clock.now())
             notices = Notifier(api.service)
             await notices.queue_new_events()
-            await notices.send_pending()
+            await notices.send_pending_notifications()
         mail.shutdown()
     (body, _), (text,) = WebhookReceiver.got[0], MailServer.got
     assert list(json.loads(body)) == ["text"]
@@ -188,7 +188,7 @@ async def test_notifications_require_trusted_server_certificate(fast_home: Path,
             await (await make_api_project(api)).store_task(at_rest=True, created_at=api.clock.now())
             notices = Notifier(api.service)
             await notices.queue_new_events()
-            await notices.send_pending()
+            await notices.send_pending_notifications()
     assert (len(WebhookReceiver.got), len(MailServer.got)) == ((1, 1) if trusted else (0, 0))
 
 
@@ -201,9 +201,9 @@ async def test_apprise_does_not_resend_if_one_service_succeeds(fast_home: Path, 
         notices = Notifier(api.service)
         await notices.queue_new_events()
         with capture_logs() as logs:
-            await notices.send_pending()
+            await notices.send_pending_notifications()
             api.clock.advance(3600)
-            await notices.send_pending()
+            await notices.send_pending_notifications()
     ((body, _),) = WebhookReceiver.got
     payload = json.loads(body)
     assert (payload["title"], payload["type"]) == ("Shardlift: books: started", "info")
@@ -231,10 +231,10 @@ async def test_apprise_retries_if_all_services_fail(fast_home: Path, receiver: s
         await (await make_api_project(api)).store_task(at_rest=True, created_at=api.clock.now())
         notices = Notifier(api.service)
         await notices.queue_new_events()
-        await notices.send_pending()
+        await notices.send_pending_notifications()
         assert WebhookReceiver.got == []
         api.clock.advance(10)
-        await notices.send_pending()
+        await notices.send_pending_notifications()
     assert len(WebhookReceiver.got) == 1
 
 
@@ -245,13 +245,13 @@ async def test_finished_task_sends_one_trace(fast_home: Path, receiver: str, mon
         task = await (await make_api_project(api)).store_task(at_rest=True, created_at=api.clock.now())
         notices = Notifier(api.service)
         await notices.queue_new_events()
-        await notices.send_pending()
+        await notices.send_pending_notifications()
         assert WebhookReceiver.got == [], "it still runs"
         ended = replace(task, id="t" * 36, status=TaskStatus.SUCCESS, ended_at=api.clock.now())
         await api.service.store.add_task(ended)
         for _ in range(2):
             await notices.queue_new_events()
-            await notices.send_pending()
+            await notices.send_pending_notifications()
     assert len(WebhookReceiver.got) == 1
 
 
@@ -277,12 +277,12 @@ def test_apprise_setting_is_validated_without_leaking_secrets(
     (tmp_path / "wrong").write_text("json://127.0.0.1/\nnope://hush\n")
     for setting in ("nope://hush", str(tmp_path / "wrong"), str(tmp_path / "empty"), str(tmp_path / "none")):
         with pytest.raises(UsageError) as caught:
-            open_receivers(setting)
+            create_apprise_receivers(setting)
         assert caught.value.message.replace(os.strerror(errno.ENOENT), "<ENOENT>") == wording
         assert "hush" not in str(caught.value.as_dict())
     monkeypatch.setitem(sys.modules, "apprise", None)  # as if it were not installed
     with pytest.raises(UsageError) as caught:
-        open_receivers("json://127.0.0.1/")
+        create_apprise_receivers("json://127.0.0.1/")
     assert caught.value.message == wording
     assert "`apprise`" in str(caught.value.remedy)
 
@@ -318,7 +318,7 @@ async def test_broken_channel_does_not_block_other_channels(fast_home: Path, rec
                 await world.store_task(status=TaskStatus.FAILED, ended_at=api.service.clock.now())
             notices = Notifier(api.service)
             await notices.queue_new_events()
-            await notices.send_pending()
+            await notices.send_pending_notifications()
     assert (len(WebhookReceiver.got), len(MailServer.got)) == (0, 2)
 
 

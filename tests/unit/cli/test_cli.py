@@ -17,7 +17,7 @@ TO = ("--to", "opensearch:3.4.0")
 CREATE = ("cluster", "create", "books", "--image", "opensearch:2.19.4", "--driver", "sim")
 
 
-def test_version(shardlift):
+def test_version_option_prints_version(shardlift):
     code, out, _ = shardlift("--version")
     assert code == 0
     assert out.startswith("shardlift 0.")

@@ -57,7 +57,7 @@ def test_name_is_never_formatted_as_command(name):
         assert own_lines == [f"  {command}" for command in get_commands(message)]
 
 
-def test_narrow_table_wraps_then_drops_columns_then_goes_vertical():
+def test_narrow_table_wraps_then_drops_columns_then_uses_vertical_layout():
     assert get_lines(make_sheet(48).add_table(COLUMNS, ROWS, drop=["ADDRESS"])) == [
         "NODE  ADDRESS        ZONE  NOW",
         "es-1  10.0.0.1:9200  a     elected master, so it",

@@ -97,7 +97,7 @@ def test_missing_upgrade_path_is_reported(books, wording) -> None:
     assert books("route", "show", "books")[0] == 4
 
 
-def test_watching_blocked_path_shows_how_to_continue(books, wording) -> None:
+def test_watching_blocked_upgrade_path_shows_how_to_continue(books, wording) -> None:
     code, out, err = books("upgrade", "books", "--to", "opensearch:3.4.0", "--yes", "--watch")
     assert code == 1
     assert "index_compatible" in out
@@ -110,7 +110,7 @@ def test_watching_blocked_path_shows_how_to_continue(books, wording) -> None:
     assert err == "", "no task is left that anything must drive"
 
 
-def test_watching_blocked_path_reruns_checks(books) -> None:
+def test_watching_blocked_upgrade_path_reruns_checks(books) -> None:
     assert books("upgrade", "books", "--to", "opensearch:2.19.4", "--yes", "--watch")[0] == 1
     assert books("reindex", "books", "--for", "opensearch:2.19.4", "--yes")[0] == 0
     code, path, err = books("route", "watch", "books", "--json")

@@ -45,7 +45,7 @@ def test_commands_suggest_diagnosis_if_all_nodes_are_down(shardlift, start):
     assert shardlift("cluster", "inspect", "prod")[0] == 2
 
 
-def test_repeated_adoption_reports_node_that_has_left(shardlift, start):
+def test_adopting_cluster_again_reports_missing_node_as_down(shardlift, start):
     cluster = start()
     adopt = ("cluster", "adopt", "prod", cluster.url, "--json")
     assert shardlift(*adopt)[1]["down"] == []

@@ -154,7 +154,7 @@ def test_group_does_not_start_if_one_upgrade_was_aborted(books) -> None:
     assert (books("upgrade", "maps", "books", *TO, "--if-needed")[0], list_tasks(books, "maps")) == (3, [])
 
 
-def test_until_approval_stops_at_each_canary_in_path(shardlift) -> None:
+def test_watch_until_approval_exits_at_each_canary_in_upgrade_path(shardlift) -> None:
     create_cluster(shardlift, "books")
     until = ("--watch", "--until", "approval", "--json")
     code, path, _ = shardlift("upgrade", "books", "--via", "3.4.0", "--to", "3.8.0", "--canary", "--yes", *until)
@@ -167,7 +167,7 @@ def test_until_approval_stops_at_each_canary_in_path(shardlift) -> None:
     assert shardlift("route", "show", "books", "--json")[1]["status"] == "SUCCESS", "it blocks no later upgrade"
 
 
-def test_until_approval_stops_at_first_canary_in_group(books) -> None:
+def test_watch_until_approval_exits_at_first_canary_in_group_upgrade(books) -> None:
     create_cluster(books, "maps")
     code, group, _ = books("upgrade", "books", "maps", *TO_CANARY[2:], "--json")
     assert (code, group["status"], group["task_id"]) == (0, "RUNNING", list_tasks(books)[0]["task_id"])

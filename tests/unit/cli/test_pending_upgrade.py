@@ -54,7 +54,7 @@ def test_task_watch_fails_if_pending_upgrade_is_blocked_or_aborted(books, restar
     assert books("task", "watch", "books", "--json")[1]["task_id"] == later != restarted
 
 
-def test_task_watch_exits_after_one_hop(books) -> None:
+def test_task_watch_exits_after_each_upgrade_in_upgrade_path(books) -> None:
     assert books("upgrade", "books", "--via", "3.4.0", "--to", "3.8.0", "--snapshot", "--yes")[0] == 0
     code, error, _ = books("task", "show", "books", "--json")
     assert (code, error["commands"]) == (4, ["shardlift task watch books"])

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
-from shardlift.comparison.application_queries import compute_shape_key, make_repeatable
+from shardlift.comparison.application_queries import compute_query_shape_key, make_query_repeatable
 from shardlift.comparison.parsers.entries import HARMLESS, Skip
 from shardlift.comparison.parsers.query_file import QueryFile
 from shardlift.comparison.query_results import build_query_path, build_query_request
@@ -94,7 +94,7 @@ def test_malformed_line_does_not_affect_other_lines() -> None:
 )
 def test_arbitrary_input_yields_only_read_requests(parts: list[str]) -> None:
     for query in QueryFile.from_text("".join(parts)).queries:
-        request = build_query_request(make_repeatable(query, NOW))
+        request = build_query_request(make_query_repeatable(query, NOW))
         assert (request.method, request.path.isprintable(), " " in request.path) == ("GET", True, False)
 
 
@@ -282,9 +282,9 @@ def test_parsing_cost_is_linear_in_input_length(part: str) -> None:
 
 
 @pytest.mark.parametrize(("depth", "skipped"), [(20, []), (45, []), (60, [Skip.TOO_DEEP]), (5000, [Skip.TOO_DEEP])])
-def test_nested_bool_queries(depth: int, skipped: list[Skip]) -> None:
+def test_nested_bool_queries_are_skipped_only_beyond_depth_limit(depth: int, skipped: list[Skip]) -> None:
     file = QueryFile.from_text('{"query": ' + '{"bool": {"must": [' * depth + "]}}" * depth + "}")
     assert [reason for _, reason in file.skipped] == skipped
-    assert [compute_shape_key(make_repeatable(query, NOW)).count("must") for query in file.queries] == [depth] * (
-        not skipped
-    )
+    assert [compute_query_shape_key(make_query_repeatable(query, NOW)).count("must") for query in file.queries] == [
+        depth
+    ] * (not skipped)

@@ -20,7 +20,7 @@ _UNDO = "shardlift snapshot restore shop safety --replace"
         (["a"], ["a"], []),
     ],
 )
-def test_undo_command_selects_saved_indices(
+def test_restore_undo_command_selects_only_indices_in_safety_snapshot(
     replaced: list[str], unsaved: list[str], commands: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     restore = {"cluster": "shop", "snapshot": "nightly", "total_bytes": None, "left_out": [], "aliases": False}

@@ -71,7 +71,7 @@ def make_node_with_load(name: str, heap: int, version: str = "2.19.4"):
     return replace(make_observed_node(name, version=version), heap_used_percent=heap, **disk)
 
 
-def test_status_of_cluster_waiting_for_approval(narrow, capsys, snapshot) -> None:
+def test_status_shows_that_cluster_is_waiting_for_canary_approval(narrow, capsys, snapshot) -> None:
     wait = Wait(WaitKind.APPROVAL, "approval", {"task_id": "t", "copies_held": 0})
     state = replace_first_node_plan(make_cluster_state(SubStep.CLUSTER_REJOIN, policy=Policy(canary=True)), canary=True)
     state = replace_task_step(state, SubStep.CLUSTER_REJOIN, progress=wait.as_progress())
@@ -121,7 +121,7 @@ def test_status_lists_clusters_that_need_attention_first(books, snapshot) -> Non
     assert ([node["state"] for node in nodes], sum(node["elected"] for node in nodes)) == (["trouble", None], 1)
 
 
-def test_task_commands_show_state_and_never_suggest_no_windows(books, narrow, wording) -> None:
+def test_task_commands_show_state_and_never_suggest_skipping_maintenance_window(books, narrow, wording) -> None:
     def run_command(*args: str) -> str:
         code, out, err = books(*args)
         text = _STYLE.sub("", out)
@@ -156,7 +156,7 @@ def test_task_from_older_server_is_shown(books, fast_home, wording) -> None:
     assert (code, err.splitlines()[-1]) == (1, wording)
 
 
-def test_summary_identifies_closed_gate(wording) -> None:
+def test_task_summary_shows_which_gate_is_blocking(wording) -> None:
     findings = [{"rule": "gate_heap", "subject": TWO, "evidence": "40 %, the limit is 10 %"}]
     waits = Wait(WaitKind.GATES, "its gates", {"task_id": "t", "findings": findings})
     state = make_cluster_state(STEPS, between_nodes=waits, policy=Policy(gates=Gates(heap_percent=10)))

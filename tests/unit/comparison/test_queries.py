@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from shardlift.comparison import index_selection
-from shardlift.comparison.application_queries import make_repeatable
+from shardlift.comparison.application_queries import make_query_repeatable
 from shardlift.comparison.generated_queries import Coverage, build_min_score_query, generate_queries
 from shardlift.model import ClusterSettings, ObservedBackup
 from shardlift.model.comparison import IndexMetadata, Origin, Query, SandboxCapacity
@@ -18,10 +18,10 @@ GIB = 1 << 30
 
 
 def make_repeatable_query(body: dict, origin: Origin = Origin.FILE, **params: str) -> Query:
-    return make_repeatable(Query(origin, (), body, params=params), NOW)
+    return make_query_repeatable(Query(origin, (), body, params=params), NOW)
 
 
-def test_now_is_pinned_in_ranges_and_marks_other_queries_volatile() -> None:
+def test_date_math_now_is_pinned_in_ranges_or_query_is_marked_volatile() -> None:
     fixed = make_repeatable_query(
         {"query": {"range": {"at": {"gte": "now-1d/d", "format": "yyyy"}}}, "timeout": "1s"}, scroll="1m"
     )
@@ -94,7 +94,7 @@ def test_third_similar_index_gets_only_data_dependent_queries(wording) -> None:
 
 
 @pytest.mark.parametrize("name", ["security-auditlog-2026.01.05", "top_queries-2026.01.05-1"])
-def test_audit_logs_and_query_insights_are_copied_only_by_name(name: str) -> None:
+def test_audit_log_and_query_insights_indices_are_copied_only_if_named_explicitly(name: str) -> None:
     assert [
         bool(index_selection.describe_index_exclusion(make_observed_index(name), patterns))
         for patterns in ((), ("*",), (name,))
@@ -123,11 +123,13 @@ def test_one_index_per_mapping_is_copied_excluding_system_indices() -> None:
     assert index_selection.select_indices(observed, catalog, (), {"logs-2"}, 100 * GIB).indices[0] == "logs-2"
     named = index_selection.select_indices(observed, catalog, ("*", "-events"), (), 400 * GIB)
     assert set(named.indices) == named.whole == {"logs-1", "logs-2", "logs-3"}
-    stand_ins = [catalog.resolve_to_copies(names, chosen.indices) for names in (["logs-3"], ["events"], [".kibana_1"])]
+    stand_ins = [
+        catalog.resolve_to_copied_indices(names, chosen.indices) for names in (["logs-3"], ["events"], [".kibana_1"])
+    ]
     assert stand_ins == [("logs-1",), (".ds-events-000002",), ()]
 
 
-def test_selection_covers_each_index_series_before_older_indices() -> None:
+def test_newest_index_of_each_series_is_selected_first() -> None:
     sizes = dict.fromkeys([*(f"logs-{day:03}" for day in range(99)), "books"], GIB)
     chosen = index_selection.select_indices(*make_observation_and_catalog(sizes, sizes), (), (), 100 * GIB)
     assert (chosen.indices[:2], len(chosen.indices), len(chosen.whole)) == (("books", "logs-098"), 40, 2)

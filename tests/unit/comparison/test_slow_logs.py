@@ -15,7 +15,7 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from shardlift.cli.options.query_file import read_query_file
-from shardlift.comparison.application_queries import make_repeatable
+from shardlift.comparison.application_queries import make_query_repeatable
 from shardlift.comparison.parsers.entries import FILE_BYTES_MAX, HARMLESS, Skip
 from shardlift.comparison.parsers.query_file import QueryFile
 from shardlift.comparison.parsers.sampling import LogSampler
@@ -30,10 +30,10 @@ ENTRIES = [line for text in LOGS.values() for line in text.splitlines()]
 @pytest.mark.parametrize("release", LOGS)
 def test_slow_log_formats_of_all_engines_are_parsed(release: str) -> None:
     file, has_text_layout = QueryFile.from_text(LOGS[release]), release != "elasticsearch-8.19.0"
-    match, pages, _, terms = bodies = [make_repeatable(query, NOW).body for query in file.queries[:4]]
+    match, pages, _, terms = bodies = [make_query_repeatable(query, NOW).body for query in file.queries[:4]]
     assert (match["query"]["match"]["title"]["query"], pages["query"]["range"]["pages"]["gte"]) == (QUOTED, 2)
     assert (len(terms["query"]["terms"]["pages"]), {query.indices for query in file.queries}) == (1500, {(INDEX,)})
-    assert [make_repeatable(query, NOW).body for query in file.queries[4:]] == bodies[:3] * has_text_layout
+    assert [make_query_repeatable(query, NOW).body for query in file.queries[4:]] == bodies[:3] * has_text_layout
     assert file.skipped == [(8, Skip.TRUNCATED)] * has_text_layout
 
 

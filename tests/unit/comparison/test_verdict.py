@@ -68,7 +68,7 @@ def build_outcome(*responses: tuple[Query, Reply, Reply]) -> Outcome:
         ((MATCH, ABC, OVERLOADED), True, "application file scores warnings"),
     ],
 )
-def test_gate_fails_for_selected_findings_independently_of_ok_flag(case, ok: bool, failing: str) -> None:
+def test_ci_gate_fails_for_selected_findings_regardless_of_overall_result(case, ok: bool, failing: str) -> None:
     outcome = build_outcome(case, (MATCH, ABC, ABC), (GENERATED, ABC, ABC))
     selectors = ("application", "file", "generated", "scores", "warnings")
     assert (outcome.ok, [selector for selector in selectors if list_gate_failures([selector], outcome)]) == (

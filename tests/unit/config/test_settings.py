@@ -107,7 +107,7 @@ def test_misspelled_variable_warns_once_with_suggestion(
     assert warnings == wording
 
 
-def test_export_line_warns_without_printing_value(
+def test_shell_export_in_settings_file_warns_without_printing_value(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path, wording
 ) -> None:
     file = tmp_path / "shardlift.env"

@@ -26,7 +26,7 @@ from shardlift.config.state_dir import create_file_lock, load_state_dir_id, writ
 from shardlift.model.requests import Credentials
 from shardlift.server.backends import open_home_service
 from shardlift.service.home.profile import ensure_first_project, read_credentials, write_credentials
-from shardlift.system.process_identity import read_process_start_mark
+from shardlift.system.process_identity import read_process_start_token
 from tests.support import needs
 from tests.support.clusters.samples import FailingApplication
 from tests.support.fake_hosts.driver_fakes import make_archive
@@ -344,7 +344,7 @@ def test_root_does_not_follow_symlink_in_other_users_state_dir(home: Path, fast_
     fast_home.chmod(0o755)
     me = {
         "pid": os.getpid(),
-        "mark": read_process_start_mark(os.getpid()),
+        "mark": read_process_start_token(os.getpid()),
         "address": "http://127.0.0.1:1",
         "owner_token": "t",
     }

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from shardlift.diagnosis.evidence import DataPath, Keystore, NodeEvidence, NodeRelease, ServiceState
-from shardlift.diagnosis.report import NodeDiagnosis, build_diagnosis, decide_all
+from shardlift.diagnosis.report import NodeDiagnosis, build_diagnosis, decide_recovery_for_all_nodes
 from shardlift.diagnosis.upgrade_steps import DiagnosisScope
 from shardlift.model import EngineKind, Version
 
@@ -60,17 +60,19 @@ CLUSTERS = {
 
 
 @pytest.mark.parametrize("case", CLUSTERS)
-def test_way_out_depends_on_all_nodes(case):
+def test_recovery_strategy_depends_on_all_nodes(case):
     nodes, expected = CLUSTERS[case]
-    assert [decision.way_out for decision in decide_all(list(map(replace, nodes)), SCOPE)] == expected
+    assert [
+        decision.way_out for decision in decide_recovery_for_all_nodes(list(map(replace, nodes)), SCOPE)
+    ] == expected
 
 
 @pytest.mark.parametrize(
     ("seed_hosts", "way_out", "notes"), [("h1.example.org:9300,127.0.0.1", "forward", 0), ("h1,h2", "back", 1)]
 )
-def test_node_with_unexamined_peers_is_not_upgraded(seed_hosts, way_out, notes):
+def test_diagnosis_recommends_revert_if_other_nodes_were_not_examined(seed_hosts, way_out, notes):
     node = replace(CONVERTED, settings={**REMOVED, "discovery.seed_hosts": seed_hosts})
-    (decision,) = decide_all([node], SCOPE)
+    (decision,) = decide_recovery_for_all_nodes([node], SCOPE)
     assert decision.way_out == way_out
     assert len(build_diagnosis(SCOPE, [NodeDiagnosis(node, decision)], [], []).notes) == notes
 
@@ -88,8 +90,8 @@ NODES = st.builds(
 
 @settings(max_examples=300)
 @given(st.lists(NODES, min_size=1, max_size=3))
-def test_target_is_never_older_than_data_and_never_new_to_node(nodes):
-    for node, decision in zip(nodes, decide_all(nodes, SCOPE), strict=True):
+def test_recovery_target_is_data_version_or_newer_installed_version(nodes):
+    for node, decision in zip(nodes, decide_recovery_for_all_nodes(nodes, SCOPE), strict=True):
         if decision.target is not None:
             assert node.state.is_down
             assert decision.target >= node.written_by

@@ -38,7 +38,7 @@ def test_random_edits_produce_planned_text(tmp_path):
             assert (run_edit(path, before, after), path.read_bytes().decode()) == (0, after), before
 
 
-def test_file_that_changed_since_is_not_edited(tmp_path):
+def test_edit_command_refuses_file_modified_after_diagnosis(tmp_path):
     path = tmp_path / "opensearch.yml"
     path.write_text("path.data: /srv\nold: 1\n")
     assert (run_edit(path, "old: 1\n", ""), path.read_text()) == (1, "path.data: /srv\nold: 1\n")

@@ -41,7 +41,7 @@ def test_mutated_files_are_parsed_or_rejected_cleanly(prefix):
     assert outcomes == {"parsed", "rejected"}
 
 
-def test_commit_with_any_changed_or_missing_byte_has_no_version():
+def test_corrupt_or_truncated_lucene_commit_is_rejected():
     commit = next(content for content in list_recorded_files("segments_") if b"node_version" in content)
     assert parse_commit(commit).written_by
     for position, byte in enumerate(commit):
@@ -50,7 +50,7 @@ def test_commit_with_any_changed_or_missing_byte_has_no_version():
                 parse_commit(damaged)
 
 
-def test_smile_resets_shared_keys_after_1024():
+def test_smile_decoder_resets_shared_key_table_after_1024_entries():
     keys = b"".join(b"\x83%04d\xc0" % number for number in range(1025))
     assert decode(b"\xf8\xfa" + keys + b"\xfb\xfa\x40\xc1\xfb\xf9")[1] == {"1024": -1}
     assert decode(b"\xf8\xfa" + keys[:-6] + b"\xfb\xfa\x33\xff\x23\xfb\xf9")[1] == {"1023": True}
@@ -59,6 +59,6 @@ def test_smile_resets_shared_keys_after_1024():
 @pytest.mark.parametrize(
     "body", [b"\xf8" * 100_000, b"\x24" + b"\x7f" * 100_000, b"\xe0abc", b"\xfa\x40\xc0\xfb"], ids=len
 )
-def test_smile_rejects_unbounded_or_dangling_input(body):
+def test_smile_decoder_rejects_oversized_or_malformed_input(body):
     with pytest.raises(FormatError):
         decode(body)

@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 from shardlift.cli.display.diagnosis import print_diagnosis
-from shardlift.diagnosis.report import NodeDiagnosis, build_diagnosis, decide_all
+from shardlift.diagnosis.report import NodeDiagnosis, build_diagnosis, decide_recovery_for_all_nodes
 from shardlift.diagnosis.steps import iter_backup_preparation, iter_layout_commands
 from shardlift.diagnosis.systemd_steps import UnitRunbook
 from shardlift.diagnosis.upgrade_steps import DiagnosisScope
@@ -37,7 +37,7 @@ FAILED_STARTS = {
 
 async def diagnose(host):
     node = await host.examine()
-    (decision,) = decide_all([node], SCOPE)
+    (decision,) = decide_recovery_for_all_nodes([node], SCOPE)
     steps = list(UnitRunbook(node, decision, "20260101-020000").iter_steps()) if node.state.is_down else []
     diagnosis = build_diagnosis(SCOPE, [NodeDiagnosis(node, decision)], steps, IMAGES)
     return DiagnosisDocument.from_diagnosis(diagnosis).model_dump(mode="json")
@@ -60,7 +60,7 @@ async def test_running_node_has_no_findings(tmp_path, history, number):
 
 
 @pytest.mark.parametrize(("history", "number"), FAILED_STARTS)
-async def test_failed_start_leads_to_release_that_wrote_data(tmp_path, history, number):
+async def test_diagnosis_of_failed_start_recommends_release_that_wrote_data(tmp_path, history, number):
     diagnosis = await diagnose(RecordedHost(tmp_path, history, number))
     assert summarize_node(diagnosis["nodes"][0]) == FAILED_STARTS[history, number]
     assert list_kinds(diagnosis)[:2] == ["stop", "backup"]
@@ -68,19 +68,19 @@ async def test_failed_start_leads_to_release_that_wrote_data(tmp_path, history, 
 
 
 @pytest.mark.parametrize(("history", "number"), FAILED_STARTS)
-async def test_way_out_does_not_depend_on_log(tmp_path, history, number):
+async def test_recovery_strategy_does_not_depend_on_engine_log(tmp_path, history, number):
     host = RecordedHost(tmp_path, history, number)
     host.unit = {"state": "stopped", "pid": "0"}
     assert summarize_node((await diagnose(host))["nodes"][0])[:2] == FAILED_STARTS[history, number][:2]
 
 
-async def test_node_without_shards_lists_no_later_major_version(tmp_path):
+async def test_later_major_version_is_not_listed_as_compatible_for_node_without_shards(tmp_path):
     host = RecordedHost(tmp_path, "opensearch", 3)
     shutil.rmtree(host.data / "nodes/0/indices")
     assert (await diagnose(host))["nodes"][0]["compatible"][-1].startswith("opensearch:2.")
 
 
-async def test_view_of_skipped_version(tmp_path, capsys, wording):
+async def test_diagnosis_output_explains_skipped_major_version(tmp_path, capsys, wording):
     diagnosis = await diagnose(RecordedHost(tmp_path, "elasticsearch-skip", 1))
     del diagnosis["steps"][1]  # the backup's size depends on the file system
     print_diagnosis(diagnosis)
@@ -99,14 +99,14 @@ async def test_old_index_is_listed_and_limits_compatible_releases(tmp_path):
     ]
 
 
-async def test_master_without_shards_reports_old_index_from_commit(tmp_path):
+async def test_old_index_is_detected_from_metadata_on_master_without_shards(tmp_path):
     host = RecordedHost(tmp_path, "elasticsearch-6", 2)
     shutil.rmtree(host.data / "nodes/0/indices")
     host.fail()
     assert summarize_node((await diagnose(host))["nodes"][0]) == ("back", "elasticsearch:7.17.29", {"old_index"})
 
 
-async def test_data_without_stored_version_goes_to_last_release_of_its_major(tmp_path):
+async def test_diagnosis_recommends_last_release_of_major_if_data_version_is_not_stored(tmp_path):
     host = RecordedHost(tmp_path, "elasticsearch-6", 0)
     host.install("8.19.0")
     host.fail()
@@ -129,7 +129,7 @@ INCOMPLETE_EVIDENCE = {
 
 
 @pytest.mark.parametrize("case", INCOMPLETE_EVIDENCE)
-async def test_incomplete_evidence_starts_no_version(tmp_path, case):
+async def test_diagnosis_recommends_no_version_if_evidence_is_incomplete(tmp_path, case):
     host = RecordedHost(tmp_path, "opensearch", 3)
     INCOMPLETE_EVIDENCE[case](host)
     diagnosis = await diagnose(host)
@@ -149,7 +149,7 @@ async def test_incomplete_evidence_starts_no_version(tmp_path, case):
         ("java.lang.ExceptionInInitializerError: null", "unrecognized"),
     ],
 )
-async def test_cause_that_only_log_shows_goes_back(tmp_path, log_cause, kind):
+async def test_diagnosis_recommends_revert_if_cause_appears_only_in_log(tmp_path, log_cause, kind):
     host = RecordedHost(tmp_path, "opensearch", 2)
     host.install("2.19.5")
     host.fail(log_cause)
@@ -165,7 +165,7 @@ async def test_invalid_settings_file_is_reported_as_cause(tmp_path):
     assert summarize_node((await diagnose(host))["nodes"][0]) == ("unknown", None, {"invalid_settings_file"})
 
 
-async def test_node_without_data_is_not_mistaken_for_skipped_version(tmp_path, wording):
+async def test_skipped_version_is_not_diagnosed_for_node_without_data(tmp_path, wording):
     host = RecordedHost(tmp_path, "elasticsearch-6", 2)
     for name in ("_state", "indices"):
         shutil.rmtree(host.data / "nodes/0" / name)
@@ -175,7 +175,7 @@ async def test_node_without_data_is_not_mistaken_for_skipped_version(tmp_path, w
     assert node["reason"] == wording
 
 
-async def test_data_that_another_process_uses_is_left_alone(tmp_path):
+async def test_recovery_steps_do_not_modify_data_locked_by_another_process(tmp_path):
     host = RecordedHost(tmp_path, "opensearch", 3)
     with (host.data / "nodes/0/node.lock").open("w") as lock:
         fcntl.lockf(lock, fcntl.LOCK_EX)
@@ -218,7 +218,7 @@ async def test_special_and_oversized_files_are_read_in_bounded_pages(tmp_path):
         ({"state": "stopped", "pid": "0", "guarded": "yes"}, "held", []),
     ],
 )
-async def test_only_node_that_is_down_gets_steps(tmp_path, unit, state, kinds):
+async def test_recovery_steps_are_listed_only_if_node_is_down(tmp_path, unit, state, kinds):
     host = RecordedHost(tmp_path, "opensearch", 2)
     host.fail("the process exited with code 1")
     host.unit = unit
@@ -244,7 +244,7 @@ async def test_setting_of_missing_plugin_is_not_removed_and_no_password_is_shown
 
 
 @pytest.mark.parametrize("interrupted_after", range(3, 8))
-async def test_layout_commands_can_be_repeated_after_interruption(tmp_path, interrupted_after):
+async def test_data_layout_revert_can_be_rerun_after_interruption(tmp_path, interrupted_after):
     host = RecordedHost(tmp_path / "after", "elasticsearch-mapping", 1)
     commands = list(iter_layout_commands((await host.examine()).data_paths[0]))
     assert run_script(commands[:interrupted_after]) == run_script(commands) == 0
@@ -252,7 +252,7 @@ async def test_layout_commands_can_be_repeated_after_interruption(tmp_path, inte
     assert run_script([f"diff -r -x node.lock {original.data}/nodes {host.data}/nodes"]) == 0
 
 
-async def test_layout_commands_refuse_data_that_was_written_since(tmp_path):
+async def test_data_layout_revert_fails_if_data_changed_after_diagnosis(tmp_path):
     host = RecordedHost(tmp_path, "elasticsearch-mapping", 1)
     (path,) = (await host.examine()).data_paths
     (host.data / path.metadata_file).rename(host.data / "_state/segments_zz")
@@ -262,7 +262,7 @@ async def test_layout_commands_refuse_data_that_was_written_since(tmp_path):
 
 
 @pytest.mark.parametrize(("free_kib", "code"), [(100_001, 1), (200_000, 0)])
-async def test_backup_leaves_tenth_of_disk_free(tmp_path, free_kib, code):
+async def test_backup_must_leave_10_percent_of_disk_free(tmp_path, free_kib, code):
     node = await RecordedHost(tmp_path, "opensearch", 3).examine()
     fake_df = f"df() {{ echo 1K-blocks Avail; echo ' 1000000 {free_kib}'; }}"
     assert run_script([fake_df, *iter_backup_preparation(node, "backup")], cwd=tmp_path) == code

@@ -303,7 +303,7 @@ def test_parse_recoveries(cluster: str) -> None:
         assert recovery.started_at_ms > 0
 
 
-def test_in_flight_count_excludes_child_tasks() -> None:
+def test_in_flight_request_count_excludes_child_tasks() -> None:
     tasks = [{"id": 1}, {"id": 2, "parent_task_id": "x:1"}, {"id": 3}]
     assert parsers.count_client_requests({"tasks": tasks}) == 2
     assert parsers.count_client_requests({}) == 0

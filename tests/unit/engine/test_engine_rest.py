@@ -216,7 +216,7 @@ async def test_polled_settings_exclude_defaults() -> None:
     assert "include_defaults" not in node.requests[-1].params
 
 
-async def test_no_index_is_backed_up_without_repositories() -> None:
+async def test_no_index_is_reported_as_backed_up_without_snapshot_repository() -> None:
     async with open_recorded_engine(overrides={"GET /_snapshot/_all": FakeResponse(200, {})}) as (engine, _node):
         assert (await engine.observe(backups=True)).snapshotted == frozenset()
 
@@ -350,7 +350,7 @@ async def test_recoveries_include_hidden_indices_if_supported(cluster: str, wild
     assert node.requests[-1].params.get("expand_wildcards") == wildcards
 
 
-async def test_in_flight_count_is_fetched_from_node_itself() -> None:
+async def test_in_flight_request_count_is_fetched_from_node_itself() -> None:
     async with open_recorded_engine() as (engine, node):
         assert (
             await engine.count_in_flight_requests("n1") == 1

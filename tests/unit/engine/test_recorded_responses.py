@@ -66,7 +66,7 @@ ENGINE_SPECIFIC = {
             "read_filters.parse_role_filters",
         ),
         *("authentication.build_security_config_call", "authentication.parse_domains", "authentication._parse_type"),
-        *("authentication._select_enabled_domains", "authentication._find_ldap_traits"),
+        *("authentication._select_enabled_domains", "authentication._iter_ldap_group_lookup_tags"),
         *("cluster_objects.ISM_POLICIES", "cluster_objects.parse_ism_policies", *ISM_CLASSES),
     },
 }

@@ -27,26 +27,26 @@ async def _load_bytes_moved(lab: SimulationLab, task: Task) -> int:
 async def test_recovery_bytes_are_counted_once(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade()
     first = await _open_journal(lab)
-    await first.add_recoveries(task.id, [("a", 5)])
-    await first.add_recoveries(task.id, [("a", 5), ("b", 3)])
+    await first.record_shard_recovery_bytes(task.id, [("a", 5)])
+    await first.record_shard_recovery_bytes(task.id, [("a", 5), ("b", 3)])
     assert await _load_bytes_moved(lab, task) == 8
-    await first.add_recoveries(task.id, [("a", 9), ("b", 2)])
+    await first.record_shard_recovery_bytes(task.id, [("a", 9), ("b", 2)])
     assert await _load_bytes_moved(lab, task) == 12, "the larger reading counts"
     await lab.service.leases.release_stale_leases("test:")
     second = await _open_journal(lab)
-    await second.add_recoveries(task.id, [("a", 9), ("b", 3), ("c", 1)])
+    await second.record_shard_recovery_bytes(task.id, [("a", 9), ("b", 3), ("c", 1)])
     assert await _load_bytes_moved(lab, task) == 13
     with pytest.raises(FencedError):
-        await first.add_recoveries(task.id, [("d", 1000)])
+        await first.record_shard_recovery_bytes(task.id, [("d", 1000)])
     assert await _load_bytes_moved(lab, task) == 13
 
 
 async def test_failed_write_does_not_change_byte_count(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade()
     journal = await _open_journal(lab)
-    await journal.add_recoveries(task.id, [("a", 5)])
+    await journal.record_shard_recovery_bytes(task.id, [("a", 5)])
     with pytest.raises((OverflowError, UsageError)):
-        await journal.add_recoveries(task.id, [("b", 3), ("c", 2**70)])
+        await journal.record_shard_recovery_bytes(task.id, [("b", 3), ("c", 2**70)])
     assert await _load_bytes_moved(lab, task) == 5
-    await journal.add_recoveries(task.id, [("a", 5), ("b", 3)])
+    await journal.record_shard_recovery_bytes(task.id, [("a", 5), ("b", 3)])
     assert await _load_bytes_moved(lab, task) == 8

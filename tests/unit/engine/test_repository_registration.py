@@ -75,7 +75,7 @@ async def test_repository_with_hidden_credentials_is_left_unchanged() -> None:
     assert registry.repositories == {"own": _INLINE}
 
 
-async def test_failed_rotation_does_not_register_unreadable_archive() -> None:
+async def test_failed_rotation_does_not_register_inaccessible_archive_repository() -> None:
     registry = FakeRepositoryApi({"own": _INLINE}, has_keystore=False)
     async with open_fake_engine(registry) as engine:
         with pytest.raises(EngineError, match="not accessible"):

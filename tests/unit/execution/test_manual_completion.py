@@ -85,7 +85,9 @@ CASES = {
 
 
 @pytest.mark.parametrize(("case", "finished"), CASES.values(), ids=CASES)
-async def test_only_unfinished_node_is_stopped_again(tmp_path: Path, case: InterruptedNode, finished: bool) -> None:
+async def test_resumed_task_stops_node_again_only_if_its_work_is_unfinished(
+    tmp_path: Path, case: InterruptedNode, finished: bool
+) -> None:
     _, hosts = make_remote_hosts(
         tmp_path,
         fetch_process=[UnitProcess(UnitState.RUNNING, 7, 1.0, "success")],
@@ -110,5 +112,5 @@ async def test_only_unfinished_node_is_stopped_again(tmp_path: Path, case: Inter
     cluster = replace(CLUSTER, nodes=(NODE,))
     state = ResumeState("task", cluster, hosts, case, case, rows, image, operated=False)  # type: ignore[arg-type]
     await state.split_batch((NodePlan(NODE.id, NODE.name, "2.19.4", **{"fresh_data": False, **case.plan}),))
-    skips = await state.find_skip_result(NODE.name, SubStep.NODE_REPLACEMENT) is not None
+    skips = await state.find_result_if_step_skippable(NODE.name, SubStep.NODE_REPLACEMENT) is not None
     assert (skips, case.reopened) == (finished, not finished)

@@ -57,7 +57,7 @@ async def test_oldest_agent_rehearses_without_metadata():
     assert host.calls == [["rehearse", UNIT, "opensearch", "3.4.0"]]
 
 
-async def test_protocol_3_agent_lacks_only_backup_of_replaced_version():
+async def test_protocol_3_agent_can_move_data_and_back_up_config_but_not_verify_restore():
     host = RestrictedHost("digest\tof 46806acb\nprotocol\t3\n")
     agent = HostAgent(host)
     await agent.require_safe_protocol("move a node safely")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shardlift.hosts.compose.shutdown import select_wrapped_engines
+from shardlift.hosts.compose.shutdown import parse_shell_started_engine_pids
 
 CASES = {
     "process 1, with Performance Analyzer": ("1 0 engine\n8 1 shell\n9 8 agent\n20 0 shell", []),
@@ -19,4 +19,4 @@ CASES = {
 @pytest.mark.parametrize("case", CASES)
 def test_only_engine_processes_wrapped_by_shell_are_selected(case: str) -> None:
     listing, expected = CASES[case]
-    assert select_wrapped_engines(listing) == expected
+    assert parse_shell_started_engine_pids(listing) == expected

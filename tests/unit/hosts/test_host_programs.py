@@ -53,7 +53,7 @@ def test_script_scanner_finds_programs_in_all_command_positions() -> None:
     ],
 )
 def test_missing_program_blocks_only_tasks_that_need_it(kind, task, scripted, required, optional) -> None:
-    missing = MissingPrograms.from_absent({"tar", "cpio", "gzip", "flock", "ss", "useradd"}, kind)
+    missing = MissingPrograms.from_missing_names({"tar", "cpio", "gzip", "flock", "ss", "useradd"}, kind)
     hosts = dict.fromkeys(NAMES, replace(HOST, missing_programs=missing, scripted=scripted))
     findings = check_hosts(make_rule_input(hosts=hosts, chosen=frozenset(NAMES), **task))
     evidence = {finding.severity: finding.evidence for finding in findings if finding.rule == "host_programs_installed"}
@@ -69,7 +69,7 @@ def test_missing_program_blocks_only_tasks_that_need_it(kind, task, scripted, re
     ],
 )
 def test_remedy_uses_host_package_manager(absent: tuple[str, ...], commands: list[str]) -> None:
-    missing = MissingPrograms.from_absent({"cmp", "ip", "ss", *absent}, "archive")
+    missing = MissingPrograms.from_missing_names({"cmp", "ip", "ss", *absent}, "archive")
     assert list(get_commands(missing.advise_installation(missing.names))) == commands
 
 

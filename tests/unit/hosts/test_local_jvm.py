@@ -15,7 +15,7 @@ from shardlift.errors import DriverError, UsageError
 from shardlift.hosts.local.jvm import (
     Jvm,
     discover_jvms,
-    ensure_accessible,
+    ensure_jvm_accessible,
     explain_missing_jvm,
     parse_feature_release,
     probe_jvm,
@@ -111,11 +111,11 @@ def test_java_in_inaccessible_directory_is_copied_once() -> None:
         private.mkdir(mode=0o700)
         java = probe_jvm(make_java(private / "j", "17.0.9"), "test")
         assert java is not None
-        copied = ensure_accessible(java, other_user, home / "jvms")
+        copied = ensure_jvm_accessible(java, other_user, home / "jvms")
         assert copied.home == home / "jvms" / "17.0.9"
         assert other_user.find_inaccessible_path(copied.home / "bin" / "java") is None
         inode = copied.home.stat().st_ino
-        assert ensure_accessible(java, other_user, home / "jvms").home.stat().st_ino == inode
+        assert ensure_jvm_accessible(java, other_user, home / "jvms").home.stat().st_ino == inode
         assert sorted(path.name for path in (home / "jvms").iterdir() if path.suffix != ".lock") == ["17.0.9"]
         with pytest.raises(DriverError) as caught:
             other_user.require_access(private / "j" / "bin" / "java", "Java")

@@ -38,7 +38,7 @@ description = "ours"
         f'{DESCRIPTOR}size_bytes = "900 MiB"'.encode(),
     ],
 )
-def test_descriptor_is_parsed_in_all_spellings_and_encodings(tmp_path: Path, saved: bytes) -> None:
+def test_image_descriptor_is_parsed_in_all_syntaxes_and_encodings(tmp_path: Path, saved: bytes) -> None:
     file = tmp_path / "mine.TOML"
     file.write_bytes(saved)
     added = ImageCatalog(tmp_path / "images").add(file)

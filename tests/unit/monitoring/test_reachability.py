@@ -20,7 +20,7 @@ from trials.virtual_time import VirtualClock
 VIRTUAL_TIME = True
 
 
-async def test_tasks_do_not_fail_for_an_hour_if_no_cluster_is_reachable() -> None:
+async def test_tasks_are_retried_for_an_hour_if_no_cluster_is_reachable() -> None:
     clock, (one, two) = VirtualClock(), (make_task(CLUSTER, NEW) for _ in range(2))
     tracker = UnreachableClusters(clock)
     for _ in range(59):

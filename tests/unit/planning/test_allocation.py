@@ -150,7 +150,7 @@ def test_include_and_exclude_match_any_but_require_matches_all(wording):
     verdicts = {}
     for kind in ("exclude", "require", "include"):
         (node_filter,) = parse_allocation_filters({key % kind: value for key, value in both.items()}, "index")
-        verdicts[kind] = node_filter.find_objection(node)
+        verdicts[kind] = node_filter.find_mismatch_reason(node)
     assert verdicts["include"] is None
     assert None not in (verdicts["exclude"], verdicts["require"])
     assert [verdicts["exclude"], verdicts["require"]] == wording

@@ -19,7 +19,7 @@ from shardlift.planning.rules.readiness import clients_supported
 from shardlift.planning.rules.registry import check_plan
 from shardlift.server.backends import open_home_service
 from shardlift.store.encryption import Encryption
-from shardlift.store.hooks import encrypt_access
+from shardlift.store.hooks import encrypt_connection_settings
 from tests.support.clusters.adopted_nodes import NAMES as ADOPTED_NAMES
 from tests.support.clusters.adopted_nodes import AdoptableCluster, start
 from tests.support.clusters.observations import NAMES, make_observed_node, make_rule_input
@@ -96,7 +96,9 @@ async def test_cluster_adopted_on_different_machine_is_not_accessed(
         ).cluster
         access = Access((cluster.url,), ssh=SshAccess(machine="another"))
         copied = replace(
-            adopted, driver=HERE, access=encrypt_access(Encryption(settings.master_key_path), adopted, access)
+            adopted,
+            driver=HERE,
+            access=encrypt_connection_settings(Encryption(settings.master_key_path), adopted, access),
         )
         for connect in (service.backend.get_cluster_driver, service.backend.open_engine):
             with pytest.raises(DriverError) as raised:

@@ -79,7 +79,7 @@ def check_before_stop(inputs: RuleInput) -> set[str]:
     return get_rule_ids(check_node(replace(inputs, node=first, batch_peers=frozenset(node.name for node in others))))
 
 
-def test_downtime_allows_yellow_but_not_red_or_running_snapshot() -> None:
+def test_full_cluster_restart_allows_yellow_health_but_not_red_or_running_snapshot() -> None:
     yellow = make_full_restart_input(1, health=make_health(Health.YELLOW))
     assert (list_findings(yellow), check_before_stop(yellow)) == ([], set())
     for rule, change in (
@@ -145,7 +145,7 @@ def test_rollback_data_counts_toward_disk_watermarks(free: int, data: int, sever
     assert list_findings(make_full_restart_input(1, chosen=frozenset(NAMES[:1]), **disk, **RESTART)) == existing
 
 
-def test_transient_override_of_allocation_restriction_blocks() -> None:
+def test_transient_setting_that_hides_disabled_allocation_blocks_full_cluster_restart() -> None:
     hidden = ClusterSettings({ALLOCATION_ENABLE: "none"}, {ALLOCATION_ENABLE: "all"})
     assert list_findings(make_full_restart_input(settings=hidden)) == [("no_transient_settings", BLOCK)]
     assert not list_findings(make_full_restart_input(settings=ClusterSettings({"a.b": "1"}, {"a.b": "1"})))
@@ -167,7 +167,7 @@ def test_gateway_settings_are_checked_against_node_count(settings: dict[str, str
 
 
 @pytest.mark.parametrize("kind", [TaskKind.UPGRADING, TaskKind.REPLACING, TaskKind.AZ_MIGRATION, TaskKind.REBOOTING])
-def test_only_restart_is_allowed_before_finalize(kind: TaskKind) -> None:
+def test_only_restart_is_allowed_until_upgrade_is_finalized(kind: TaskKind) -> None:
     cluster = replace(CLUSTER, kept=RollbackData("task", OLD.id, OLD.reference, NOW))
     remedies = [finding.remedy for finding in check_plan(make_rule_input(cluster=cluster, kind=kind))]
     named = [
@@ -195,7 +195,9 @@ def test_only_restart_is_allowed_before_finalize(kind: TaskKind) -> None:
         ),
     ],
 )
-def test_small_cluster_is_rejected_with_single_downtime_hint(rule_input: RuleInput, wording) -> None:
+def test_cluster_too_small_for_rolling_restart_gets_one_finding_suggesting_downtime(
+    rule_input: RuleInput, wording
+) -> None:
     plan, _, findings = plan_and_forecast(rule_input)
     (offer,) = (finding for finding in findings if "--downtime" in finding.remedy)
     assert (plan, offer.severity) == (None, BLOCK)
@@ -250,7 +252,7 @@ def test_manual_instructions_stop_all_nodes_before_starting_any(wording) -> None
     assert describe_manual_restart(node, DOWNTIME) == wording
 
 
-def test_runbook_downloads_then_stops_all_then_starts_master_first() -> None:
+def test_runbook_downloads_packages_before_stopping_nodes_and_starts_master_first() -> None:
     nodes = tuple(make_observed_node(name, **PACKAGED) for name in NAMES[:2])
     inputs = make_full_restart_input(nodes=nodes, keep_problems=None, snapshotted=SAVED)
     plan = plan_and_forecast(inputs)[0]
@@ -293,7 +295,7 @@ async def test_rollback_data_requires_support_on_all_hosts(lab: SimulationLab) -
     assert (task.plan.keeps, task.strategy, task.policy.downtime) == (OLD.id, Strategy.IN_PLACE, True)
 
 
-async def test_downtime_is_rejected_for_replacement_and_partial_restart(lab: SimulationLab) -> None:
+async def test_downtime_option_is_rejected_for_node_replacement_and_partial_restart(lab: SimulationLab) -> None:
     name = lab.cluster.nodes[0].name
     for move in (
         ReplaceRequest(lab.cluster.id, name, policy=DOWNTIME),
@@ -303,7 +305,7 @@ async def test_downtime_is_rejected_for_replacement_and_partial_restart(lab: Sim
             await lab.service.start_move(move)
 
 
-def test_rolling_upgrade_options_conflict_with_downtime(books: Command) -> None:
+def test_rolling_upgrade_options_cannot_be_combined_with_downtime_option(books: Command) -> None:
     for option in (["--canary"], ["--strategy", "drain"], ["--batch-size", "2"]):
         for start in (["upgrade", "books"], ["check", "http://127.0.0.1:9"]):
             code, _, err = books(*start, "--to", "3.4", "--downtime", *option)
@@ -322,7 +324,7 @@ def test_check_prints_command_for_full_cluster_restart(books: Command) -> None:
     assert (task["policy"]["downtime"], len(task["batches"])) == (True, 1)
 
 
-def test_check_by_url_with_downtime_reports_no_rollback(shardlift: Command, wording) -> None:
+def test_url_check_of_full_cluster_restart_blocks_without_recovery_option(shardlift: Command, wording) -> None:
     with serve_cluster(RestCluster([RestNode("data-0")])) as url:
         code, report, _ = shardlift("check", url, "--to", "3.4", "--downtime", "--json")
     blocking = {finding["rule"] for finding in report["findings"] if finding["severity"] == BLOCK}

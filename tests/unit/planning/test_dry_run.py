@@ -146,7 +146,7 @@ def test_healthy_cluster_can_be_drained():
     assert {peak.node: peak.used_bytes for peak in result.peaks} == {A: 100, B: 100, C: 110}
 
 
-def test_shard_limit_applies_after_spare_node_takeover():
+def test_shards_per_node_limit_applies_after_node_takes_over_spare_node_data():
     """The last node holds two shards of an index limited to one per node, so its spare node can take only one."""
     names = ("node-0", "node-1", "node-2")
     nodes, members = make_zoned_nodes(names, 3)
@@ -189,7 +189,7 @@ def test_index_pinned_to_node_blocks_until_filter_is_removed():
     )
 
 
-def test_stuck_copy_only_warns_if_another_copy_is_started():
+def test_unmovable_shard_copy_is_only_a_warning_if_another_copy_is_started():
     three = (*PRIMARY_ONLY, make_shard_copy(B, primary=False), make_shard_copy(C, primary=False))
     result, severities, text = perform_dry_run(
         indices=(make_observed_index(replicas=2),), shards=three, kind=TaskKind.REPLACING
@@ -201,7 +201,7 @@ def test_stuck_copy_only_warns_if_another_copy_is_started():
     assert result.waiting == 0
 
 
-def test_stuck_copy_blocks_while_other_copies_are_initializing():
+def test_unmovable_shard_copy_blocks_upgrade_while_other_copies_are_initializing():
     initializing = CopyState.INITIALIZING
     replicas = (
         make_shard_copy(A, primary=False, state=initializing),
@@ -228,7 +228,7 @@ def test_remedy_suggests_sufficient_shards_per_node_limit(value: str):
     assert perform_dry_run(indices=(followed,), shards=shards)[0].ends
 
 
-def test_awareness_warns_when_draining_only_node_in_zone(wording):
+def test_draining_only_node_in_zone_warns_about_allocation_awareness(wording):
     nodes = tuple(make_observed_node(name, attributes={"zone": zone}) for name, zone in zip(NAMES, "112", strict=True))
     inputs = make_rule_input(
         nodes=nodes,
@@ -366,7 +366,7 @@ def test_unassigned_primary_is_not_rebuilt():
     assert not any(node.rebuilt for node in result.nodes)
 
 
-def test_in_place_forecast_counts_offline_and_last_copies():
+def test_in_place_forecast_counts_offline_copies_and_shards_without_other_copy():
     result, severities, _ = perform_dry_run(
         strategy=Strategy.IN_PLACE, shards=(*PRIMARY_ONLY, make_shard_copy(B, primary=False, shard=1))
     )

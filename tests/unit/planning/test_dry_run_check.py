@@ -39,7 +39,7 @@ def get_evacuation_findings(report: CheckReport) -> list[tuple[Severity, str]]:
     return [(finding.severity, finding.reason) for finding in report.findings if finding.rule == "drain_can_end"]
 
 
-async def test_check_forecasts_all_nodes_without_side_effects(lab: SimulationLab):
+async def test_check_forecasts_shard_moves_for_all_nodes_without_changing_cluster(lab: SimulationLab):
     report = await run_check(lab)
     assert get_evacuation_findings(report) == []
     assert report.plan is not None
@@ -73,7 +73,7 @@ async def test_pinned_index_blocks_upgrade_until_remedy_is_applied(fast_home: Pa
         assert (await run_check(lab)).plan is not None
 
 
-async def test_check_reports_moves_rejected_only_by_engine(lab: SimulationLab, wording):
+async def test_check_warns_if_engine_rejects_shard_move_that_planner_allows(lab: SimulationLab, wording):
     report = await run_check(lab)
     assert report.forecast is not None
     full = report.forecast.first_moves[0].target

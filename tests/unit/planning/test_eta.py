@@ -204,6 +204,6 @@ def test_eta_includes_startup_of_each_additional_spare_node() -> None:
     assert compute_eta_s(booted, spent_s=9) < 2 * NODE_S + STOP_S
 
 
-def test_eta_includes_spare_node_evacuation_without_takeover() -> None:
+def test_eta_includes_spare_node_evacuation_if_its_data_directory_is_not_reused() -> None:
     task = add_spare_nodes(make_surge_task(ORDERS), takes_over=False)
     assert compute_eta_s(task) == 60.0 * (3 * ORDERS + 1)

@@ -32,7 +32,7 @@ def estimate_lease_waits_s(task: Task) -> float:
     return compute_eta_s(task) - 2 * NODE_S - 60
 
 
-def test_eta_extrapolates_lease_waits_if_writes_continue() -> None:
+def test_eta_extrapolates_retention_lease_waits_if_writes_continue() -> None:
     assert estimate_lease_waits_s(make_task_with_lease_waits(2 * ORDERS, {})) == 0
     assert estimate_lease_waits_s(make_task_with_lease_waits(2 * ORDERS, {0: (30, False)})) == 0, (
         "earlier writes caused the wait"
@@ -43,7 +43,7 @@ def test_eta_extrapolates_lease_waits_if_writes_continue() -> None:
     )
 
 
-def test_eta_includes_remainder_of_current_lease_wait() -> None:
+def test_eta_includes_remainder_of_current_retention_lease_wait() -> None:
     at = 2 * ORDERS + HOLD
     task = make_task_with_lease_waits(at, {})
     waiting = replace_step(task, at, progress={"waiting_for": "the engine", "lease_wait_s": 30.0})
@@ -77,7 +77,7 @@ def make_retained_copies(behind: int, *, docs: int = 1_000_000) -> tuple[Retenti
         ([(0, (RetentionLease("few", 0, 9, 5, 9),)), (1, (RetentionLease("few", 0, 9, 9, 9),))], False),
     ],
 )
-def test_recurring_lease_wait_is_predicted_from_write_rate(
+def test_write_rate_predicts_whether_next_node_waits_for_retention_lease(
     observations: list[tuple[float, tuple[RetentionLease, ...]]], *, again: bool
 ) -> None:
     assert needs_another_lease_wait(observations, 40 << 20) is again

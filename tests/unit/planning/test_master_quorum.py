@@ -158,7 +158,7 @@ def test_batch_can_stop_if_majority_of_voters_remains(config: set[int], *, allow
         assert ("master_quorum" not in get_blocking_rules(findings)) is allowed
 
 
-def test_last_old_masters_cannot_stop_before_other_old_nodes() -> None:
+def test_last_old_version_masters_cannot_stop_before_other_nodes_are_upgraded() -> None:
     inputs = make_input_with_roles(*[PLAIN] * 6, DATA)
     nodes, other = inputs.cluster.nodes[:6], inputs.cluster.nodes[6]
     pairs = [nodes[0:2], nodes[2:4], nodes[4:6]]

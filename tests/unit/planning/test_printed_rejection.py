@@ -70,7 +70,7 @@ def host(tmp_path: Path) -> SandboxHost:
 
 
 @pytest.mark.parametrize("paths", [("data",), ("data disk",), ("data", "link")])
-def test_rejection_moves_only_engine_data_entries(host: SandboxHost, paths: tuple[str, ...]) -> None:
+def test_canary_rejection_moves_only_engine_files_out_of_data_path(host: SandboxHost, paths: tuple[str, ...]) -> None:
     host.run(UPGRADE).check_returncode()
     before = host.list_files("data")
     host.reject_canary(*paths, prefix="mount --bind repository data/nodes-backup;").check_returncode()
@@ -83,7 +83,9 @@ def test_rejection_moves_only_engine_data_entries(host: SandboxHost, paths: tupl
 
 
 @pytest.mark.parametrize(("path", "mount"), [("data", "nodes/0"), ("data disk", "indices"), ("link", "nodes/0")])
-def test_nested_mount_aborts_rejection_before_node_stops(host: SandboxHost, path: str, mount: str) -> None:
+def test_mount_inside_data_path_aborts_canary_rejection_before_node_stops(
+    host: SandboxHost, path: str, mount: str
+) -> None:
     host.run(UPGRADE).check_returncode()
     before = host.list_files(".")
     result = host.reject_canary(path, prefix=f'mount --bind repository "{path}/{mount}";')
@@ -91,7 +93,7 @@ def test_nested_mount_aborts_rejection_before_node_stops(host: SandboxHost, path
     assert f"/{mount}/\nunmount this" in result.stdout
 
 
-def test_missing_data_path_aborts_rejection_before_node_stops(host: SandboxHost) -> None:
+def test_missing_data_path_aborts_canary_rejection_before_node_stops(host: SandboxHost) -> None:
     host.run(UPGRADE).check_returncode()
     result = host.reject_canary("data", "missing")
     assert (result.returncode, "systemctl" in result.stdout) == (1, False)

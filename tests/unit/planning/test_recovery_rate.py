@@ -95,7 +95,7 @@ def test_busiest_node_determines_load_level(odd: dict[str, object], load: LoadLe
     assert compute_load_level(make_nodes(), make_nodes(**odd)) is load
 
 
-def test_single_sample_can_lower_limit_but_not_raise_it() -> None:
+def test_single_load_sample_can_lower_recovery_limit_but_not_raise_it() -> None:
     assert compute_load_level((), make_nodes()) is LoadLevel.FAIR
     assert compute_load_level(make_nodes(), ()) is LoadLevel.ALARM
     assert compute_load_level((), make_nodes(cpu_percent=99)) is LoadLevel.BUSY
@@ -115,7 +115,7 @@ def test_latency_affects_load_level_only_if_gate_is_set(latency_ms: int | None, 
     assert compute_load_level(make_nodes(), now) is LoadLevel.CALM, "without a gate, latencies do not count"
 
 
-def test_heap_and_rejection_gates_affect_load_level() -> None:
+def test_heap_usage_and_rejected_request_gates_affect_load_level() -> None:
     assert compute_load_level(make_nodes(), make_nodes(heap_used_percent=60), heap_percent=55) is LoadLevel.ALARM
     assert compute_load_level(make_nodes(), make_nodes(rejected_total=3), rejections=2) is LoadLevel.ALARM
     assert compute_load_level(make_nodes(), make_nodes(), disk_percent=5) is LoadLevel.CALM, (
@@ -166,7 +166,7 @@ def test_engine_byte_sizes_are_parsed(text: str, size: int | None) -> None:
 
 
 @given(st.integers(1, 2**49))
-def test_formatted_limit_round_trips_and_avoids_common_units(size: int) -> None:
+def test_recovery_limit_round_trips_and_is_not_formatted_in_kb_or_mb(size: int) -> None:
     assert parse_recovery_limit(format_recovery_limit(size)) == size
     assert format_recovery_limit(size) not in {f"{size // MIB}mb", f"{size // 1024}kb"}
 
@@ -190,13 +190,13 @@ def make_uniform_limits(text: str | None) -> dict[str, str | None]:
         (None, make_uniform_limits("-1"), "-1", None),
     ],
 )
-def test_base_limit_requires_same_limit_on_all_nodes(
+def test_base_recovery_limit_is_known_only_if_all_nodes_have_same_limit(
     chosen: str | None, configured: Mapping[str, str | None], default: str | None, base: int | None
 ) -> None:
     assert find_base_recovery_limit(chosen, configured, default, make_nodes()) == base
 
 
-def test_cold_and_frozen_nodes_keep_their_own_limit() -> None:
+def test_cold_and_frozen_nodes_keep_their_default_recovery_limit() -> None:
     cold = make_nodes(roles=frozenset({"data_cold", "data_frozen"}))
     assert find_base_recovery_limit(None, make_uniform_limits(None), "40mb", cold) is None
     assert find_base_recovery_limit("40mb", make_uniform_limits(None), None, cold) == BASE

@@ -22,7 +22,7 @@ from tests.support.planning.canary_node import CANARY, NEW, OLD
         pytest.param(("2.19.4", "2.19.4"), Health.RED, False, id="red"),
     ],
 )
-def test_rejection_requires_old_version_node_and_non_red_cluster(
+def test_canary_rejection_requires_old_version_node_and_green_or_yellow_health(
     versions, health: Health, is_possible: bool, wording
 ) -> None:
     canary, *others = (node.name for node in CLUSTER.nodes)
@@ -36,7 +36,7 @@ def test_rejection_requires_old_version_node_and_non_red_cluster(
         assert obstacle.reason == wording
 
 
-def test_canary_upgrade_command_saves_files_for_rejection() -> None:
+def test_canary_upgrade_command_backs_up_files_needed_to_revert_node() -> None:
     saved = "/var/cache/opensearch-before-3.4.0"
     node = replace(CANARY, version=OLD.version)
     assert [saved in describe_manual_upgrade(node, NEW, canary=canary) for canary in (True, False)] == [True, False]
@@ -48,11 +48,11 @@ def test_canary_upgrade_command_saves_files_for_rejection() -> None:
 @pytest.mark.parametrize(
     "data", ["", "/", "data", "/data/../etc", "/data; reboot", "/data/$(id)", "/a,", "/a  b", '/a" "/b']
 )
-def test_unsafe_data_path_gets_instructions_without_command(data: str) -> None:
+def test_canary_rejection_instructions_omit_shell_command_for_unsafe_data_path(data: str) -> None:
     assert "`" not in describe_manual_rejection(CANARY, OLD, data)
 
 
-def test_instructions_without_command_list_entries_to_move(wording) -> None:
+def test_manual_instructions_list_which_files_to_move_out_of_data_path(wording) -> None:
     node, data = replace(CANARY, installed_as="tar"), "/mnt/data disk"
     plan = NodePlan("id", node.name, "2.19.4", fresh_data=True)
     for text in (describe_manual_rejection(node, OLD, data), describe_manual_replacement(node, OLD, plan, data)):
@@ -64,7 +64,7 @@ def test_instructions_without_command_list_entries_to_move(wording) -> None:
 @pytest.mark.parametrize(
     "key", ["", "node.name", "cluster.initial_master_nodes", "cluster.initial_cluster_manager_nodes"]
 )
-def test_bootstrap_is_ruled_out_only_if_settings_are_known(key: str) -> None:
+def test_canary_may_bootstrap_new_cluster_unless_its_settings_rule_it_out(key: str) -> None:
     host = ObservedHost(CANARY.name, {key: CANARY.name} if key else {}, 21, own_java=False)
     assert is_bootstrap_impossible(make_observation(readiness=Readiness(hosts=(host,))), CANARY.name) is (
         key == "node.name"

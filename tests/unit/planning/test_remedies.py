@@ -138,7 +138,9 @@ def test_auto_expanded_index_does_not_block_node_move(task: str) -> None:
 @pytest.mark.parametrize(
     ("role", "settings"), [("data_frozen", MOUNTED), ("search", {"index.store.type": "remote_snapshot"})]
 )
-def test_mounted_index_moves_within_tier_or_blocks_restart(role: str, settings: dict[str, str], wording) -> None:
+def test_searchable_snapshot_index_moves_within_tier_or_blocks_restart(
+    role: str, settings: dict[str, str], wording
+) -> None:
     def make_restart_input(*roles: str) -> RuleInput:
         mounted = {
             "indices": (make_observed_index(replicas=0, settings=settings),),
@@ -196,7 +198,9 @@ def get_remedy_write_requests(rule: str, inputs: RuleInput) -> list[RestRequest]
     ("reason", "offered"),
     [("REPLICA_ADDED", [("PUT", "/books/_settings", {"index.number_of_replicas": 2})]), ("NODE_LEFT", [])],
 )
-def test_remedy_drops_replica_only_if_its_node_did_not_leave(reason: str, offered: list[RestRequest]) -> None:
+def test_remedy_lowers_replica_count_unless_replica_is_unassigned_because_node_left(
+    reason: str, offered: list[RestRequest]
+) -> None:
     waiting = replace(make_shard_copy(None, primary=False), unassigned_reason=reason)
     shards = (*(make_shard_copy(name, primary=name == NAMES[0]) for name in NAMES), waiting)
     assert (

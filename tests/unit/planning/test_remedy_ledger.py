@@ -21,7 +21,7 @@ from tests.support.tool_loader import load_tool
 TESTS = Path(__file__).parents[2]
 
 
-def test_ledger_lists_every_printed_request_and_command() -> None:
+def test_remedy_ledger_lists_every_suggested_write_request_and_shell_command() -> None:
     assert {name: entry.count for name, entry in LEDGER.items()} == sources.count_printed_changes(), (
         "carry out the new remedy in a test, such as a case of tests/support/remedies/cases.py, "
         "and list it in ledger.py"

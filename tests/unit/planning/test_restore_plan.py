@@ -190,7 +190,7 @@ def test_security_feature_state_must_be_requested_explicitly(wording) -> None:
     assert raised.value.message == wording
 
 
-def test_replace_overwrites_indices_but_not_aliases() -> None:
+def test_restore_with_replace_option_overwrites_indices_but_not_aliases() -> None:
     plan = plan_restore(ALL, "books,films", RenamePattern(), {"books": NameKind.CLOSED}, REPLACE)
     assert (plan.replaced, plan.aliases) == (("books",), False)
     with pytest.raises(RefusedError, match=f"books .*{NameKind.ALIAS}"):

@@ -36,7 +36,9 @@ def test_lease_retention_prediction_has_safety_margin(docs: int, behind: int) ->
         (0, 10**6, 208, 40 * MIB, True),  # same, but not refreshed yet
     ],
 )
-def test_waits_for_lease_only_if_file_recovery_is_slow(docs, behind, size_bytes, bytes_per_s, pays) -> None:
+def test_retention_lease_renewal_is_awaited_only_if_file_based_recovery_is_slow(
+    docs, behind, size_bytes, bytes_per_s, pays
+) -> None:
     assert choose_lease_wait_s([RetentionLease("index", 0, docs, behind, size_bytes)], bytes_per_s) == (
         30 if pays else None
     )
@@ -64,7 +66,7 @@ def test_next_lease_renewal_is_predicted_from_last_renewal(age_s, within_s) -> N
         ([], None),
     ],
 )
-def test_small_copies_justify_only_short_lease_wait(copies, wait_s) -> None:
+def test_wait_for_retention_lease_renewal_is_limited_by_shard_size(copies, wait_s) -> None:
     assert choose_lease_wait_s(copies, 40 * MIB) == wait_s
 
 

@@ -29,7 +29,7 @@ from shardlift.model import (
 from shardlift.planning.rules.full_restart import downtime_needed
 from shardlift.planning.rules.registry import BATCH_RULES, NODE_RULES, PLAN_RULES, check_batches, check_node, check_plan
 from shardlift.planning.rules.rollback_data import kept_files_fit
-from shardlift.planning.rules.unassigned import find_unexpected_unassigned
+from shardlift.planning.rules.unassigned import find_unexpected_unassigned_copies
 from tests.support.clusters.observations import (
     AWARENESS,
     CLUSTER,
@@ -140,7 +140,7 @@ def test_inconclusive_rehearsal_and_config_changes_only_warn() -> None:
     ]
 
 
-def test_finding_reports_that_current_version_cannot_restart_either(wording) -> None:
+def test_rehearsal_finding_reports_if_current_version_also_fails_to_start(wording) -> None:
     rehearsal = Rehearsal(starts=False, cause="certificate expired", restarts=False)
     (finding,) = check_plan(make_rule_input(hosts={NAMES[0]: replace(HOST, rehearsal=rehearsal)}))
     assert all(value in finding.evidence for value in (rehearsal.cause, "2.19.4"))
@@ -247,23 +247,23 @@ def test_replica_may_stay_unassigned_until_second_node_is_upgraded() -> None:
     """An unassigned replica is expected only if its primary is on the only upgraded node."""
     mixed = (make_observed_node(NAMES[0], "3.4.0"), make_observed_node(NAMES[1]), make_observed_node(NAMES[2]))
     waiting = (make_shard_copy(NAMES[0], primary=True), make_shard_copy(None, primary=False))
-    assert find_unexpected_unassigned(make_observation(nodes=mixed, shards=waiting)) == ()
+    assert find_unexpected_unassigned_copies(make_observation(nodes=mixed, shards=waiting)) == ()
     assert check_plan(make_rule_input(nodes=mixed, shards=waiting, health=YELLOW)) == ()
     two_new = (
         make_observed_node(NAMES[0], "3.4.0"),
         make_observed_node(NAMES[1], "3.4.0"),
         make_observed_node(NAMES[2]),
     )
-    assert find_unexpected_unassigned(make_observation(nodes=two_new, shards=waiting)) == (waiting[1],)
+    assert find_unexpected_unassigned_copies(make_observation(nodes=two_new, shards=waiting)) == (waiting[1],)
     on_old = (make_shard_copy(NAMES[1], primary=True), make_shard_copy(None, primary=False))
-    assert find_unexpected_unassigned(make_observation(nodes=mixed, shards=on_old)) == (on_old[1],)
+    assert find_unexpected_unassigned_copies(make_observation(nodes=mixed, shards=on_old)) == (on_old[1],)
     lost = (make_shard_copy(None, primary=True),)
-    assert find_unexpected_unassigned(make_observation(nodes=mixed, shards=lost)) == lost
+    assert find_unexpected_unassigned_copies(make_observation(nodes=mixed, shards=lost)) == lost
     crossing = (
         make_observed_node(NAMES[0], "1.3.20"),
         *(make_observed_node(n, "7.10.2", engine=ES) for n in NAMES[1:]),
     )
-    assert find_unexpected_unassigned(make_observation(nodes=crossing, shards=waiting)) == ()
+    assert find_unexpected_unassigned_copies(make_observation(nodes=crossing, shards=waiting)) == ()
 
 
 def test_replica_may_stay_unassigned_if_upgraded_node_is_ineligible() -> None:
@@ -275,16 +275,16 @@ def test_replica_may_stay_unassigned_if_upgraded_node_is_ineligible() -> None:
         for name, zone in zones.items()
     )
     aware = ClusterSettings({AWARENESS_ATTRIBUTES: "zone"})
-    assert find_unexpected_unassigned(make_observation(nodes=zoned, shards=waiting, settings=aware)) == ()
-    assert find_unexpected_unassigned(make_observation(nodes=zoned, shards=waiting)) == (waiting[1],)
+    assert find_unexpected_unassigned_copies(make_observation(nodes=zoned, shards=waiting, settings=aware)) == ()
+    assert find_unexpected_unassigned_copies(make_observation(nodes=zoned, shards=waiting)) == (waiting[1],)
     tiers = {NAMES[0]: "data_hot", NAMES[1]: "data_cold", NAMES[2]: "data_hot"}
     tiered = tuple(
         make_observed_node(name, "8.19.0" if name == NAMES[2] else "9.2.4", engine=ES, roles=frozenset({tier}))
         for name, tier in tiers.items()
     )
     hot = make_observed_index(settings={"index.routing.allocation.include._tier_preference": "data_hot"})
-    assert find_unexpected_unassigned(make_observation(nodes=tiered, shards=waiting, indices=(hot,))) == ()
-    assert find_unexpected_unassigned(make_observation(nodes=tiered, shards=waiting)) == (waiting[1],)
+    assert find_unexpected_unassigned_copies(make_observation(nodes=tiered, shards=waiting, indices=(hot,))) == ()
+    assert find_unexpected_unassigned_copies(make_observation(nodes=tiered, shards=waiting)) == (waiting[1],)
 
 
 def test_current_image_is_rejected_as_target() -> None:
@@ -527,7 +527,7 @@ def test_frozen_tier_node_is_exempt_from_disk_checks() -> None:
     assert not rule_ids & {"disk_watermarks", "disk_room"}
 
 
-def test_elasticsearch_upgrade_to_third_version_is_blocked() -> None:
+def test_mixed_version_elasticsearch_cluster_cannot_upgrade_to_third_version() -> None:
     versions = ("9.1.10", "9.2.4", "9.1.10")
     nodes = tuple(
         make_observed_node(name, version, engine=EngineKind.ELASTICSEARCH)
@@ -574,7 +574,7 @@ def test_rollback_space_check_ignores_transient_watermarks() -> None:
     assert list(kept_files_fit(make_full_restart_input(shards=shards, settings=disabled))) == expected
 
 
-def test_no_downtime_warning_if_images_prevent_rolling_upgrade() -> None:
+def test_downtime_is_not_reported_as_unnecessary_if_images_prevent_rolling_upgrade() -> None:
     finding = Finding("", Severity.BLOCK, NAMES[0], "the demo CA differs", "root-ca.pem", "upgrade with --downtime")
     hosts = {NAMES[0]: replace(HOST, rolling_findings=(finding,))}
     assert list(downtime_needed(make_rule_input(IN_PLACE, downtime=True, keep_problems={}, hosts=hosts))) == []

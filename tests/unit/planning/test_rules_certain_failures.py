@@ -116,7 +116,7 @@ def test_runbook_clears_archived_settings_before_each_update() -> None:
     assert len(updates) > len(NAMES)
 
 
-def test_later_hop_ignores_setting_removed_by_earlier_hop() -> None:
+def test_later_upgrade_in_path_ignores_setting_removed_by_earlier_upgrade() -> None:
     current = make_rule_input(settings=ClusterSettings({"knn.plugin.enabled": "true"}))
     assert list_findings(current) == [("no_archived_settings", WARN)]
     later = replace(NEW, version=Version(3, 8, 0), id="later")
@@ -145,7 +145,7 @@ def test_transient_watermark_does_not_hide_single_node_flood_stage(wording) -> N
     assert reasons == wording
 
 
-def test_single_node_blocks_if_target_newly_enforces_high_watermark() -> None:
+def test_single_node_upgrade_is_blocked_if_target_starts_enforcing_high_watermark() -> None:
     def get_blocking_rules(version: str) -> set[str]:
         node = make_observed_node(NAMES[0], version, disk_available_bytes=80)
         return get_rule_ids(check_plan(make_full_restart_input(1, nodes=(node,), image=OLD)), BLOCK)

@@ -53,7 +53,7 @@ def test_third_party_package_is_compared_by_engine_version(engine_version: str, 
         ({"cannot_restore": ("the plugin has been replaced", "reinstall it")}, RecoveryMethod.NO_OLD_PACKAGE),
     ],
 )
-def test_rejection_is_offered_only_if_running_version_is_restorable(
+def test_canary_rejection_is_offered_only_if_running_version_can_be_reinstalled(
     change: dict[str, object], recovery: RecoveryMethod
 ) -> None:
     hosts = {name: replace(REPLACED, home=f"/opt/{name}", **change) for name in NAMES}  # type: ignore[arg-type]

@@ -98,7 +98,7 @@ def test_unselected_nodes_are_not_checked() -> None:
     assert get_startup_findings({"password": MISSING_PASSWORD}, chosen=frozenset(NAMES[1:])) == []
 
 
-def test_expired_certificate_listed_by_engine_only_warns_on_restart() -> None:
+def test_expired_certificate_reported_by_engine_is_only_a_warning_for_restart() -> None:
     ready = Readiness(expiry={"http.p12": make_rule_input().seen.at - timedelta(days=1)})
     findings = check_plan(make_rule_input(kind=TaskKind.REBOOTING, chosen=frozenset(NAMES), readiness=ready))
     assert [finding.severity for finding in findings if finding.rule == "certificates_valid"] == [WARN]

@@ -57,7 +57,7 @@ def test_graylog_is_detected_by_index_template() -> None:
     assert "compatibility_matrix" in get_product_warnings("2.19.4", "3.4.0", readiness=ready)[0]
 
 
-def test_no_product_warning_for_other_clusters_patches_or_restarts() -> None:
+def test_vendor_warning_is_omitted_for_unrelated_clusters_patch_upgrades_and_restarts() -> None:
     assert not get_product_warnings(
         "2.19.4", "3.4.0", "graylog_export", "my-wazuh-alerts-1", home="/usr/share/opensearch"
     )

@@ -161,7 +161,7 @@ def test_remedy_does_not_reopen_closed_index() -> None:
 
 @pytest.mark.parametrize("operated", [False, True])
 @pytest.mark.parametrize(("stored", "blocked"), [(None, True), ("true", True), ("false", False)])
-def test_version_override_in_file_blocks_unless_disabled_in_cluster(
+def test_version_override_in_config_blocks_upgrade_unless_cluster_setting_disables_it(
     stored: str | None, blocked: bool, operated: bool
 ) -> None:
     key = "compatibility.override_main_response_version"
@@ -244,7 +244,7 @@ def test_new_index_forecast_uses_last_weeks_creation_rate(
     assert all(str(expected) in finding.reason for finding in findings)
 
 
-def test_unreadable_security_documents_warning_shows_missing_privilege() -> None:
+def test_warning_shows_permission_error_if_security_documents_are_unreadable() -> None:
     ready = Readiness(unread={VALIDATE: "No permission to access REST API"})
     (finding,) = check_plan(make_rule_input(readiness=ready))
     assert (finding.rule, finding.evidence) == ("security_documents_current", "No permission to access REST API")

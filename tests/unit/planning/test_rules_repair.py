@@ -147,7 +147,7 @@ def test_last_old_master_cannot_stop_while_old_nodes_remain() -> None:
     assert "last_old_master" not in get_rule_ids(check_node(mixed), BLOCK)
 
 
-def test_single_node_tier_warns() -> None:
+def test_stopping_only_node_in_data_tier_causes_warning() -> None:
     inputs = make_input_with_roles("data_hot+master", "data_hot+master", "data_cold+master", shards=())
     findings = check_batches(inputs, ([LAST], [SECOND], [FIRST]))
     assert [(finding.rule, finding.severity, finding.subject) for finding in findings] == [

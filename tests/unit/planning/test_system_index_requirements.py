@@ -9,7 +9,7 @@ import pytest
 from shardlift.hosts.configuration.startup_settings import parse_engine_options, parse_file_settings
 from shardlift.model import Health, IndexBody, ObservedPlugin
 from shardlift.model.system_indices import DEFAULT_INIT, StartupSettings
-from shardlift.planning.paths.security_settings import find_default_init_evidence, is_protected_index
+from shardlift.planning.paths.security_settings import find_security_auto_init_evidence, is_protected_index
 from shardlift.planning.paths.system_requirements import (
     SIZE_MAX_BYTES,
     RebuildFacts,
@@ -44,8 +44,8 @@ def parse_settings(text: str, *arguments: str) -> StartupSettings:
         ("", f"-E=opendistro_security.{KEY}=true"),
     ],
 )
-def test_default_init_counts_as_on(source: tuple[str, ...]) -> None:
-    assert find_default_init_evidence(parse_settings(*source)) is not None
+def test_allow_default_init_securityindex_is_detected_in_config_and_arguments(source: tuple[str, ...]) -> None:
+    assert find_security_auto_init_evidence(parse_settings(*source)) is not None
 
 
 @pytest.mark.parametrize(
@@ -57,18 +57,20 @@ def test_default_init_counts_as_on(source: tuple[str, ...]) -> None:
         (f"{DEFAULT_INIT}: true", f"-E{DEFAULT_INIT}=false"),
     ],
 )
-def test_default_init_is_off_unless_evidence_is_incomplete(source: tuple[str, ...]) -> None:
+def test_security_index_auto_init_is_ruled_out_only_if_settings_are_fully_known(source: tuple[str, ...]) -> None:
     settings = parse_settings(*source)
-    assert find_default_init_evidence(settings) is None
-    assert find_default_init_evidence(replace(settings, unknown="cause")) == "cause"
-    assert find_default_init_evidence(replace(settings, edited="cause")) == (None if settings.options else "cause")
+    assert find_security_auto_init_evidence(settings) is None
+    assert find_security_auto_init_evidence(replace(settings, unknown="cause")) == "cause"
+    assert find_security_auto_init_evidence(replace(settings, edited="cause")) == (
+        None if settings.options else "cause"
+    )
 
 
-def test_options_are_unknown_without_the_engine_process() -> None:
+def test_command_line_options_are_unknown_if_engine_process_is_not_found() -> None:
     assert parse_engine_options(b"sh\0start.sh\0\n\n", {}) is None
 
 
-def test_protected_indices_need_no_leading_dot() -> None:
+def test_protected_index_is_detected_without_leading_dot() -> None:
     node = parse_settings("plugins.security.system_indices.indices: [keys, vault-*]")
     assert [is_protected_index(name, [node]) for name in ("keys", "vault-1", "books")] == [True, True, False]
 

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shardlift.execution.cluster_settings import apply_final_zone_settings, narrow_forced_zones
+from shardlift.execution.cluster_settings import apply_final_zone_settings, shrink_forced_awareness_zones
 from shardlift.execution.undo_log import UndoLog
 from shardlift.model import AWARENESS_ATTRIBUTES, ForcedZones, Plan, Severity
 from shardlift.model.requests import MigrateRequest
@@ -51,7 +51,7 @@ class InstantMigration:
         return cls(lab, task.plan, UndoLog(Journal(lab.service.store.database, lease), engine, task.id))
 
     async def start(self) -> None:
-        await narrow_forced_zones(self.log, self.engine, self.plan.forced)
+        await shrink_forced_awareness_zones(self.log, self.engine, self.plan.forced)
 
     def move_nodes(self) -> None:
         for node in self.plan.nodes:
@@ -127,7 +127,7 @@ async def test_old_forced_zone_is_removed_first_and_new_one_added_last(
 
 
 @pytest.mark.lab(zones=(C,))
-async def test_forced_zones_are_empty_while_only_zone_is_migrated(lab: SimulationLab) -> None:
+async def test_forced_zones_are_cleared_during_migration_of_single_zone_cluster(lab: SimulationLab) -> None:
     enable_forced_awareness(lab, C)
     mover = await InstantMigration.create(lab)
     await mover.start()
@@ -188,7 +188,9 @@ async def test_awareness_stays_disabled_if_nodes_did_not_move(lab: SimulationLab
 
 
 @pytest.mark.lab(zones=(A,))
-async def test_awareness_is_enabled_despite_crashes(lab: SimulationLab, wording) -> None:
+async def test_zone_migration_enables_allocation_awareness_after_resuming_from_crash(
+    lab: SimulationLab, wording
+) -> None:
     mover, crash_points = await InstantMigration.create(lab, A, SPREAD), set[object]()
     mover.move_nodes()
 

@@ -149,7 +149,7 @@ def test_interfaces_of_earlier_releases_are_still_supported(today: Interface) ->
     assert sorted(DIFFERENT.keys() - differences) == [], "no difference any more"
 
 
-def test_recording_includes_successful_upgrade_path_and_reindex() -> None:
+def test_compatibility_baseline_includes_successful_upgrade_path_and_reindex() -> None:
     """If the recording script only sees a command fail, none of that command's output fields are checked."""
     results = json.loads(FILES[0].with_name("3e474f9c.json").read_text())["answers"]
     for line, field in {

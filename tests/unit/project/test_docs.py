@@ -168,7 +168,7 @@ def test_page_and_section_names_of_earlier_builds_still_work():
         assert get_manual_text(known, name).startswith("#"), name
 
 
-def test_merged_page_name_shows_only_its_section():
+def test_old_name_of_merged_docs_page_resolves_to_its_new_section():
     known = load_manual_pages()
     assert get_manual_text(known, "docs/audit.md") == get_manual_text(known, "security#audit-log")
     assert get_manual_text(known, "several-servers#takeover") == get_manual_text(known, "production#failover")

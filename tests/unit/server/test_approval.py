@@ -13,7 +13,7 @@ import pytest
 from shardlift.background.loops import Loops, run_loops
 from shardlift.model import WaitKind
 from shardlift.planning.snapshots import SnapshotCoverage
-from shardlift.summary.recovery_options import describe_point_of_no_return, describe_snapshot_gap
+from shardlift.summary.recovery_options import describe_insufficient_snapshots, describe_point_of_no_return
 from tests.support.api.api_project import NEW, ApiProject
 from tests.support.api.web_ui_client import sign_in_with_token
 from tests.support.clusters.samples import START
@@ -76,7 +76,7 @@ async def test_task_response_is_consistent_during_concurrent_update(
 async def test_missing_or_incomplete_snapshot_causes_warning(wording) -> None:
     complete = SnapshotCoverage(2, (), "books", START - timedelta(days=3))
     unusable = (None, SnapshotCoverage(2, None), replace(complete, missing=("logs",)), SnapshotCoverage(1, ("books",)))
-    assert [bool(describe_snapshot_gap(coverage)) for coverage in (complete, *unusable)] == [
+    assert [bool(describe_insufficient_snapshots(coverage)) for coverage in (complete, *unusable)] == [
         False,
         True,
         True,

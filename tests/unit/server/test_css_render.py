@@ -77,7 +77,7 @@ def test_running_task_has_all_documented_fields() -> None:
     }
 
 
-def test_detail_lists_13_ordered_sub_steps_with_empty_unset_times() -> None:
+def test_task_detail_lists_13_sub_steps_in_order_and_leaves_unset_times_empty() -> None:
     steps = render_task_detail(make_task(CLUSTER, IMAGE, done=4))["currentNodeDetail"]
     assert [step["order"] for step in steps] == list(range(13))
     assert [step["status"] for step in steps] == ["SUCCESS"] * 4 + ["RUNNING"] + ["WAITING"] * 8
@@ -271,7 +271,7 @@ def get_node_statuses(cluster: object, task: Task | None) -> list[str]:
     return [node["status"] for node in render_cluster_detail(cluster, None, task)["instances"]]
 
 
-def test_unpolled_node_is_unavailable_from_shutdown_to_rejoin() -> None:
+def test_node_without_live_status_is_shown_as_unavailable_from_shutdown_to_rejoin() -> None:
     busy = replace(CLUSTER, busy_with="UPGRADING")
     assert get_node_statuses(busy, make_task(busy, IMAGE, done=5)) == ["200", "200", "200"]
     assert get_node_statuses(busy, make_task(busy, IMAGE, done=6)) == ["303", "200", "200"]

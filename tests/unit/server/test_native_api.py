@@ -46,7 +46,7 @@ async def create_task_in_progress(world: ApiProject) -> tuple[Task, datetime]:
         await journal.end_step(task.id, first, order, at=begin + MINUTE, **done)
     await journal.start_step(task.id, second, 0, now)
     await journal.record_progress(task.id, second, 0, {"waiting_for": "2 shards of logs-1", "shards_left": 2})
-    await journal.add_recoveries(task.id, [("logs-1", 2048)])
+    await journal.record_shard_recovery_bytes(task.id, [("logs-1", 2048)])
     return task, now
 
 
@@ -218,7 +218,7 @@ async def test_long_poll_returns_on_next_change(world: ApiProject) -> None:
         assert_error(await world.call("GET", path, query), 400, "CSS.0001")
 
 
-async def test_retry_and_abort(world: ApiProject, wording) -> None:
+async def test_failed_task_can_be_retried_until_it_is_aborted(world: ApiProject, wording) -> None:
     task = await world.store_task(status=TaskStatus.FAILED)
     retried = (await world.call("POST", f"/api/v1/tasks/{task.id}/retry")).json()
     assert (retried["status"], retried["execute_times"]) == ("RUNNING", 2)
@@ -228,7 +228,7 @@ async def test_retry_and_abort(world: ApiProject, wording) -> None:
     assert error["remedy"] == wording
 
 
-async def test_pause_resume_and_approve(world: ApiProject, wording) -> None:
+async def test_task_can_be_paused_resumed_and_approved(world: ApiProject, wording) -> None:
     policy = {"canary": True, "gates": {"rejections": 0}, "windows": [WINDOW]}
     task = (await world.call("POST", make_cluster_path(world, "/upgrade"), body=IMAGE | {"policy": policy})).json()
     gates = {"rejections": 0, "on_breach": "wait", "wait_timeout_s": 600}

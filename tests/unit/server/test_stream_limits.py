@@ -87,7 +87,7 @@ async def test_revoking_key_closes_its_streams_and_long_polls(fast_home: Path, e
 
 
 @pytest.mark.parametrize("signed", [False, True])
-async def test_stream_with_old_secret_closes_when_overlap_ends(fast_home: Path, signed: bool) -> None:
+async def test_stream_with_old_secret_closes_when_key_rotation_overlap_ends(fast_home: Path, signed: bool) -> None:
     async with open_streaming_api(fast_home) as api:
         task = await api.lab.submit_upgrade()
         path = f"/api/v1/tasks/{task.id}/events"

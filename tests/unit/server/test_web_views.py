@@ -217,7 +217,7 @@ def test_chart_has_gap_for_missing_samples() -> None:
     assert render_plain_text(curve.peak[2]) == "30 ms"
 
 
-def test_zero_rejections_are_reported_only_with_complete_samples(wording) -> None:
+def test_summary_reports_no_rejected_requests_only_if_samples_are_complete(wording) -> None:
     def render_headline(*loads: LoadCounters | None) -> str:
         points = tuple(Point(START + timedelta(seconds=15 * at), load, 0) for at, load in enumerate(loads))
         state = make_cluster_state(3 * STEPS, status=TaskStatus.SUCCESS, ended_at=START + timedelta(minutes=39))
@@ -328,7 +328,7 @@ def test_overview_lists_unreachable_cluster_first_and_groups_others(wording) -> 
 
 
 @given(st.lists(st.sampled_from("abcd")), st.lists(st.sampled_from("abcde")))
-def test_applying_patch_reproduces_new_page(old: list[str], new: list[str]) -> None:
+def test_applying_line_diff_to_old_page_reproduces_new_page(old: list[str], new: list[str]) -> None:
     patched = [
         line
         for chunk in diff_lines(old, new)

@@ -16,7 +16,7 @@ from shardlift.model import REBALANCE, Access, NewHost, Policy, SnapshotSettings
 from shardlift.model.requests import MigrateRequest, ReplaceRequest, UpgradeKind, UpgradeRequest
 from shardlift.server.backends import open_home_service
 from shardlift.store.encryption import Encryption
-from shardlift.store.hooks import decrypt_access, encrypt_access
+from shardlift.store.hooks import decrypt_connection_settings, encrypt_connection_settings
 from shardlift.store.journal import Journal
 from tests.support.clusters.adopted_nodes import NAMES, AdoptableCluster, start
 from tests.support.clusters.engine_servers import find_unused_url
@@ -126,7 +126,7 @@ async def test_replacement_cluster_inherits_no_state(
             await service.retry("t1")
 
 
-def test_replace_with_unreverted_settings_works_after_suggested_command(
+def test_adopt_replace_is_refused_for_unreverted_settings_until_remedy_is_applied(
     shardlift: Command, start: Callable[..., AdoptableCluster], fast_home: Path
 ) -> None:
     async def add_unreverted_setting() -> None:
@@ -154,8 +154,8 @@ async def test_cluster_without_stored_uuid_is_identified_by_its_nodes(
         project, access = (await service.create_project("p")).project_id, Access((start().url,))
         known = (await service.adopt(project, "search", access)).cluster
         keys = Encryption(service.settings.master_key_path)
-        early = replace(decrypt_access(keys, known), cluster_uuid=None)
-        await service.store.replace_cluster(replace(known, access=encrypt_access(keys, known, early)))
+        early = replace(decrypt_connection_settings(keys, known), cluster_uuid=None)
+        await service.store.replace_cluster(replace(known, access=encrypt_connection_settings(keys, known, early)))
         with pytest.raises(UsageError) as raised:
             await service.adopt(project, "search", Access((start(uuid="another").url,)))
         assert raised.value.message == wording
@@ -259,14 +259,17 @@ async def test_adopted_cluster_nodes_can_move_to_spare_hosts(
         known = await service.load_cluster(cluster.id)
         keys = Encryption(service.settings.master_key_path)
         by_name = replace(
-            decrypt_access(keys, known), urls=(node.url, "https://old.example:9200/search", "https://other")
+            decrypt_connection_settings(keys, known),
+            urls=(node.url, "https://old.example:9200/search", "https://other"),
         )
-        known = replace(known, access=encrypt_access(keys, known, by_name))
+        known = replace(known, access=encrypt_connection_settings(keys, known, by_name))
         host = NewHost("h9", node.address, "10.9.9.9", names=(("old.example", "new.example"),))
         moved = service.backend.replace_node_address(known, node.name, host.address, host)
-        assert decrypt_access(keys, moved).urls[1:] == ("https://new.example:9200/search", "https://other")
+        assert decrypt_connection_settings(keys, moved).urls[1:] == ("https://new.example:9200/search", "https://other")
         assert (
-            decrypt_access(keys, service.backend.replace_node_address(moved, node.name, host.source, host)).urls
+            decrypt_connection_settings(
+                keys, service.backend.replace_node_address(moved, node.name, host.source, host)
+            ).urls
             == by_name.urls
         )
         assert moved.get_node(node.name).url == f"http://10.9.9.9:{node.http_port}"

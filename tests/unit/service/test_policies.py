@@ -67,7 +67,7 @@ def test_window_is_open_only_during_its_hours(text: str, opens: list[datetime], 
         assert get_next_window_start(windows, moment) > moment
 
 
-def test_next_opening_is_earliest_of_all_windows() -> None:
+def test_next_maintenance_window_start_is_earliest_of_all_windows() -> None:
     assert is_window_open((), MONDAY)
     assert get_next_window_start((), MONDAY) == MONDAY
     windows = tuple(Window.parse(text) for text in ("thu 03:00-04:00", "tue 05:00-06:00 -01:00"))
@@ -222,7 +222,7 @@ def test_gates_are_evaluated_from_two_observations(gates: Gates, change: dict[st
     assert all(finding.subject == A and finding.evidence and finding.remedy for finding in findings)
 
 
-def test_counter_gates_skip_newly_joined_node() -> None:
+def test_latency_and_rejected_request_gates_skip_newly_joined_node() -> None:
     gates = Gates(search_latency_ms=0, rejections=0, heap_percent=30)
     findings = check_gates(make_observation(names=(A,)), make_observation(names=(A, B)), gates)
     assert [(finding.rule, finding.subject) for finding in findings] == [("gate_heap", A), ("gate_heap", B)]

@@ -12,7 +12,7 @@ from tests.support.clusters.bare_worlds import list_node_names, make_simulated_c
 VIRTUAL_TIME = True
 
 
-async def test_newest_active_slow_fault_sets_node_slowdown() -> None:
+async def test_node_slowdown_factor_comes_from_most_recent_active_fault() -> None:
     world = make_simulated_cluster()
     cluster, name = SimpleNamespace(world=world, faults={}), list_node_names(world)[0]
     for fault_id, factor in (("first", 2), ("second", 3), ("third", 5)):

@@ -70,7 +70,7 @@ class RollbackCluster:
 
 
 @pytest.mark.parametrize("shape", SHAPES)
-async def test_rollback_restores_state_and_documents_from_shutdown(shape: str) -> None:
+async def test_rollback_restores_cluster_state_and_documents_as_of_shutdown(shape: str) -> None:
     cluster = RollbackCluster(**SHAPES[shape])
     world = cluster.world
     world.put_cluster_setting("persistent", ENABLE, "primaries")

@@ -145,7 +145,7 @@ async def test_ending_task_also_ends_last_sub_step(lab: SimulationLab) -> None:
     task, journal = await submit_and_claim_task(lab)
     node, last = lab.cluster.nodes[0], task.total[-1]
     await journal.record_node_image(node.id, NEW.id, "zone-d")
-    await journal.add_recoveries(task.id, [("a", 5)])
+    await journal.record_shard_recovery_bytes(task.id, [("a", 5)])
     await journal.start_step(task.id, last, 12, lab.clock.now())
     image = (NEW.id, str(NEW.engine), str(NEW.version))
     await journal.end_task(
@@ -252,7 +252,7 @@ async def list_clusters_with_due_jobs(lab: SimulationLab) -> frozenset[str]:
     return (await lab.service.leases.find_work(JobKind)).with_job
 
 
-async def test_hop_and_its_task_start_in_one_transaction(lab: SimulationLab, wording) -> None:
+async def test_upgrade_path_advances_and_creates_next_task_in_one_transaction(lab: SimulationLab, wording) -> None:
     """The shared transaction prevents two racing processes from starting the same hop twice."""
     first, journal = await submit_and_claim_task(lab)
     at, jobs = lab.clock.now(), JobStore(lab.service.store.database)
@@ -321,7 +321,7 @@ async def test_job_persists_all_request_options(lab: SimulationLab) -> None:
     assert {name: getattr(intent, name) for name in options} == {name: getattr(request, name) for name in options}
 
 
-async def test_time_series_is_overwritten_and_ignored_for_missing_task(lab: SimulationLab) -> None:
+async def test_writing_time_series_overwrites_old_value_and_skips_missing_task(lab: SimulationLab) -> None:
     database, task = lab.service.store.database, await lab.submit_upgrade()
     series = TimeSeries(LoadCounters(1, 2)).add_point(Point(lab.clock.now(), LoadCounters(3, 4), 2**40))
     for value in (TimeSeries(), series):

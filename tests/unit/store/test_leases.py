@@ -46,7 +46,7 @@ async def test_wall_clock_jump_does_not_expire_lease(lab: SimulationLab) -> None
         lease.check()
 
 
-async def test_first_claim_trusts_wall_clock_only_with_local_database(lab: SimulationLab) -> None:
+async def test_first_lease_claim_uses_wall_clock_expiry_only_with_local_database(lab: SimulationLab) -> None:
     _, _, other, clock = await set_up_contended_lease(lab)
     clock.jump_s = 86_400
     claimed = await other.claim(lab.cluster.id)
@@ -196,7 +196,7 @@ async def test_journal_write_requires_current_lease(lab: SimulationLab) -> None:
     assert old.lost
 
 
-async def test_holder_expires_lease_by_its_own_clock(lab: SimulationLab) -> None:
+async def test_lease_holder_detects_expiry_using_its_own_clock(lab: SimulationLab) -> None:
     leases = Leases(lab.service.store.database, lab.clock, "me", 800)
     lease = await leases.claim(lab.cluster.id)
     assert lease is not None

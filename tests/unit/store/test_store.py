@@ -125,7 +125,7 @@ async def test_unknown_wait_kind_from_newer_release_is_tolerated(lab: Simulation
     assert (now.waits.reason, now.waits.kind) == ("the moon", WaitKind.OTHER)
 
 
-async def test_disconnected_postgresql_is_always_treated_as_changed() -> None:
+async def test_change_counter_always_changes_while_postgresql_is_disconnected() -> None:
     database = postgresql.connect("postgresql://nobody@127.0.0.1:1/nothing")
     assert database.get_change_counter() != database.get_change_counter()
     with pytest.raises(StoreError, match="refused") as caught:
@@ -187,7 +187,7 @@ async def test_waiting_clients_reload_only_changed_rows(lab: SimulationLab) -> N
 
 
 @pytest.mark.databases
-async def test_readers_see_whole_batch_reset_after_retry(lab: SimulationLab) -> None:
+async def test_retry_resets_sub_steps_of_all_nodes_in_batch_when_task_is_reloaded(lab: SimulationLab) -> None:
     store, task, now = lab.service.store, await lab.submit_upgrade(), lab.clock.now()
     lease = await lab.service.leases.claim(lab.cluster.id)
     assert lease is not None
@@ -240,12 +240,12 @@ async def test_snapshot_settings_and_notes_are_persisted(lab: SimulationLab) -> 
     assert (schedule.settings.enabled, schedule.settings.automatic) == (True, True)
     await store.write_note(cluster_id, "old", SnapshotNote("before the upgrade"), ())
     await store.write_note(cluster_id, "new", SnapshotNote(automatic=True), ("old",))
-    assert await store.load_notes(cluster_id) == {
+    assert await store.load_snapshot_metadata(cluster_id) == {
         "old": SnapshotNote("before the upgrade"),
         "new": SnapshotNote(automatic=True),
     }
     await store.write_note(cluster_id, "newer", SnapshotNote(), ("new",))
-    assert {*await store.load_notes(cluster_id)} == {"new", "newer"}
+    assert {*await store.load_snapshot_metadata(cluster_id)} == {"new", "newer"}
 
 
 @pytest.mark.databases

@@ -26,7 +26,7 @@ async def test_one_more_poll_is_allowed_after_deadline() -> None:
     assert deadline.has_expired()
 
 
-async def test_long_suspension_uses_only_part_of_timeout() -> None:
+async def test_long_process_suspension_counts_only_partly_toward_timeout() -> None:
     deadline = Deadline(900)
     await asyncio.sleep(86_400)
     assert deadline.get_remaining_s() == 780

@@ -9,7 +9,7 @@ from contextlib import suppress
 import pytest
 
 from shardlift.system.deadlines import active_timeout
-from shardlift.system.pausing import PauseGate, can_pause, create_ungated_context, defer_pause, enable_pausing
+from shardlift.system.pausing import PauseGate, can_pause, create_unpausable_context, defer_pause, enable_pausing
 
 VIRTUAL_TIME = True
 
@@ -52,7 +52,7 @@ async def run_three_tasks(work: GatedWork) -> None:
     await background
 
 
-async def test_all_tasks_pause_and_continue() -> None:
+async def test_pause_gate_pauses_and_resumes_all_asyncio_tasks() -> None:
     work = GatedWork(run_three_tasks)
     await asyncio.sleep(60)
     assert work.actions == []
@@ -61,7 +61,7 @@ async def test_all_tasks_pause_and_continue() -> None:
 
 
 @pytest.mark.parametrize("after_s", [0.7, 60], ids=["asleep", "paused"])
-async def test_no_task_continues_after_gate_is_revoked(after_s: float) -> None:
+async def test_no_asyncio_task_resumes_after_pause_gate_is_revoked(after_s: float) -> None:
     work = GatedWork(run_three_tasks)
     await asyncio.sleep(after_s)
     work.cancel_and_revoke()
@@ -121,9 +121,9 @@ async def test_error_is_raised_only_after_resume() -> None:
         await work.resume()
 
 
-async def test_ungated_block_finishes_before_task_pauses() -> None:
+async def test_defer_pause_block_finishes_before_task_pauses() -> None:
     async def run_ungated_block(work: GatedWork) -> None:
-        shared = asyncio.create_task(work.record_action("shared"), context=create_ungated_context())
+        shared = asyncio.create_task(work.record_action("shared"), context=create_unpausable_context())
         async with defer_pause():
             await work.record_action("transaction")
         work.actions.append("effect")

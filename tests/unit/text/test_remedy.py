@@ -29,7 +29,7 @@ def test_values_in_shardlift_command_are_quoted():
     assert remedy.commands == ("shardlift snapshot delete shop 'a; reboot'",)
 
 
-def test_error_and_wait_commands_are_not_built_with_f_strings():
+def test_commands_in_errors_and_wait_reasons_are_not_built_with_f_strings():
     packages = ("service", "work", "execution", "planning", "simulator")
     files = [file for package in packages for file in (Path(shardlift.__file__).parent / package).rglob("*.py")]
     dropping = [
@@ -43,7 +43,7 @@ def test_error_and_wait_commands_are_not_built_with_f_strings():
     assert dropping == [], "use `advise`"
 
 
-def test_wait_lists_commands_from_evidence_and_actions():
+def test_wait_reason_lists_commands_from_evidence_and_actions():
     finalize = "shardlift task finalize shop"
     wait = Wait(WaitKind.HOP_BLOCKED, "an operator", {"cluster": "shop", "image": "3.4.0", "commands": [finalize]})
     assert WaitDocument.model_validate(wait).commands == [finalize, "shardlift check shop --to 3.4.0"]

@@ -38,7 +38,7 @@ async def advance_paths(world: ApiProject, clusters: list[Cluster]) -> list[str]
     ]
 
 
-async def test_abort_skips_queued_path_but_ends_group_if_path_is_running(world: ApiProject) -> None:
+async def test_aborting_queued_upgrade_skips_it_but_aborting_running_upgrade_ends_group(world: ApiProject) -> None:
     clusters = await queue_upgrades(world, "second", "third", "fourth")
     assert await advance_paths(world, clusters) == ["begun", "books", "second", "third"]
     await world.service.upgrade_paths.resume(clusters[2])

@@ -132,7 +132,7 @@ async def test_reindex_started_by_older_release_is_redone(lab: SimulationLab) ->
     ("pattern", "applies"),
     [("books", True), ("b?o*", True), ("lib*", True), ("/b.+/", True), ("${user.name}-*", True), ("orders-*", False)],
 )
-def test_filter_blocks_rebuild_if_it_can_match_index_or_alias(pattern: str, applies: bool) -> None:
+def test_security_read_filter_blocks_rebuild_if_it_can_match_index_or_alias(pattern: str, applies: bool) -> None:
     filters = ReadFilters((ReadFilter(FilterKind.FIELDS, (pattern,)),))
     assert (find_filter_obstacle(IndexBody("books", aliases={"library": {}}), filters) is not None) is applies
     assert find_filter_obstacle(IndexBody(".ds-logs-000001", data_stream="logs"), filters) is not None

@@ -134,7 +134,7 @@ async def replace_index(
     )
 
 
-async def test_replace_requires_administrator_and_confirmation(lab: SimulationLab, wording) -> None:
+async def test_restore_over_existing_index_requires_administrator_and_confirmation(lab: SimulationLab, wording) -> None:
     (name,) = lab.world.indices
     with use_access_level(AccessLevel.PROJECT), pytest.raises(NotPermittedError):
         await replace_index(lab)
@@ -208,7 +208,7 @@ async def test_unrelated_alias_does_not_prevent_restoring_aliases(lab: Simulatio
     assert [*lab.world.indices[name].aliases] == ["shelf"]
 
 
-async def test_saved_objects_survive_key_rotation_and_are_deleted_with_snapshot(lab: SimulationLab) -> None:
+async def test_stored_snapshot_metadata_survives_key_rotation_and_is_deleted_with_snapshot(lab: SimulationLab) -> None:
     async def load_encrypted_objects() -> list[str]:
         async with lab.service.store.database.read() as connection:
             return list(await connection.scalars(select(snapshot_objects.c.encrypted)))

@@ -13,7 +13,7 @@ from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import get_api_client, get_cli_session
 from shardlift.cli.display.check import format_summary_facts
 from shardlift.cli.display.layout import OutputBuffer
-from shardlift.cli.display.operations import follow_or_abort
+from shardlift.cli.display.operations import wait_for_operation_or_abort
 from shardlift.cli.display.output import AsJson, make_stdout_console, print_json, print_notice
 from shardlift.cli.display.summary import add_summary
 from shardlift.cli.options.common import ClusterRef
@@ -90,7 +90,9 @@ def compare(
                 f"{queries}, line {format_names(omission['names'], omission['count'])}: {omission['reason']}",
                 lead="skipped: ",
             )
-        follow_or_abort(client, started["operation"], "stopping the comparison and deleting its sandbox ...")
+        wait_for_operation_or_abort(
+            client, started["operation"], "stopping the comparison and deleting its sandbox ..."
+        )
     address = ("clusters", cluster, "comparisons", started["comparison_id"])
     result = client.get(*address, values=show_values)
     if as_json:

@@ -19,7 +19,7 @@ from shardlift.cli.display.output import make_stdout_console, print_notice, prin
 from shardlift.cli.display.prompts import is_interactive
 from shardlift.cli.display.summary import add_summary
 from shardlift.cli.display.watch_cluster import follow_group_members
-from shardlift.cli.display.watch_path import follow_upgrade_path, print_path_after_watch
+from shardlift.cli.display.watch_path import follow_upgrade_path, print_upgrade_path_after_watch
 from shardlift.cli.options.completion import complete_cluster_name
 from shardlift.errors import RefusedError
 from shardlift.model import UpgradePathStatus
@@ -53,7 +53,7 @@ def upgrade_group(
     print_notice(f"checking {format_names(refs)} ...")
     if not yes and _needs_multiple_hops(client, body):
         preview = client.post("groups", "checks", body=body | {"rehearse": None})
-        _confirm_hops(preview, reindex=body["reindex"], as_json=as_json)
+        _confirm_upgrade_path(preview, reindex=body["reindex"], as_json=as_json)
     group = client.post("groups", body=body)
     print_snapshot_warnings(group)
     if watch:
@@ -70,7 +70,7 @@ def _needs_multiple_hops(client: NativeApiClient, body: Document) -> bool:
     return bool(body["via"]) or any(cluster.get("hops_needed") != 1 for cluster in clusters)
 
 
-def _confirm_hops(group: Document, *, reindex: bool, as_json: bool) -> None:
+def _confirm_upgrade_path(group: Document, *, reindex: bool, as_json: bool) -> None:
     """Print the check result and prompt to confirm a multi-hop upgrade. Raises RefusedError unless confirmed."""
     if not as_json:
         _print_group(group)
@@ -108,7 +108,7 @@ def _watch_group(session: Session, group: Document, last: str, *, as_json: bool)
     if len(group["clusters"]) == 1:
         outcome = follow_upgrade_path(session, last, can_prompt=not as_json, is_new=True)
         if not as_json:
-            print_path_after_watch(client, outcome)
+            print_upgrade_path_after_watch(client, outcome)
         return outcome
     unfinished = follow_group_members(session, group["clusters"], last, can_prompt=not as_json)
     if unfinished is not None and unfinished.document is None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from shardlift.cli.commands.tasks import show_started
+from shardlift.cli.commands.tasks import show_started_task
 from shardlift.cli.connection.client import Document, NativeApiClient
 from shardlift.cli.connection.session import Session, format_watch_hint
 from shardlift.cli.display.layout import OutputBuffer
@@ -15,7 +15,7 @@ from shardlift.cli.display.outcome import CommandResult
 from shardlift.cli.display.output import make_stdout_console, print_notice
 from shardlift.cli.display.upgrade_path import print_upgrade_path
 from shardlift.cli.display.watch import follow_task
-from shardlift.cli.display.watch_cluster import follow_path_with_predecessors
+from shardlift.cli.display.watch_cluster import follow_upgrade_path_in_group
 from shardlift.errors import BusyError, RefusedError
 from shardlift.model import TaskStatus
 from shardlift.text.formatting import format_names, format_release
@@ -34,12 +34,12 @@ def upgrade_if_needed(
     """
     states = _fetch_upgrade_states(session.get_client(), refs, image)
     try:
-        return _attach_or_start(session, states, start, watch=watch, as_json=as_json)
+        return _attach_to_or_start_upgrade(session, states, start, watch=watch, as_json=as_json)
     except BusyError:  # a concurrent run of the same job may have started it
         latest = _fetch_upgrade_states(session.get_client(), refs, image)
         if latest == states:
             raise
-        return _attach_or_start(session, latest, start, watch=watch, as_json=as_json)
+        return _attach_to_or_start_upgrade(session, latest, start, watch=watch, as_json=as_json)
 
 
 def _fetch_upgrade_states(client: NativeApiClient, refs: Sequence[str], image: str) -> list[Document]:
@@ -52,14 +52,14 @@ def _fetch_upgrade_states(client: NativeApiClient, refs: Sequence[str], image: s
     return states
 
 
-def _attach_or_start(
+def _attach_to_or_start_upgrade(
     session: Session, states: Sequence[Document], start: Start, *, watch: bool, as_json: bool
 ) -> CommandResult:
     running = [state for state in states if state["state"] == "running"]
     needed = [state["ref"] for state in states if state["state"] == "needed"]
     if not running and not needed:
         if not as_json:
-            _print_unchanged(states)
+            _print_already_upgraded(states)
         return CommandResult(0, {"changed": False, "status": TaskStatus.SUCCESS})
     if running and needed and not watch:
         raise BusyError(
@@ -84,7 +84,7 @@ def _attach_or_start(
     return start(needed) if needed else outcome
 
 
-def _print_unchanged(states: Sequence[Document]) -> None:
+def _print_already_upgraded(states: Sequence[Document]) -> None:
     sheet = OutputBuffer(make_stdout_console())
     for state in states:
         sheet.add_headline("ok", f"All managed nodes of {state['name']} already run {format_release(state['target'])}.")
@@ -94,13 +94,13 @@ def _print_unchanged(states: Sequence[Document]) -> None:
 def _follow_running_upgrade(session: Session, state: Document, *, as_json: bool) -> CommandResult:
     if state["route_id"] is None:
         return follow_task(session, state["task_id"], can_prompt=not as_json)
-    return follow_path_with_predecessors(session, state["ref"], can_prompt=not as_json)
+    return follow_upgrade_path_in_group(session, state["ref"], can_prompt=not as_json)
 
 
 def _show_running_upgrade(session: Session, state: Document, *, as_json: bool) -> CommandResult:
     client = session.get_client()
     if state["route_id"] is None:
-        return show_started(session, client.get("tasks", state["task_id"]), as_json=as_json)
+        return show_started_task(session, client.get("tasks", state["task_id"]), as_json=as_json)
     path = client.get("clusters", state["ref"], "route")
     if not as_json:
         print_upgrade_path(client, path, as_json=False)

@@ -10,7 +10,7 @@ from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import get_api_client, get_cli_session
 from shardlift.cli.display.findings import add_findings, add_remedy
 from shardlift.cli.display.layout import OutputBuffer
-from shardlift.cli.display.operations import follow_or_abort
+from shardlift.cli.display.operations import wait_for_operation_or_abort
 from shardlift.cli.display.output import AsJson, make_stderr_console, print_json, print_notice, print_table
 from shardlift.cli.display.prompts import require_confirmation
 from shardlift.cli.options.common import ClusterRef, SystemIndices
@@ -61,7 +61,9 @@ def reindex(
         with get_cli_session(context).run_cluster_tasks(cluster_id, [JobKind.REINDEX]):
             operation = client.post("clusters", cluster, "reindex", body=body)
             abort_note = "the indices that were already rebuilt are kept. Run the command again for the rest"
-            follow_or_abort(client, operation, "stopping the rebuild and allowing writes again ...", abort_note)
+            wait_for_operation_or_abort(
+                client, operation, "stopping the rebuild and allowing writes again ...", abort_note
+            )
         done = True
     if as_json:
         print_json(plan | {"done": done})

@@ -327,17 +327,17 @@ def show_or_watch_task(session: Session, task: Document, *, watch: bool, as_json
     if watch:
         outcome = follow_started_task(session, task, can_prompt=not as_json, since=task["revision"])
     else:
-        outcome = show_started(session, task, as_json=as_json, first=first, new=not first)
+        outcome = show_started_task(session, task, as_json=as_json, first=first, new=not first)
     return outcome.report(as_json=as_json)
 
 
 def _print_action_result(
     session: Session, task: Document, *, as_json: bool, first: str = "", hint: bool = True
 ) -> None:
-    show_started(session, task, as_json=as_json, first=first, hint=hint).report(as_json=as_json)
+    show_started_task(session, task, as_json=as_json, first=first, hint=hint).report(as_json=as_json)
 
 
-def show_started(
+def show_started_task(
     session: Session, task: Document, *, as_json: bool, first: str = "", new: bool = False, hint: bool = True
 ) -> CommandResult:
     """Print a task's current status and next steps. For a `new` task, also print its description and ID."""

@@ -18,8 +18,8 @@ from shardlift.cli.display.outcome import CommandResult
 from shardlift.cli.display.output import AsJson, print_json, print_notice, print_snapshot_warnings
 from shardlift.cli.display.prompts import is_interactive
 from shardlift.cli.display.upgrade_path import print_upgrade_path
-from shardlift.cli.display.watch_cluster import follow_path_with_predecessors
-from shardlift.cli.display.watch_path import follow_upgrade_path, print_path_after_watch
+from shardlift.cli.display.watch_cluster import follow_upgrade_path_in_group
+from shardlift.cli.display.watch_path import follow_upgrade_path, print_upgrade_path_after_watch
 from shardlift.cli.options.common import ClusterRef, Verbose
 from shardlift.errors import RefusedError
 from shardlift.model import Finding, TaskStatus
@@ -51,9 +51,9 @@ def watch(context: typer.Context, cluster: ClusterRef, _: Verbose = False, as_js
 
     In a group, this first follows the preceding clusters.
     """
-    outcome = follow_path_with_predecessors(get_cli_session(context), cluster, can_prompt=not as_json)
+    outcome = follow_upgrade_path_in_group(get_cli_session(context), cluster, can_prompt=not as_json)
     if not as_json:
-        print_path_after_watch(get_api_client(context), outcome)
+        print_upgrade_path_after_watch(get_api_client(context), outcome)
     raise typer.Exit(outcome.report(as_json=as_json))
 
 
@@ -108,7 +108,7 @@ def start_upgrade_path(
             tuple(map(Finding.from_dict, findings)) if as_json else (),  # otherwise they were just printed
             remedy="fix the blocking issues, then run the command again",
         )
-    if not yes and not _confirm_hops(report, as_json=as_json):
+    if not yes and not _confirm_upgrade_path(report, as_json=as_json):
         raise typer.Exit(_report_missing_confirmation(ref, body, report, as_json=as_json))
     pull_upgrade_image(client, ref, hops[0]["image_id"])
     started = post_and_show_progress(client, ref, "route", body=body)
@@ -116,7 +116,7 @@ def start_upgrade_path(
     if watch:
         outcome = follow_upgrade_path(session, ref, can_prompt=not as_json, is_new=True)
         if not as_json:
-            print_path_after_watch(client, outcome)
+            print_upgrade_path_after_watch(client, outcome)
         return outcome
     if not as_json:
         print_upgrade_path(client, started, as_json=False)
@@ -124,7 +124,7 @@ def start_upgrade_path(
     return CommandResult(0, started)
 
 
-def _confirm_hops(report: Document, *, as_json: bool) -> bool:
+def _confirm_upgrade_path(report: Document, *, as_json: bool) -> bool:
     """Prompt the user to confirm the hops. Return False if the session is not interactive."""
     if as_json or not is_interactive():
         return False

@@ -14,7 +14,7 @@ import typer
 from shardlift.cli.commands.check_report import build_cluster_report, write_report
 from shardlift.cli.commands.groups import OtherClusters, SnapshotFirst, upgrade_group
 from shardlift.cli.commands.idempotent_upgrade import upgrade_if_needed
-from shardlift.cli.commands.tasks import show_started
+from shardlift.cli.commands.tasks import show_started_task
 from shardlift.cli.commands.upgrade_paths import (
     Reindex,
     Via,
@@ -189,7 +189,7 @@ def check(
         canary=canary, gate=gate, window=window, by_hand=False, host_command=None, downtime=downtime
     )
     body |= {"rehearse": rehearse, "policy": policy, "snapshot": snapshot}
-    result = post_and_show_progress(client, cluster, "checks", body=_to_single_hop_body(body))
+    result = post_and_show_progress(client, cluster, "checks", body=_strip_upgrade_path_fields(body))
     path_body = body | {"image": to or result["image_id"]}
     has_path = (to or via) and resolve_upgrade_kind(
         client, [cluster], path_body | {"snapshot": False}
@@ -199,7 +199,7 @@ def check(
     if as_json:
         print_json(result | {"route": path})
     else:
-        _print_check(client, cluster, body, result, path)
+        _print_check_result(client, cluster, body, result, path)
     if report is not None:
         write_report(build_cluster_report(client, cluster, result, path) | {"policy": policy}, report)
     if not result["ok"]:
@@ -215,12 +215,14 @@ def _build_body(context: typer.Context, strategy: Strategy | None, batch_size: i
     return {"strategy": strategy, "batch_size": batch_size, "via": via or [], **flags}
 
 
-def _to_single_hop_body(body: Document) -> Document:
+def _strip_upgrade_path_fields(body: Document) -> Document:
     """Return the request body without the fields that apply only to upgrade paths."""
     return {name: value for name, value in body.items() if name not in {"via", "reindex", "system_indices"}}
 
 
-def _print_check(client: NativeApiClient, ref: str, body: Document, result: Document, path: Document | None) -> None:
+def _print_check_result(
+    client: NativeApiClient, ref: str, body: Document, result: Document, path: Document | None
+) -> None:
     """Print a check result, followed by the command that starts the upgrade.
 
     If `path` is given, the check result of that upgrade path is printed instead of `result`.
@@ -330,7 +332,9 @@ def upgrade(
                 remedy="specify one cluster, and omit --snapshot, --via and --if-needed",
             )
         _warn_if_reindex_unused(body)
-        print_runbook(client.post("clusters", cluster, "runbook", body=_to_single_hop_body(body)), as_json=as_json)
+        print_runbook(
+            client.post("clusters", cluster, "runbook", body=_strip_upgrade_path_fields(body)), as_json=as_json
+        )
         return
     start = partial(_start_upgrade, session, body, yes=yes, watch=watch, as_json=as_json)
     try:
@@ -363,12 +367,12 @@ def _start_upgrade(
         return start_upgrade_path(session, ref, body, yes=yes, watch=watch, as_json=as_json)
     _warn_if_reindex_unused(body)
     pull_upgrade_image(client, ref, body["image"])
-    task = post_and_show_progress(client, ref, "upgrade", body=_to_single_hop_body(body))
+    task = post_and_show_progress(client, ref, "upgrade", body=_strip_upgrade_path_fields(body))
     print_warnings(task, ref)
     print_snapshot_warnings(task)
     if watch:
         return follow_task(session, task["task_id"], can_prompt=not as_json, since=task["revision"])
-    return show_started(session, task, as_json=as_json, new=True)
+    return show_started_task(session, task, as_json=as_json, new=True)
 
 
 def _warn_if_reindex_unused(body: Document) -> None:

@@ -179,7 +179,7 @@ class _ClusterRunner:
     def __init__(self, service: Service, cluster_id: str, kinds: Collection[JobKind]) -> None:
         self._service = service
         self._cluster_id = cluster_id
-        self._runner = service.create_runner(kinds, can_lease=self._should_run_cluster)
+        self._runner = service.create_runner(kinds, can_lease=self._should_run_cluster_tasks)
         self._loops = AsyncExitStack()
 
     async def start(self) -> None:
@@ -190,13 +190,13 @@ class _ClusterRunner:
     def stop_jobs(self) -> None:
         self._runner.jobs = self._runner.jobs and replace(self._runner.jobs, kinds=frozenset())
 
-    def _should_run_cluster(self, cluster_id: str) -> bool:
+    def _should_run_cluster_tasks(self, cluster_id: str) -> bool:
         return cluster_id == self._cluster_id and find_local_server(self._service.settings.home) is None
 
     async def finish(self) -> None:
         await self._runner.finish_pending_work()
         if (
-            self._should_run_cluster(self._cluster_id)
+            self._should_run_cluster_tasks(self._cluster_id)
             and self._cluster_id in await self._service.leases.list_claimable()
         ):
             print_notice(

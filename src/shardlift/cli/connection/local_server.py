@@ -10,7 +10,7 @@ from pathlib import Path
 
 from shardlift.cli.connection.client import ServerConnection
 from shardlift.config.state_dir import impersonate_owner
-from shardlift.system.process_identity import read_process_start_mark
+from shardlift.system.process_identity import read_process_start_token
 
 
 def find_local_server(state_dir: Path) -> ServerConnection | None:
@@ -24,7 +24,7 @@ def find_local_server(state_dir: Path) -> ServerConnection | None:
         token = str(info["owner_token"])
     except (OSError, ValueError, KeyError, TypeError):
         return None
-    if read_process_start_mark(pid) != mark:  # the PID may have been reused after a `kill -9` of the server
+    if read_process_start_token(pid) != mark:  # the PID may have been reused after a `kill -9` of the server
         return None
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # a default context would load the system's CAs for each request
     # The PID check has already identified the process at this local address, so skip certificate verification.

@@ -17,7 +17,7 @@ from shardlift.config.state_dir import PRIVATE_FILE_MODE
 from shardlift.model import Cluster
 from shardlift.monitoring.runner_detection import RunnerDetector
 from shardlift.service.service import Service
-from shardlift.system.process_identity import read_process_start_mark
+from shardlift.system.process_identity import read_process_start_token
 
 _FILE = "shardlift.runners"
 _OFFSET_BYTES = 6
@@ -87,4 +87,4 @@ def _is_lease_owner_alive(owner: str | None) -> bool:
     prefix, _, pid = owner.rpartition(":")
     if prefix.partition(":")[2] != socket.gethostname() or not pid.isdecimal():
         return True
-    return int(pid) != os.getpid() and read_process_start_mark(int(pid)) is not None
+    return int(pid) != os.getpid() and read_process_start_token(int(pid)) is not None

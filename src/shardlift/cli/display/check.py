@@ -39,7 +39,7 @@ def render_check_report(report: Document, cluster: str, *, reindex: bool = False
         )
     _add_file_changes(sheet, report.get("file_changes", ()))
     if "hops" in report:
-        _add_hops(sheet, hops, cluster, reindex=reindex)
+        _add_upgrade_path_section(sheet, hops, cluster, reindex=reindex)
     add_plan(sheet, hops[0], "Plan of hop 1" if "hops" in report else "Plan")
     sheet.add_blank_line().add_fields(format_summary_facts(summary)).add_blank_line()
     _add_passed_check_count(sheet, hops)
@@ -70,7 +70,7 @@ def _add_file_changes(sheet: OutputBuffer, changes: Iterable[Document]) -> None:
             sheet.command(line)
 
 
-def _add_hops(sheet: OutputBuffer, hops: Sequence[Document], cluster: str, *, reindex: bool) -> None:
+def _add_upgrade_path_section(sheet: OutputBuffer, hops: Sequence[Document], cluster: str, *, reindex: bool) -> None:
     each = "a full-cluster restart" if hops[0].get("downtime") else "a rolling upgrade"
     sheet.add_blank_line().text(f"Upgrade path: {pluralize(len(hops), 'hop')}, each {each}", style="bold")
     for number, hop in enumerate(hops, 1):

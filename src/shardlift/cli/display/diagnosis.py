@@ -60,7 +60,7 @@ def _add_node(sheet: OutputBuffer, node: Document) -> None:
         if node["installed"]
         else "unknown",
         "data path": node["data_paths"],
-        "written by": _format_writer(node),
+        "written by": _format_data_release(node),
         "old indices": format_names(old),
         "opens with": _format_ranges(node["compatible"]) or "unknown",
         "not examined": "; ".join(node["gaps"]),
@@ -82,7 +82,7 @@ def _format_name(node: Document) -> str:
     return " on ".join(filter(None, (node["service"], node["host"])))
 
 
-def _format_writer(node: Document) -> str:
+def _format_data_release(node: Document) -> str:
     if node["written_by"] is None:
         return "unknown"
     return format_release(node["written_by"]) + " or earlier" * bool(node["is_upper_bound"])

@@ -130,7 +130,7 @@ def _wait_for_stopped_nodes(session: Session, cluster_id: str, hangup: HangupHan
     had_closed = hangup.happened
     try:
         with suppress(ShardliftError):  # a display error must not leave the node stopped
-            _follow_until_rejoined(session, cluster_id)
+            _follow_task_until_nodes_rejoin(session, cluster_id)
         while not session.has_server() and _has_stopped_nodes(session.get_client(), cluster_id):
             session.get_client().sleep(_UNATTENDED_POLL_S)
     except (KeyboardInterrupt, OSError, SystemExit) as error:
@@ -139,7 +139,7 @@ def _wait_for_stopped_nodes(session: Session, cluster_id: str, hangup: HangupHan
         _wait_for_stopped_nodes(session, cluster_id, hangup)
 
 
-def _follow_until_rejoined(session: Session, cluster_id: str) -> None:
+def _follow_task_until_nodes_rejoin(session: Session, cluster_id: str) -> None:
     client = session.get_client()
     # After a failure, the rollback may follow automatically.
     while not session.has_server() and (tasks := _fetch_latest_task(client, cluster_id)):

@@ -44,7 +44,7 @@ def wait_for_operation(client: NativeApiClient, operation: Document) -> Document
     return operation
 
 
-def follow_or_abort(client: NativeApiClient, operation: Document, stopping: str, stopped: str = "") -> None:
+def wait_for_operation_or_abort(client: NativeApiClient, operation: Document, stopping: str, stopped: str = "") -> None:
     """Wait for an operation, and abort it on Ctrl-C.
 
     The `stopping` message is printed before the abort request, and the `stopped` message after it.

@@ -29,7 +29,7 @@ _MARKS = {StepStatus.SUCCESS: "ok", StepStatus.RUNNING: "running", StepStatus.FA
 def print_tasks(tasks: Sequence[Document], versions: Mapping[str, str]) -> None:
     """Print one line per task, with full IDs if stdout is a pipe. `versions` maps image IDs to versions."""
     shown = _SHORT_ID_LENGTH if make_stdout_console().is_terminal else None
-    undone = {task.get("undoes"): _format_undone_state(task) for task in reversed(tasks)}
+    undone = {task.get("undoes"): _format_rollback_state(task) for task in reversed(tasks)}
     rows = [
         (task["task_id"][:shown], _format_task_title(task, versions),
          f"{datetime.fromisoformat(task['created_at']):%Y-%m-%d %H:%M}",
@@ -48,7 +48,7 @@ def _format_task_title(task: Document, versions: Mapping[str, str]) -> str:
     return f"{noun} to {to}" if to else noun
 
 
-def _format_undone_state(undo_task: Document) -> str:
+def _format_rollback_state(undo_task: Document) -> str:
     """Return the state label of an upgrade, such as "rolled back", given the task that undoes it.
 
     Return an empty string if a manual rollback has not succeeded yet.

@@ -65,9 +65,9 @@ def follow_task(
             tracker = TaskTracker(client.get("tasks", task_id, summary=True))
             if since is None and task["status"] == TaskStatus.RUNNING and task["revision"] != tracker.task["revision"]:
                 since = task["revision"]
-            last = follow_with_recovery(session, tracker, since, can_prompt=can_prompt)
+            last = follow_task_and_recovery(session, tracker, since, can_prompt=can_prompt)
     except CanaryIsWaitingError as waiting:
-        print_waiting_canary(session, waiting.tracker)
+        print_canary_approval_request(session, waiting.tracker)
         return CommandResult(0, waiting.tracker.get_full_task(), left_early=True)
     except KeyboardInterrupt:
         if tracker is not None and not tracker.is_running:  # the watch may have moved on to the recovery task
@@ -105,7 +105,7 @@ def _is_last_hop(client: NativeApiClient, task: Document) -> bool:
     return path is not None and path["hops"][-1]["task_id"] == task["task_id"]
 
 
-def print_waiting_canary(session: Session, tracker: TaskTracker) -> None:
+def print_canary_approval_request(session: Session, tracker: TaskTracker) -> None:
     """Print the canary's pending approval request, unless the log output already contains it."""
     if can_redraw() and tracker.summary:
         add_next_steps(
@@ -117,7 +117,7 @@ def print_waiting_canary(session: Session, tracker: TaskTracker) -> None:
         print_notice("no server is running, so add --watch to the next command")
 
 
-def follow_with_recovery(
+def follow_task_and_recovery(
     session: Session, tracker: TaskTracker, since: int | None, *, can_prompt: bool, hop: str = ""
 ) -> TaskTracker:
     """Follow a task, and then the recovery task that undoes it, if there is one.

@@ -34,7 +34,7 @@ def follow_current_task(session: Session, ref: str, *, can_prompt: bool) -> Comm
         return report_interruption(session, None, watch_command, end, dict)
     if path is not None and is_path_newer_than_task(path, task):
         last_hop = None if session.until_approval else path["hop"] + 1
-        outcome = follow_path_with_predecessors(session, ref, can_prompt=can_prompt, last_hop=last_hop)
+        outcome = follow_upgrade_path_in_group(session, ref, can_prompt=can_prompt, last_hop=last_hop)
         return _to_task_result(client, outcome, path["hop"], last_hop)
     assert task is not None, "a running path supersedes it"
     return follow_started_task(session, task, can_prompt=can_prompt)
@@ -107,7 +107,7 @@ def _to_task_result(
     return replace(outcome, document=client.get("tasks", path["hops"][hop - 1]["task_id"], summary=True))
 
 
-def follow_path_with_predecessors(
+def follow_upgrade_path_in_group(
     session: Session, ref: str, *, can_prompt: bool, last_hop: int | None = None
 ) -> CommandResult:
     """Follow a cluster's upgrade path, first following the paths that precede it in its group.

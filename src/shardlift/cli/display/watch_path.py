@@ -21,9 +21,9 @@ from shardlift.cli.display.upgrade_path import print_upgrade_path
 from shardlift.cli.display.watch import (
     CanaryIsWaitingError,
     add_or_log_headline,
-    follow_with_recovery,
+    follow_task_and_recovery,
+    print_canary_approval_request,
     print_task_result,
-    print_waiting_canary,
 )
 from shardlift.errors import ShardliftError
 from shardlift.model import TaskStatus, UpgradePathStatus, WaitKind
@@ -59,12 +59,12 @@ def follow_upgrade_path(
             print_notice(NO_SERVER_NOTICE)
             session.has_shown_no_server_notice = True
         with run_with_graceful_shutdown(session, path["cluster_id"], path=True):
-            path = _follow_hops(session, path, can_prompt=can_prompt, is_new=is_new, last_hop=last_hop)
+            path = _follow_upgrade_path_tasks(session, path, can_prompt=can_prompt, is_new=is_new, last_hop=last_hop)
         has_succeeded = last_hop is not None and path["hops"][last_hop - 1]["status"] == TaskStatus.SUCCESS
         if not has_succeeded:
-            _print_path_result(client, ref, path)
+            _print_upgrade_path_result(client, ref, path)
     except CanaryIsWaitingError as waiting:
-        print_waiting_canary(session, waiting.tracker)
+        print_canary_approval_request(session, waiting.tracker)
         return CommandResult(0, client.get("clusters", ref, "route"), left_early=True)
     except KeyboardInterrupt:
         end = f"{command('shardlift route abort {}', ref)}; {watch_command}"
@@ -80,13 +80,15 @@ def follow_upgrade_path(
     return CommandResult(0 if has_succeeded or path["status"] == UpgradePathStatus.SUCCESS else 1, path)
 
 
-def print_path_after_watch(client: NativeApiClient, outcome: CommandResult) -> None:
+def print_upgrade_path_after_watch(client: NativeApiClient, outcome: CommandResult) -> None:
     """Print the upgrade path after watching it, unless the live view has already shown all hops."""
     if outcome.document and not outcome.left_early and not (can_redraw() and make_stdout_console().is_terminal):
         print_upgrade_path(client, outcome.document, as_json=False)
 
 
-def _follow_hops(session: Session, path: Document, *, can_prompt: bool, is_new: bool, last_hop: int | None) -> Document:
+def _follow_upgrade_path_tasks(
+    session: Session, path: Document, *, can_prompt: bool, is_new: bool, last_hop: int | None
+) -> Document:
     """Follow the task of each hop in turn, and return the updated upgrade path.
 
     Stop when the path ends or needs an operator, or when hop number `last_hop` has finished.
@@ -97,7 +99,7 @@ def _follow_hops(session: Session, path: Document, *, can_prompt: bool, is_new: 
     shown = known if is_past else max(known - 1, 0)
     path = path if is_new else _request_new_check(client, path)
     while shown != last_hop:  # terminates, because every task has timeouts
-        path = _wait_for_hop(client, path, shown)
+        path = _wait_for_next_upgrade_task(client, path, shown)
         if path["hop"] <= shown:
             break
         shown += 1
@@ -107,7 +109,7 @@ def _follow_hops(session: Session, path: Document, *, can_prompt: bool, is_new: 
         hop = f"hop {shown} of {path['hops_total']}" if path["hops_total"] > 1 else ""
         if shown > known:
             print_warnings(tracker.task, tracker.summarized_task.get("cluster_name", ""))
-        last = follow_with_recovery(session, tracker, 0 if shown > known else None, can_prompt=can_prompt, hop=hop)
+        last = follow_task_and_recovery(session, tracker, 0 if shown > known else None, can_prompt=can_prompt, hop=hop)
         print_task_result(last, hop, path_goes_on=shown < path["hops_total"])
         path = client.get("clusters", path["cluster_id"], "route")
     return path
@@ -145,7 +147,7 @@ def _wait_for_recheck(client: NativeApiClient, path: Document) -> Document:
     return path
 
 
-def _wait_for_hop(client: NativeApiClient, path: Document, shown: int) -> Document:
+def _wait_for_next_upgrade_task(client: NativeApiClient, path: Document, shown: int) -> Document:
     path = _wait_for_recheck(client, path) if _is_recheck_due(path) else path
     if not _is_next_hop_pending(path, shown):
         return path
@@ -153,7 +155,7 @@ def _wait_for_hop(client: NativeApiClient, path: Document, shown: int) -> Docume
     last_reason = None
     summarized_s = -math.inf
     redraws = can_redraw()
-    with LiveDisplay(lambda sheet: _draw_path(sheet, summarized)) if redraws else nullcontext():
+    with LiveDisplay(lambda sheet: _draw_upgrade_path(sheet, summarized)) if redraws else nullcontext():
         while _is_next_hop_pending(path, shown):
             changed, last_reason = path["waiting_for"] != last_reason, path["waiting_for"]
             if redraws and (changed or time.monotonic() > summarized_s + _PATH_SUMMARY_S):
@@ -168,7 +170,7 @@ def _wait_for_hop(client: NativeApiClient, path: Document, shown: int) -> Docume
     return path
 
 
-def _draw_path(sheet: OutputBuffer, path: Document) -> None:
+def _draw_upgrade_path(sheet: OutputBuffer, path: Document) -> None:
     if summary := path.get("summary"):
         sheet.add_headline(summary["state"], summary["sentence"])
         if path["hops_total"] > 1:
@@ -179,7 +181,7 @@ def _draw_path(sheet: OutputBuffer, path: Document) -> None:
         sheet.add_headline("waiting", f"The upgrade path is waiting for {path['waiting_for']}")
 
 
-def _print_path_result(client: NativeApiClient, ref: str, path: Document) -> None:
+def _print_upgrade_path_result(client: NativeApiClient, ref: str, path: Document) -> None:
     sheet = OutputBuffer(make_stderr_console())
     hops = path["hops"]
     done = sum(hop["status"] == TaskStatus.SUCCESS for hop in hops)

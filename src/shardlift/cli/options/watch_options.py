@@ -21,7 +21,7 @@ def _require_watch(context: typer.Context, option: str, value: object) -> None:
         raise UsageError(f"{option} requires --watch", field=option, value=value, remedy="add --watch")
 
 
-def _set_until(context: typer.Context, given: Milestone | None) -> Milestone | None:
+def _set_until_option(context: typer.Context, given: Milestone | None) -> Milestone | None:
     if given is not None and not context.resilient_parsing:  # completion has no session
         _require_watch(context, "--until", given)
         get_cli_session(context).until_approval = True
@@ -43,7 +43,9 @@ def _set_timeout(context: typer.Context, given: str | None) -> str | None:
 Watch = Annotated[bool, typer.Option("--watch", is_eager=True, help="Show progress until the task ends.")]
 Until = Annotated[
     Milestone | None,
-    typer.Option("--until", callback=_set_until, help="Stop watching, with exit code 0, when the canary is waiting."),
+    typer.Option(
+        "--until", callback=_set_until_option, help="Stop watching, with exit code 0, when the canary is waiting."
+    ),
 ]
 Timeout = Annotated[
     str | None,

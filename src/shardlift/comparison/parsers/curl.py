@@ -94,7 +94,9 @@ def _build_request(url: str, options: Options, standard_input: Word | None) -> C
         data = [("--data", standard_input)]
     if any(word.expands for _, word in data + parameters):
         return CurlRequest(method, url, problem=Skip.VARIABLE)
-    if names & {"-T", "--upload-file"} or any("@" in _strip_content(name, word) for name, word in data + parameters):
+    if names & {"-T", "--upload-file"} or any(
+        "@" in _extract_file_reference_part(name, word) for name, word in data + parameters
+    ):
         return CurlRequest(method, url, problem=Skip.EXTERNAL_BODY)
     if parameters:
         pairs = (quote(x.text, "=", errors="replace") if "url" in name else x.text for name, x in parameters)
@@ -102,6 +104,6 @@ def _build_request(url: str, options: Options, standard_input: Word | None) -> C
     return CurlRequest(method, url, "".join(word.text for _, word in data))
 
 
-def _strip_content(name: str, word: Word) -> str:
+def _extract_file_reference_part(name: str, word: Word) -> str:
     """Return the part of a data option's value to check for curl's `@FILE` syntax."""
     return word.text.partition("=")[0] if "url" in name else word.text[:1]

@@ -104,11 +104,11 @@ def parse_json(text: str, line: int, object_lines: Sequence[int] = ()) -> JsonEn
         return JsonEntry(line, problem=Skip.INVALID_JSON)
     except RecursionError:
         return JsonEntry(line, problem=Skip.TOO_DEEP)
-    too_deep = text.count("{") + text.count("[") > _DEPTH_MAX and _is_too_deep(value)
+    too_deep = text.count("{") + text.count("[") > _DEPTH_MAX and _is_nested_too_deeply(value)
     return JsonEntry(line, problem=Skip.TOO_DEEP) if too_deep else JsonEntry(line, value)
 
 
-def _is_too_deep(value: Any) -> bool:
+def _is_nested_too_deeply(value: Any) -> bool:
     level = [value]
     for _ in range(_DEPTH_MAX):
         containers = [

@@ -7,7 +7,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
-from shardlift.comparison.application_queries import compute_shape_key
+from shardlift.comparison.application_queries import compute_query_shape_key
 from shardlift.comparison.parsers.entries import Skip
 from shardlift.comparison.parsers.slow_log import parse_log_line
 from shardlift.model.comparison import Omission, Query
@@ -92,7 +92,7 @@ class LogSampler:
 
         Once the sample is half full, it accepts only queries whose structure it does not contain yet.
         """
-        key = hashlib.sha256(compute_shape_key(query).encode()).digest()
+        key = hashlib.sha256(compute_query_shape_key(query).encode()).digest()
         similar = self._shapes.get(key, [])
         used = max((self._queries + 1) / _QUERIES_MAX, (self._bytes + size_bytes) / SAMPLE_BYTES_MAX)
         if similar and (

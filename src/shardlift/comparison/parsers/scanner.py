@@ -44,7 +44,7 @@ _BLOCK_COMMENTS = {"/*": "*/", "{#": "#}"}
 def scan_entries(text: str) -> Iterator[Entry]:
     """Yield the entries of a query file, ignoring only blank lines, comments, separators and variable definitions."""
     text = text.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
-    return _Scanner(_JINJA_DEFAULT.sub(_render_default, text)).iter_entries()
+    return _Scanner(_JINJA_DEFAULT.sub(_render_jinja_default, text)).iter_entries()
 
 
 def scan_body(text: str, line: int) -> list[JsonEntry]:
@@ -57,7 +57,7 @@ def scan_body(text: str, line: int) -> list[JsonEntry]:
     return values
 
 
-def _render_default(match: re.Match[str]) -> str:
+def _render_jinja_default(match: re.Match[str]) -> str:
     """Replace a Jinja expression with the value of its `default` filter.
 
     Rally and OpenSearch Benchmark use that value unless the user overrides it.

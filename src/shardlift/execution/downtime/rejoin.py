@@ -10,7 +10,11 @@ from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext, StepFailedError, StepResult
 from shardlift.execution.downtime.state import UNREPAIRED, FullRestartState
 from shardlift.execution.nodes.join_wait import JOIN_POLL_INTERVAL_S
-from shardlift.execution.nodes.missing_member import detect_lost_data, diagnose_missing_node, require_no_stray_nodes
+from shardlift.execution.nodes.missing_member import (
+    detect_lost_data,
+    diagnose_missing_node,
+    require_no_cluster_uuid_mismatch,
+)
 from shardlift.execution.nodes.process_exit import make_engine_exit_error
 from shardlift.execution.nodes.versions import start_planned_version
 from shardlift.execution.steps.cluster_rejoin import require_node_matches_plan, restore_client_traffic
@@ -88,7 +92,7 @@ class ClusterRejoinSteps:
             missing = tuple(node for node in self._downtime.nodes if node.name not in members)
             if not missing:
                 return members[ctx.node.name]
-            await require_no_stray_nodes(ctx.engine, missing)
+            await require_no_cluster_uuid_mismatch(ctx.engine, missing)
             for node in () if ctx.policy.is_operator_managed else missing:
                 if await ctx.hosts.find_process(node) is None:
                     message = f"the engine process on {node.name} exited before it joined the cluster"

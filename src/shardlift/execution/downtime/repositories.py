@@ -20,7 +20,7 @@ from shardlift.text.quoting import quote_name
 _INSPECTION_TIMEOUT_S = 15.0
 
 
-async def record_exposed_repositories(ctx: StepContext, journal: RecoveryJournal, upgrade_id: str) -> None:
+async def record_repositories_used_by_new_version(ctx: StepContext, journal: RecoveryJournal, upgrade_id: str) -> None:
     """Record the snapshot repositories that the new version uses, if the cluster responds.
 
     This must happen before the rollback, which discards any repository registration made since the upgrade.

@@ -14,7 +14,7 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError, RefusedError
 from shardlift.execution.context import StepContext, StepFailedError, StepResult, Steps, make_skipped_step
 from shardlift.execution.downtime.rejoin import ClusterRejoinSteps
-from shardlift.execution.downtime.repositories import record_exposed_repositories, repair_repositories
+from shardlift.execution.downtime.repositories import record_repositories_used_by_new_version, repair_repositories
 from shardlift.execution.downtime.state import FullRestartState
 from shardlift.execution.host_work import get_host_operations
 from shardlift.execution.nodes.versions import verify_rollback_data
@@ -125,7 +125,7 @@ class RollbackSteps:
         if ctx.node.name == self._downtime.task.total[0]:
             await require_same_nodes(ctx.cluster, ctx.engine, self._downtime.task.total)
             if not self._downtime.task.plan.automatic:
-                await record_exposed_repositories(ctx, self._downtime.journal, self._key)
+                await record_repositories_used_by_new_version(ctx, self._downtime.journal, self._key)
         await verify_rollback_data(ctx.rollback_driver, ctx.node, self._key, ctx.image.version)
         return StepResult(
             f"The rollback data for {ctx.image.reference} is complete and unchanged.",
@@ -168,7 +168,7 @@ class RollbackSteps:
 
     async def _start_node(self, ctx: StepContext) -> StepResult:
         if ctx.node.name == self._downtime.task.total[0]:  # the saved cluster state contains the upgrade's settings
-            await ctx.undo_log.reopen_changes(await self._downtime.journal.list_task_changes(self._key))
+            await ctx.undo_log.mark_changes_unreverted(await self._downtime.journal.list_task_changes(self._key))
         return await self._rejoin.start_node(ctx)
 
     async def _repair_repositories(self, ctx: StepContext) -> tuple[str, ...]:

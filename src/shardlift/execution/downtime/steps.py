@@ -11,7 +11,7 @@ from shardlift.execution.downtime.rejoin import ClusterRejoinSteps
 from shardlift.execution.downtime.state import FullRestartState
 from shardlift.execution.host_work import get_host_operations
 from shardlift.execution.nodes.resume_state import extract_node_identity
-from shardlift.execution.steps.allocation_hold import hold_shard_allocation
+from shardlift.execution.steps.allocation_hold import pause_jobs_and_replica_allocation
 from shardlift.execution.steps.node_shutdown import check_stop_prerequisites, wait_for_running_snapshots
 from shardlift.execution.steps.safety_check import run_safety_check
 from shardlift.execution.steps.traffic_removal import drain_client_traffic
@@ -52,7 +52,9 @@ class FullRestartSteps:
             SubStep.SAFETY_CHECK: self._skip_when_cluster_down(SubStep.SAFETY_CHECK, self._check_safety),
             SubStep.MASTER_HANDOVER: make_skipped_step("all nodes stop"),
             SubStep.TRAFFIC_REMOVAL: removal,
-            SubStep.ALLOCATION_HOLD: self._skip_when_cluster_down(SubStep.ALLOCATION_HOLD, self._hold_allocation),
+            SubStep.ALLOCATION_HOLD: self._skip_when_cluster_down(
+                SubStep.ALLOCATION_HOLD, self._disable_replica_allocation
+            ),
             SubStep.NODE_SHUTDOWN: self._stop_node,
             SubStep.NODE_START: rejoin.start_node,
             SubStep.CLUSTER_REJOIN: rejoin.rejoin_cluster,
@@ -106,10 +108,10 @@ class FullRestartSteps:
         self._checked = True
         return outcome
 
-    async def _hold_allocation(self, ctx: StepContext) -> StepResult:
+    async def _disable_replica_allocation(self, ctx: StepContext) -> StepResult:
         if ctx.node.name != self._downtime.task.total[0]:
             return StepResult("Replicas are held until all nodes rejoin.")
-        return await hold_shard_allocation(ctx)
+        return await pause_jobs_and_replica_allocation(ctx)
 
     async def _stop_node(self, ctx: StepContext) -> StepResult:
         """Stop the node and save its data for a rollback.
@@ -188,7 +190,7 @@ class FullRestartSteps:
             await self._check_safety(ctx)
             for node in self._downtime.nodes:  # the load balancer may have restarted, and forgotten our changes
                 await drain_client_traffic(replace(ctx, node=node))
-            await hold_shard_allocation(ctx)
+            await pause_jobs_and_replica_allocation(ctx)
         await self._require_planned_versions(ctx)
         await wait_for_running_snapshots(ctx)
 

@@ -8,7 +8,7 @@ from shardlift.execution.context import BOOT_POLL_INTERVAL_S, POLL_IDLE_FACTOR, 
 from shardlift.execution.host_work.recovery_note import build_recovery_note
 from shardlift.execution.nodes.missing_plugins import find_missing_plugins
 from shardlift.execution.nodes.process_exit import make_engine_exit_error
-from shardlift.execution.nodes.spare_nodes import take_over_spare_data
+from shardlift.execution.nodes.spare_nodes import take_over_spare_node_data
 from shardlift.execution.nodes.versions import start_planned_version
 from shardlift.hosts.ssh.scripts import load_script
 from shardlift.model import Health, SubStep
@@ -77,7 +77,7 @@ class DriverOperations:
 
     async def replace(self, ctx: StepContext) -> StepResult:
         if ctx.plan.fresh_data:
-            await _require_not_red(ctx)
+            await _require_cluster_not_red(ctx)
         ctx.check_lease()
         if (host := ctx.plan.host) is not None:
             if ctx.node.address != host.address:
@@ -91,7 +91,7 @@ class DriverOperations:
         changed = await ctx.driver.switch_image(ctx.node, ctx.image, key=ctx.task_id, fresh_data=ctx.plan.fresh_data)
         engine = f"Installed {ctx.image.reference} ({ctx.image.display_name})"
         if ctx.plan.takes_over:
-            await take_over_spare_data(ctx)
+            await take_over_spare_node_data(ctx)
             return StepResult(
                 f"{engine}. The node took over the data directory of the stopped spare node {ctx.plan.spare}.",
                 {"image_id": ctx.image.id, "fresh_data": False, "spare": ctx.plan.spare},
@@ -222,7 +222,7 @@ async def _run_script(ctx: StepContext) -> dict[str, object]:
     return result.evidence
 
 
-async def _require_not_red(ctx: StepContext) -> None:
+async def _require_cluster_not_red(ctx: StepContext) -> None:
     """Fail if the cluster is red while the node is down, because other nodes should be serving all its shards."""
     health = await ctx.engine.fetch_health()
     if health.status is Health.RED:

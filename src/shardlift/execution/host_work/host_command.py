@@ -16,7 +16,7 @@ from shardlift.execution.host_work.external import (
     has_node_stopped,
 )
 from shardlift.execution.nodes.join_wait import JOIN_POLL_INTERVAL_S, wait_for_new_member
-from shardlift.execution.nodes.missing_member import require_no_stray_nodes
+from shardlift.execution.nodes.missing_member import require_no_cluster_uuid_mismatch
 from shardlift.model import ObservedNode
 from shardlift.model.sub_step import STOPPING
 from shardlift.planning.rejection import is_bootstrap_impossible
@@ -98,7 +98,7 @@ class HostCommandOperations(ExternalOperations):
             member = (members or {}).get(ctx.node.name)
             if result := await check_node_rejoined(ctx, member):
                 return StepResult(result.desc, evidence)
-            await require_no_stray_nodes(ctx.engine, [] if member else [ctx.node])
+            await require_no_cluster_uuid_mismatch(ctx.engine, [] if member else [ctx.node])
             await wait_for_new_member(ctx, members)
         state = "did not rejoin" if member is None else f"rejoined running {member.engine} {member.version}"
         raise StepFailedError(

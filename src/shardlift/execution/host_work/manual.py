@@ -27,7 +27,7 @@ from shardlift.execution.host_work.external import (
     has_original_process_exited,
 )
 from shardlift.execution.nodes.join_wait import JOIN_POLL_INTERVAL_S, wait_for_new_member
-from shardlift.execution.nodes.missing_member import diagnose_missing_node, diagnose_stray_node
+from shardlift.execution.nodes.missing_member import diagnose_cluster_uuid_mismatch, diagnose_missing_node
 from shardlift.execution.nodes.stop_check import fetch_stop_rule_input, find_stop_blocker
 from shardlift.execution.shards.late_copies import relocate_new_shards
 from shardlift.model import (
@@ -107,7 +107,7 @@ class ManualOperations(ExternalOperations):
                             f"instead of {ctx.image.reference}"
                         )
                         await _prompt_operator(ctx, f"{reason}: {todo}", todo, came_back_as=running)
-                elif member is None and (stray := await diagnose_stray_node(ctx.engine, ctx.node)):
+                elif member is None and (stray := await diagnose_cluster_uuid_mismatch(ctx.engine, ctx.node)):
                     await _prompt_operator(ctx, f"you: {stray}", "", problem=stray, **{WITHOUT_DATA: "true"})
                 elif gone := await _find_other_down_nodes(ctx, members):
                     state = "is not responding; if it has stopped," if members is None else "has also stopped;"
@@ -143,7 +143,7 @@ class _StopMonitor:
         if start_s >= self._read_at_s:
             self._problem = await self._find_stop_blocker()
             self._read_at_s = start_s + POLL_IDLE_FACTOR * (ctx.clock.elapsed_s() - start_s)
-            await self._set_allocation_hold(held=self._problem is None)
+            await self._toggle_replica_allocation(held=self._problem is None)
         if self._problem is not None:
             await _prompt_for_fix(ctx, f"do not stop {quote_name(ctx.node.name)} yet: {self._problem}")
         return self._problem is None
@@ -180,7 +180,7 @@ class _StopMonitor:
             self._rule_at_s = self._ctx.clock.elapsed_s() + _RULE_INTERVAL_S
         return self._no_return
 
-    async def _set_allocation_hold(self, *, held: bool) -> None:
+    async def _toggle_replica_allocation(self, *, held: bool) -> None:
         """Disable replica allocation if `held` is true, and restore it otherwise.
 
         Allocation is disabled only while the node is safe to stop. At other times it must be enabled, so that missing

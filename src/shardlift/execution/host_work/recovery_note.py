@@ -24,7 +24,7 @@ async def build_recovery_note(ctx: StepContext) -> tuple[str, ...]:
     ]
     if (host := ctx.plan.host) is not None:
         lines.append(f"The node is moving from {host.source} to {host.address}. Start it on only one of these hosts.")
-    changes = await ctx.undo_log.list_open_changes()
+    changes = await ctx.undo_log.list_unreverted_changes()
     if requests := [f"   {line}" for line in _generate_revert_requests(changes)]:
         lines += [
             "If you start the engine manually, restore the cluster settings after the node has joined:",

@@ -28,7 +28,7 @@ def describe_approval_wait(ctx: StepContext, canary: ObservedNode, held: int | N
     return Wait(WaitKind.APPROVAL, reason, evidence)
 
 
-async def observe_approval_wait(ctx: StepContext, canary: ObservedNode) -> Wait:
+async def fetch_approval_wait_status(ctx: StepContext, canary: ObservedNode) -> Wait:
     """Build the canary's approval wait status from the cluster's current state. Raises EngineError."""
     shard_count, missing = await fetch_canary_shard_status(ctx)
     wait = describe_approval_wait(ctx, canary, shard_count, missing)

@@ -29,10 +29,10 @@ async def diagnose_missing_node(
             f"set node.name to {quoted_name} on that host, "
             "and restart it"
         )
-    return await diagnose_stray_node(engine, node)
+    return await diagnose_cluster_uuid_mismatch(engine, node)
 
 
-async def diagnose_stray_node(engine: Engine, node: Node) -> str | None:
+async def diagnose_cluster_uuid_mismatch(engine: Engine, node: Node) -> str | None:
     """Return the problem and its remedy if the node reports a different cluster UUID, otherwise None."""
     if not await engine.is_in_other_cluster(node.name):
         return None
@@ -44,10 +44,10 @@ async def diagnose_stray_node(engine: Engine, node: Node) -> str | None:
     )
 
 
-async def require_no_stray_nodes(engine: Engine, nodes: Iterable[Node]) -> None:
+async def require_no_cluster_uuid_mismatch(engine: Engine, nodes: Iterable[Node]) -> None:
     """Raise StepFailedError if any of the nodes has formed a new cluster, because it would never join."""
     for node in nodes:
-        if problem := await diagnose_stray_node(engine, node):
+        if problem := await diagnose_cluster_uuid_mismatch(engine, node):
             raise StepFailedError(problem, remedy="try again when the node has rejoined with its data")
 
 

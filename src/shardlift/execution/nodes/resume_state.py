@@ -87,7 +87,7 @@ class ResumeState:
         if self.is_batch_unstarted(batch):
             return (batch,)
         self.finished.update([plan.name for plan in batch if await self._is_completed_manually(plan)])
-        await self._reopen_restarted_nodes(batch)
+        await self._reset_steps_of_restarted_nodes(batch)
         if len(batch) == 1:
             return (batch,)
         down = [
@@ -98,7 +98,7 @@ class ResumeState:
         up = [plan for plan in batch if plan not in down]
         return tuple(tuple(group) for group in (down, up) if group)
 
-    async def find_skip_result(self, name: str, step: SubStep) -> StepResult | None:
+    async def find_result_if_step_skippable(self, name: str, step: SubStep) -> StepResult | None:
         """Return the result to record if the sub-step can be skipped, or None if it has to run.
 
         The shutdown and the replacement are skipped for a node that an operator finished manually.
@@ -152,15 +152,15 @@ class ResumeState:
         if self._is_step_done(name, SubStep.PLUGIN_INSTALLATION) or not await self.is_node_running(name):
             return False
         member = next((candidate for candidate in await self.engine.fetch_nodes() if candidate.name == name), None)
-        if member is None or not self._is_as_planned(plan, member):
+        if member is None or not self._is_node_in_planned_state(plan, member):
             return False
         # Check the running node rather than the host's files, because an engine loads plugins only at startup.
         missing = find_missing_plugins(
             self.rows[name, SubStep.CONFIGURATION_BACKUP].evidence, self.image, member.plugins
         )
-        return not missing and await self._is_host_work_done(plan, hosts)
+        return not missing and await self._has_finished_host_operations(plan, hosts)
 
-    async def _is_host_work_done(self, plan: NodePlan, hosts: Driver) -> bool:
+    async def _has_finished_host_operations(self, plan: NodePlan, hosts: Driver) -> bool:
         """Return whether all host operations that require a stopped node are complete."""
         name = plan.name
         node = self.cluster.get_node(plan.name)
@@ -177,7 +177,7 @@ class ResumeState:
             node, key=self.task_id, script=bool(policy.script), reboot=policy.reboot
         )
 
-    def _is_as_planned(self, plan: NodePlan, member: ObservedNode) -> bool:
+    def _is_node_in_planned_state(self, plan: NodePlan, member: ObservedNode) -> bool:
         """Return whether the node is a new process with the planned version, zone and data directory."""
         before = self.rows[plan.name, SubStep.SAFETY_CHECK].evidence
         if member.ephemeral_id == before.get("ephemeral_id"):
@@ -192,7 +192,7 @@ class ResumeState:
             return True
         return member.id != before.get("node_id", member.id)  # an empty data directory gives a node a new ID
 
-    async def _reopen_restarted_nodes(self, batch: tuple[NodePlan, ...]) -> None:
+    async def _reset_steps_of_restarted_nodes(self, batch: tuple[NodePlan, ...]) -> None:
         """Reopen the sub-steps of nodes that were started externally after Shardlift had stopped them.
 
         The batch's other running nodes are reopened too, because their check results are equally outdated.

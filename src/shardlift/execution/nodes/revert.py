@@ -41,7 +41,7 @@ async def revert_failed_node(ctx: StepContext, failed: SubStep) -> NodeRevertRes
     if not SubStep.NODE_REPLACEMENT <= failed <= SubStep.CLUSTER_REJOIN or ctx.policy.is_operator_managed:
         return None
     if ctx.plan.host is not None:
-        return await _return_to_old_host(ctx, ctx.plan.host)
+        return await _restart_node_on_old_host(ctx, ctx.plan.host)
     if not ctx.needs_replacement:
         return await _restart_node(ctx) if failed is SubStep.NODE_REPLACEMENT else None
     return await _revert_upgrade(ctx, ctx.hosts) if isinstance(ctx.hosts, RevertDriver) else None
@@ -88,7 +88,7 @@ async def _restart_node(ctx: StepContext) -> NodeRevertResult:
     return NodeRevertResult(returned=False, note=f"{name} started, but did not join the cluster")
 
 
-async def _return_to_old_host(ctx: StepContext, host: NewHost) -> NodeRevertResult | None:
+async def _restart_node_on_old_host(ctx: StepContext, host: NewHost) -> NodeRevertResult | None:
     """Restart a node on its old host after a failed move.
 
     The installation on the old host is still intact. Does nothing if the node is already in the cluster.

@@ -20,7 +20,7 @@ from shardlift.execution.context import StepContext, StepFailedError
 from shardlift.execution.nodes.process_exit import make_engine_exit_error
 from shardlift.execution.nodes.temporary_master import wait_for_quorum_with_spare, wait_for_quorum_without_spare
 from shardlift.execution.shards.evacuation import evacuate_node
-from shardlift.execution.shards.explicit_moves import move_last_copies
+from shardlift.execution.shards.explicit_moves import move_unreplicated_shards
 from shardlift.execution.shards.recovery_rate import run_with_raised_recovery_limit
 from shardlift.execution.undo_log import VOTING, UndoLog
 from shardlift.model import EXCLUDE_ID, Health, InstanceType, Node
@@ -64,7 +64,7 @@ async def ensure_spare_node(ctx: StepContext, name: str) -> Node:
     return spare
 
 
-async def take_over_spare_data(ctx: StepContext) -> None:
+async def take_over_spare_node_data(ctx: StepContext) -> None:
     """Stop the spare node and hand its data directory to the stopped node, without copying data.
 
     To the cluster, this looks like the spare node restarting under the node's name, so every shard on it needs a
@@ -79,7 +79,7 @@ async def take_over_spare_data(ctx: StepContext) -> None:
         )
     if await ctx.hosts.find_process(spare) is not None:
         spare_ctx = _make_unabortable(create_spare_context(ctx, spare, also_down=frozenset({ctx.node.name})))
-        await run_with_raised_recovery_limit(spare_ctx, move_last_copies)
+        await run_with_raised_recovery_limit(spare_ctx, move_unreplicated_shards)
         await _stop_spare(spare_ctx)
     ctx.check_lease()
     await ctx.provisioner.transfer_data(spare, ctx.node, key=ctx.task_id)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from shardlift.execution.context import Step, StepContext, StepResult
-from shardlift.execution.steps.allocation_hold import hold_shard_allocation
+from shardlift.execution.steps.allocation_hold import pause_jobs_and_replica_allocation
 from shardlift.execution.steps.cluster_rejoin import wait_for_cluster_rejoin
 from shardlift.execution.steps.configuration_backup import back_up_configuration
 from shardlift.execution.steps.configuration_restoration import restore_node_configuration
@@ -29,7 +29,7 @@ STEPS: dict[SubStep, Step] = {
     SubStep.SAFETY_CHECK: run_safety_check,
     SubStep.MASTER_HANDOVER: hand_over_master,
     SubStep.TRAFFIC_REMOVAL: drain_client_traffic,
-    SubStep.ALLOCATION_HOLD: hold_shard_allocation,
+    SubStep.ALLOCATION_HOLD: pause_jobs_and_replica_allocation,
     SubStep.CONFIGURATION_BACKUP: back_up_configuration,
     SubStep.NODE_SHUTDOWN: shut_down_node,
     SubStep.NODE_REPLACEMENT: replace_node_engine,

@@ -54,7 +54,7 @@ class RollingProcedure(Procedure):
     async def run_step(self, ctx: StepContext, step: SubStep, *, resuming: bool) -> StepResult:
         if resuming:
             await self._repeat_checks(ctx, step)
-        skipped = await self.run.retry(lambda: self.run.resume_state.find_skip_result(ctx.node.name, step))
+        skipped = await self.run.retry(lambda: self.run.resume_state.find_result_if_step_skippable(ctx.node.name, step))
         return skipped or await self._run_with_retries(ctx, step)
 
     async def _run_with_retries(self, ctx: StepContext, step: SubStep) -> StepResult:

@@ -22,7 +22,7 @@ from shardlift.execution.shards.explicit_moves import (
     build_partial_evacuation_result,
     make_stalled_evacuation_error,
     move_all_copies,
-    move_last_copies,
+    move_unreplicated_shards,
     report_relocation,
 )
 from shardlift.execution.shards.recovery_rate import run_with_raised_recovery_limit
@@ -64,7 +64,7 @@ async def evacuate_node(ctx: StepContext) -> StepResult:
     if ctx.plan.repair:
         return StepResult("Not needed: the node is not in the cluster, and other nodes hold its shards.")
     if ctx.plan.moves_last_copies:
-        return await run_with_raised_recovery_limit(ctx, move_last_copies)
+        return await run_with_raised_recovery_limit(ctx, move_unreplicated_shards)
     if not ctx.plan.drained:
         return build_partial_evacuation_result(ctx, 0)
     return await run_with_raised_recovery_limit(ctx, _drain_node)
@@ -146,7 +146,7 @@ async def _evaluate_remaining_copies(
     last_copies = [copy for copy in left if copy.group in unreplicated]
     explained = [await ctx.engine.explain_allocation(copy) for copy in (last_copies or left)[:_EXPLAINED_MAX]]
     movable = [reason for reason in explained if reason.can_move != "no"]
-    _fail_if_allowed_moves_stall(ctx, movable, progress)
+    _fail_if_relocation_stalled(ctx, movable, progress)
     if movable:
         progress.stuck, progress.reason = frozenset(), f"{_format_explanation(movable[0])} ({movable[0].can_move})"
         return None
@@ -169,7 +169,7 @@ async def _evaluate_remaining_copies(
     )
 
 
-def _fail_if_allowed_moves_stall(ctx: StepContext, movable: list[Explanation], progress: _Progress) -> None:
+def _fail_if_relocation_stalled(ctx: StepContext, movable: list[Explanation], progress: _Progress) -> None:
     now_s = progress.observed_s
     if not movable or any(reason.can_move != "yes" for reason in movable):
         progress.allowed_since_s = None

@@ -86,7 +86,7 @@ async def move_all_copies(ctx: StepContext, deadline: Deadline) -> Mapping[Group
     return state.started
 
 
-async def move_last_copies(ctx: StepContext) -> StepResult:
+async def move_unreplicated_shards(ctx: StepContext) -> StepResult:
     """Move the copies that have no other started copy, and wait until every shard is started elsewhere."""
     state = _EvacuationState(everything=False)
     moved_s = ctx.clock.elapsed_s()

@@ -33,7 +33,7 @@ class UnassignedShardExplainer:
         self._retry_at_s = -math.inf
         self.remedy: str | None = None
 
-    async def retry_and_explain(self, observation: Observation, copies: tuple[ShardCopy, ...]) -> str:
+    async def retry_and_explain_allocation(self, observation: Observation, copies: tuple[ShardCopy, ...]) -> str:
         """Retry failed allocations, and return the engine's explanation for one of the unassigned copies."""
         ctx, self.remedy = self._ctx, None
         if not copies:

@@ -12,7 +12,7 @@ from shardlift.model import ALLOCATION_ENABLE
 _MAX_LISTED = 10
 
 
-async def hold_shard_allocation(ctx: StepContext) -> StepResult:
+async def pause_jobs_and_replica_allocation(ctx: StepContext) -> StepResult:
     """Pause machine learning jobs and transforms, and disable replica allocation while the node is down.
 
     Without the pause, the jobs of each stopped node would restart on another node. The jobs are resumed when the task
@@ -24,11 +24,11 @@ async def hold_shard_allocation(ctx: StepContext) -> StepResult:
     for feature in sorted(await ctx.engine.fetch_active_features()):
         refusal = await ctx.undo_log.pause_jobs(feature)
         notes += f" {feature} jobs {'are paused' if refusal is None else f'could not be paused: {refusal}'}."
-    result = await _hold_replicas(ctx)
+    result = await _disable_replica_allocation(ctx)
     return replace(result, desc=result.desc + notes)
 
 
-async def _hold_replicas(ctx: StepContext) -> StepResult:
+async def _disable_replica_allocation(ctx: StepContext) -> StepResult:
     """Keep the engine from rebuilding the node's replicas elsewhere, and flush all indices.
 
     Skipped for the `drain` strategy: no copy is left on the node, and the setting would also block other relocations.

@@ -15,9 +15,13 @@ from shardlift.execution.context import (
     StepResult,
     SuspendedError,
 )
-from shardlift.execution.nodes.approval_wait import describe_approval_wait, observe_approval_wait
+from shardlift.execution.nodes.approval_wait import describe_approval_wait, fetch_approval_wait_status
 from shardlift.execution.nodes.join_wait import JOIN_POLL_INTERVAL_S, wait_for_new_member
-from shardlift.execution.nodes.missing_member import detect_lost_data, diagnose_missing_node, require_no_stray_nodes
+from shardlift.execution.nodes.missing_member import (
+    detect_lost_data,
+    diagnose_missing_node,
+    require_no_cluster_uuid_mismatch,
+)
 from shardlift.execution.nodes.process_exit import make_engine_exit_error
 from shardlift.execution.shards.missing_copies import UnassignedShardExplainer
 from shardlift.execution.undo_log import VOTING
@@ -33,7 +37,7 @@ from shardlift.model import (
     make_pause_wait,
 )
 from shardlift.model.task import APPROVED_AT
-from shardlift.planning.rules.unassigned import find_unexpected_unassigned
+from shardlift.planning.rules.unassigned import find_unexpected_unassigned_copies
 from shardlift.text.quoting import quote_name
 from shardlift.text.remedy import advise
 
@@ -52,7 +56,7 @@ async def wait_for_cluster_rejoin(ctx: StepContext) -> StepResult:
     Checks first: whether the node is a new process with the planned engine, image and zone. A stale entry for the old
     process has the old ephemeral ID. May run twice: it only waits, and reverts the changes that remain in the undo log.
     """
-    waiting_canary = await _find_waiting_canary(ctx)
+    waiting_canary = await _find_canary_awaiting_approval(ctx)
     member = waiting_canary or await _wait_for_join(ctx)
     progress = detect_lost_data(ctx, member)
     if progress and waiting_canary is None:
@@ -84,7 +88,7 @@ async def wait_for_cluster_rejoin(ctx: StepContext) -> StepResult:
     )
 
 
-async def _find_waiting_canary(ctx: StepContext) -> ObservedNode | None:
+async def _find_canary_awaiting_approval(ctx: StepContext) -> ObservedNode | None:
     """Return the canary if an earlier run left it waiting for approval and it is still in the cluster.
 
     This function must not report progress, because that would overwrite the recorded wait status. Raises
@@ -127,7 +131,7 @@ async def _wait_for_approval(ctx: StepContext, member: ObservedNode, progress: M
         if (start_s := ctx.clock.elapsed_s()) < read_at_s:
             continue
         with suppress(EngineError):
-            wait = await observe_approval_wait(ctx, member)
+            wait = await fetch_approval_wait_status(ctx, member)
         read_at_s = start_s + max(_CANARY_POLL_INTERVAL_S, POLL_IDLE_FACTOR * (ctx.clock.elapsed_s() - start_s))
         if wait != reported:
             await ctx.report({**progress, **wait.as_progress()})
@@ -151,7 +155,7 @@ async def _wait_for_join(ctx: StepContext) -> ObservedNode:
             break
         if await wait_for_new_member(ctx, members):
             continue
-        await require_no_stray_nodes(ctx.engine, [ctx.node])
+        await require_no_cluster_uuid_mismatch(ctx.engine, [ctx.node])
         if await ctx.hosts.find_process(ctx.node) is None:
             message = "the engine process exited before it joined the cluster"
             remedy = "fix the cause shown in the log, start the node, then try again"
@@ -244,11 +248,14 @@ async def _wait_until_stable(ctx: StepContext, progress: Mapping[str, object]) -
                 if start_s < read_at_s and not is_last:
                     continue
                 observation = await ctx.engine.observe()
-                unexplained = find_unexpected_unassigned(observation)
+                unexplained = find_unexpected_unassigned_copies(observation)
                 read_at_s = start_s + POLL_IDLE_FACTOR * (ctx.clock.elapsed_s() - start_s)
                 if health.status is Health.YELLOW and not unexplained:
                     return health.status
-                reason, remedy = await explainer.retry_and_explain(observation, unexplained), explainer.remedy
+                reason, remedy = (
+                    await explainer.retry_and_explain_allocation(observation, unexplained),
+                    explainer.remedy,
+                )
             else:
                 reason, remedy = f"{health.initializing} copies initializing, {health.relocating} relocating", None
                 await recoveries.update(health)

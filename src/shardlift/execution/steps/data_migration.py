@@ -10,7 +10,7 @@ from shardlift.execution.nodes.spare_nodes import (
     prefer_relocation_target,
 )
 from shardlift.execution.shards.evacuation import evacuate_node
-from shardlift.execution.shards.explicit_moves import move_last_copies
+from shardlift.execution.shards.explicit_moves import move_unreplicated_shards
 from shardlift.execution.shards.recovery_rate import run_with_raised_recovery_limit
 from shardlift.model import SubStep
 
@@ -29,7 +29,7 @@ async def migrate_node_data(ctx: StepContext) -> StepResult:
     start_s = ctx.clock.elapsed_s()
     if "spare" in ctx.evidence_of(SubStep.NODE_REPLACEMENT):
         # The half-upgraded node was started externally. It already has the spare node's data directory, and keeps it.
-        return await run_with_raised_recovery_limit(ctx, move_last_copies)
+        return await run_with_raised_recovery_limit(ctx, move_unreplicated_shards)
     if ctx.plan.has_temporary_master:
         await add_temporary_master(ctx)
         return StepResult(
@@ -43,7 +43,7 @@ async def migrate_node_data(ctx: StepContext) -> StepResult:
     if ctx.plan.takes_over:
         # The spare node stops to hand over its data directory, so its unreplicated shards must move too.
         spare_ctx = create_spare_context(ctx, spare, also_down=frozenset({ctx.node.name}))
-        await run_with_raised_recovery_limit(spare_ctx, move_last_copies)
+        await run_with_raised_recovery_limit(spare_ctx, move_unreplicated_shards)
     return StepResult(
         f"{result.desc} The spare node {spare.name} takes its place.",
         {**result.evidence, "spare": spare.name, "spare_boot_s": round(boot_s, 3)},

@@ -34,7 +34,7 @@ async def run_safety_check(ctx: StepContext) -> StepResult:
     moves the last copies of new indices. A resumed task repeats it, because the earlier result may be outdated.
     """
     notes = await ctx.undo_log.reapply_settings()
-    state, findings = await _wait_for_rules(ctx)
+    state, findings = await _wait_for_safety_checks_to_pass(ctx)
     notes = *notes, *(str(finding) for finding in findings)
     noted = f" Note: {'; '.join(notes)}." if notes else ""
     outcome = f"All checks passed: the cluster is {state.health.status}, and its master is {state.elected}.{noted}"
@@ -46,7 +46,7 @@ async def run_safety_check(ctx: StepContext) -> StepResult:
     )
 
 
-async def _wait_for_rules(ctx: StepContext) -> tuple[Observation, tuple[Finding, ...]]:
+async def _wait_for_safety_checks_to_pass(ctx: StepContext) -> tuple[Observation, tuple[Finding, ...]]:
     """Poll until no rule blocks, and return that observation with its warnings. Raises StepFailedError."""
     blocking: tuple[Finding, ...] = ()
     next_check_s = ctx.clock.elapsed_s()

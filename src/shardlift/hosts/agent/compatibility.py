@@ -51,7 +51,7 @@ class OutdatedAgentError(DriverError):
         )
 
 
-def read_protocol(version: AgentResponse) -> int:
+def read_protocol_version(version: AgentResponse) -> int:
     """Return the protocol number from the agent's version response, or 0 for an unknown agent."""
     reported = version.get_value("protocol")
     return int(reported) if reported.isdecimal() else _PROTOCOL_BY_DIGEST.get(version.get_value("digest"), 0)

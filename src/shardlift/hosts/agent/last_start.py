@@ -62,8 +62,8 @@ def explain_unit_failure(response: AgentResponse) -> str:
     result = _find_field(journal, "UNIT_RESULT") or response.get_value("result")
     code, status = (_find_field(journal, name) for name in ("EXIT_CODE", "EXIT_STATUS"))
     code, status = (code, status) if code else response.get_row("exit", 2)
-    oom_killed = result == "oom-kill" or _is_after(response.get_value("kernel"), started_s)
-    exit_info = _build_exit(code, status, out_of_memory=oom_killed)
+    oom_killed = result == "oom-kill" or _is_logged_since(response.get_value("kernel"), started_s)
+    exit_info = _build_process_exit(code, status, out_of_memory=oom_killed)
     if result == "timeout":
         return f"systemd timed out, and stopped the node (TimeoutStartSec={response.get_value('start_timeout')})"
     never_ran = bool(journal) and not journal[0].invocation
@@ -73,7 +73,9 @@ def explain_unit_failure(response: AgentResponse) -> str:
     # Output after the exit comes from leftover processes, unless journald read all of the output late.
     before_exit = takewhile(lambda entry: "EXIT_CODE" not in entry.fields, journal)
     console = _select_output(before_exit) or _select_output(journal)
-    crash = _read_lines(response, "crash") if _is_after(response.get_value("crash_modified_s"), started_s) else []
+    crash = (
+        _read_lines(response, "crash") if _is_logged_since(response.get_value("crash_modified_s"), started_s) else []
+    )
     log = select_recent_lines(
         _read_lines(response, "log"), (parse_decimal(response.get_value("log_modified_s")) or 0) - started_s
     )
@@ -119,7 +121,7 @@ def explain_log_tail(unit: str, result: str, log: Sequence[str]) -> str:
     systemd = [line for line in journal if line.startswith(prefixes)]
     exit_info = ProcessExit(out_of_memory=result == "oom-kill")
     for match in filter(None, map(_JOURNAL_EXIT.search, systemd)):
-        exit_info = _build_exit(match[1], match[2], out_of_memory=exit_info.out_of_memory)
+        exit_info = _build_process_exit(match[1], match[2], out_of_memory=exit_info.out_of_memory)
     if systemd and (result not in _ENGINE_RESULTS or exit_info.status in _SETUP_STATUSES):
         return _format_systemd_error([line for line in systemd if line.startswith(unit)] or systemd)
     before_exit = list(takewhile(lambda line: not _JOURNAL_EXIT.search(line), journal))
@@ -167,7 +169,7 @@ def _format_systemd_error(messages: Sequence[str]) -> str:
     return sanitize_log_text(f"systemd: {'; '.join(bare)}")
 
 
-def _build_exit(code: str, status: str, *, out_of_memory: bool) -> ProcessExit:
+def _build_process_exit(code: str, status: str, *, out_of_memory: bool) -> ProcessExit:
     """Convert systemd's exit information. `code` is the exit type: its journal name or its ExecMainCode number."""
     if not status.isdecimal() or code == "0":
         return ProcessExit(None, out_of_memory)
@@ -180,6 +182,6 @@ def _read_lines(response: AgentResponse, name: str) -> list[str]:
     return ["\t".join(values) for values in response.get_rows(name)]
 
 
-def _is_after(text: str, started_s: float) -> bool:
+def _is_logged_since(text: str, started_s: float) -> bool:
     """Return whether the text starts with a Unix timestamp at or after `started_s`."""
     return (parse_decimal(text.partition(" ")[0]) or -1) >= started_s

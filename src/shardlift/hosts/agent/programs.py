@@ -29,6 +29,6 @@ async def find_missing_programs(agent: NodeAgent, kind: str) -> MissingPrograms:
     `kind`: the installation type, or "" to check only the programs that all types use.
     """
     result = await agent.run_as_user(["sh", "-c", _LIST_ABSENT, "sh", *sorted({*PROGRAMS, *PACKAGE_MANAGERS})])
-    return MissingPrograms.from_absent(
+    return MissingPrograms.from_missing_names(
         AgentResponse(require_success(agent.host.name, result)).get_values("absent"), kind
     )

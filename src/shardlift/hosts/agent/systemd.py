@@ -20,7 +20,7 @@ from shardlift.hosts.agent.compatibility import (
     REQUIREMENTS,
     SAFE_PROTOCOL,
     OutdatedAgentError,
-    read_protocol,
+    read_protocol_version,
 )
 from shardlift.hosts.agent.last_start import TAIL_LINES, explain_log_tail, explain_sandbox_failure, explain_unit_failure
 from shardlift.hosts.agent.moves import MoveAgent
@@ -360,13 +360,13 @@ class HostAgent(MoveAgent):
         known = bool(self._selected.command)
         if not known:
             selected.command, selected.protocol = await self._select_agent()
-        result = await self._run_selected(words, stdin, timeout_s)
+        result = await self._run_with_selected_agent(words, stdin, timeout_s)
         if result.code and known and not _is_agent_error(result):
             selected.command, selected.protocol = await self._select_agent()
-            result = await self._run_selected(words, stdin, timeout_s)
+            result = await self._run_with_selected_agent(words, stdin, timeout_s)
         return result
 
-    async def _run_selected(self, args: Sequence[str], stdin: bytes, timeout_s: float) -> CompletedCommand:
+    async def _run_with_selected_agent(self, args: Sequence[str], stdin: bytes, timeout_s: float) -> CompletedCommand:
         """Run a subcommand with the selected host agent.
 
         If the agent is too old, the arguments are adapted where possible. Otherwise, an optional subcommand is skipped,
@@ -378,7 +378,7 @@ class HostAgent(MoveAgent):
         required, purpose = REQUIREMENTS.get(verb, (1, ""))
         if selected.protocol < max(required, SAFE_PROTOCOL) and verb != "process":  # it may have been updated since
             version = await self.host.run_as_root([*command, "version"], timeout_s=30)
-            selected.protocol = read_protocol(AgentResponse(version.stdout)) or selected.protocol
+            selected.protocol = read_protocol_version(AgentResponse(version.stdout)) or selected.protocol
         if selected.protocol < required:
             if verb in OPTIONAL_VERBS:
                 return CompletedCommand(0, b"", "")
@@ -416,7 +416,7 @@ class HostAgent(MoveAgent):
                     f"and Shardlift cannot upload it: {upload.stderr[-300:]}",
                     remedy=advise("ask an administrator to run the commands that `shardlift host sudoers` prints"),
                 )
-        if protocol := read_protocol(AgentResponse(probe.stdout)):
+        if protocol := read_protocol_version(AgentResponse(probe.stdout)):
             return (AGENT,), protocol
         raise OutdatedAgentError(self.host.name, "work with this version of Shardlift")
 

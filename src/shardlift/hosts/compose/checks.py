@@ -7,7 +7,7 @@ import re
 from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import replace
 
-from shardlift.hosts.compose.container import Container, is_below
+from shardlift.hosts.compose.container import Container, is_within_directory
 from shardlift.hosts.compose.container_files import check_node_files
 from shardlift.hosts.compose.dashboards_checks import check_dashboards_files, check_dashboards_user
 from shardlift.hosts.compose.definitions import list_dependencies
@@ -79,7 +79,9 @@ async def check_node(services: Services, sources: Sources, node: ComposeNode, ve
             service, "the node's paths, port or user have changed since adoption", evidence, _ADOPT_AGAIN
         )
     elif drift := await check_node_drift(services, sources, node, container, version):
-        yield _defer_remedy(drift) if lost or not all(map(container.find_mount, node.data_paths)) else drift
+        yield (
+            _prepend_save_files_advice(drift) if lost or not all(map(container.find_mount, node.data_paths)) else drift
+        )
     async for finding in check_sidecars(services, sources, container):
         yield finding
 
@@ -100,12 +102,12 @@ async def check_dashboards(
     if not container.is_active:
         return
     if drift := await check_drift(services, sources, container):
-        yield _defer_remedy(drift) if lost else drift
+        yield _prepend_save_files_advice(drift) if lost else drift
     async for finding in check_sidecars(services, sources, container):
         yield finding
 
 
-def _defer_remedy(drift: Finding) -> Finding:
+def _prepend_save_files_advice(drift: Finding) -> Finding:
     """Return the drift finding with a remedy that tells the user to save the container's files first.
 
     Fixing the drift recreates the container, which deletes any files that exist only inside it.
@@ -146,8 +148,8 @@ def _check_mounts(node: ComposeNode, container: Container, lost: Finding | None)
         yield lost
     for mount in container.mounts:
         if any(
-            is_below(mount.target, f"{node.home}/{directory}") for directory in ("plugins", "modules", "lib")
-        ) or is_below(node.home, mount.target):
+            is_within_directory(mount.target, f"{node.home}/{directory}") for directory in ("plugins", "modules", "lib")
+        ) or is_within_directory(node.home, mount.target):
             yield make_blocker(
                 node.service,
                 "a mount would carry programs of the old version into the new one",
@@ -177,7 +179,7 @@ async def check_node_drift(
     return await check_drift(services, sources, container)
 
 
-async def check_writable(services: Services, sources: Sources, upgrade: Upgrade) -> AsyncIterator[Finding]:
+async def check_files_editable(services: Services, sources: Sources, upgrade: Upgrade) -> AsyncIterator[Finding]:
     edits = [*(edit for plan in upgrade.plans.values() for edit in plan.edits), *upgrade.final.edits]
     files = {edit.file for edit in edits} | {
         File(find_defining_file(sources.files, service).name) for service in upgrade.nodes

@@ -16,7 +16,7 @@ from shardlift.hosts.compose.settings_edits import list_settings, parse_settings
 from shardlift.hosts.compose.state import ServicePlan
 from shardlift.hosts.configuration.change import encode_config
 from shardlift.hosts.protocol import Sandbox
-from shardlift.hosts.sandbox_protocol import exchange_requests, select_query_settings
+from shardlift.hosts.sandbox_protocol import select_query_settings, send_sandbox_requests
 from shardlift.model import Image
 from shardlift.model.access import ComposeNode
 from shardlift.model.comparison import Reply, Request, SandboxCapacity, can_affect_results
@@ -106,7 +106,7 @@ class ComposeSandbox(Sandbox):
         async def send_batch(sent: bytes, timeout_s: float) -> bytes:
             return await self._copy.run_in_supervisor("ask", str(_PORT), str(each_s), stdin=sent, timeout_s=timeout_s)
 
-        return await exchange_requests(self._services.docker.host.name, requests, each_s, send_batch)
+        return await send_sandbox_requests(self._services.docker.host.name, requests, each_s, send_batch)
 
     async def remove(self, *, cleanup: bool) -> None:
         await self._copy.remove()

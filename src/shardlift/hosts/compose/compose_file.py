@@ -62,7 +62,7 @@ class ComposeFile:
 
     def set_value(self, path: Path, value: str | None) -> str:
         """Set a value directly in the service, overriding any inherited value. None unsets a variable."""
-        parent = self._require_own_block(path[:-1])
+        parent = self._require_unshared_block(path[:-1])
         name = path[-1]
         is_list = isinstance(parent, SequenceNode)
         is_service = parent is self.find(*path[:2])
@@ -71,7 +71,7 @@ class ComposeFile:
         else:
             value = f"{name}={value}" if is_list else value
             entry = f"- {_quote(value)}" if is_list else f"{name}: {_quote(value)}"
-        key, value_node = self._find_own_entry(parent, name)
+        key, value_node = self._find_direct_entry(parent, name)
         if key is None or value_node is None:
             return self._insert(parent, entry) if is_service else self._append(parent, entry)
         start, end = self._find_lines(key, value_node)
@@ -90,8 +90,8 @@ class ComposeFile:
         The variable is unset instead of removed if it is inherited, is the target of a YAML alias, or is the only entry
         in its section.
         """
-        parent = self._require_own_block(path[:-1])
-        key, value_node = self._find_own_entry(parent, path[-1])
+        parent = self._require_unshared_block(path[:-1])
+        key, value_node = self._find_direct_entry(parent, path[-1])
         if key is None or value_node is None or len(parent.value) == 1 or value_node in self._aliases.values():
             return self.set_value(path, None)
         start, end = self._find_lines(key, value_node)
@@ -100,18 +100,18 @@ class ComposeFile:
 
     def rename(self, path: Path, name: str) -> str | None:
         """Rename a variable without reformatting its value. Return None if the service inherits it."""
-        key, _ = self._find_own_entry(self._require_own_block(path[:-1]), path[-1])
+        key, _ = self._find_direct_entry(self._require_unshared_block(path[:-1]), path[-1])
         return None if key is None else self.replace_source(key, self.get_source(key).replace(path[-1], name, 1))
 
-    def ensure_own_block(self, service: str, name: str) -> str:
+    def ensure_unshared_block(self, service: str, name: str) -> str:
         """Give the service its own `name` section, if possible, and return the new text.
 
         A mapping that is shared through a YAML anchor is merged into the new section with `<<`, so the section can be
         edited without affecting other services.
         """
-        parent = self._require_own_block(("services", service))
+        parent = self._require_unshared_block(("services", service))
         shared = self.find("services", service, name)
-        key, value_node = self._find_own_entry(parent, name)
+        key, value_node = self._find_direct_entry(parent, name)
         if shared is None:
             return self._insert(parent, f"{name}:")
         if value_node is shared or not isinstance(shared, MappingNode) or not shared.anchor:
@@ -124,8 +124,8 @@ class ComposeFile:
 
     def add_placeholder(self, service: str) -> str:
         """Replace the service's entrypoint with a placeholder, and comment out the original."""
-        parent = self._require_own_block(("services", service))
-        key, value_node = self._find_own_entry(parent, "entrypoint")
+        parent = self._require_unshared_block(("services", service))
+        key, value_node = self._find_direct_entry(parent, "entrypoint")
         if key is None or value_node is None:
             return self._insert(parent, _HOLD + _HOLD_NOTE)
         start, end = self._find_lines(key, value_node)
@@ -138,7 +138,7 @@ class ComposeFile:
 
     def remove_placeholder(self, service: str) -> str:
         """Remove the placeholder entrypoint and restore the original one."""
-        key, value_node = self._find_own_entry(self.find("services", service), "entrypoint")
+        key, value_node = self._find_direct_entry(self.find("services", service), "entrypoint")
         if key is None or value_node is None or HOLD_MESSAGE not in self.get_source(value_node):
             return self.text
         start, end = self._find_lines(key, value_node)
@@ -154,7 +154,7 @@ class ComposeFile:
         after = ComposeFile(self.name, text).resolve("services") or {}
         return {name for name in {*before, *after} if before.get(name) != after.get(name)}
 
-    def _require_own_block(self, path: Path) -> MappingNode | SequenceNode:
+    def _require_unshared_block(self, path: Path) -> MappingNode | SequenceNode:
         """Return the YAML mapping or sequence at a path, for editing.
 
         Raises DriverError if it is missing, comes from an alias or merge key, or is not written with one entry per
@@ -162,7 +162,7 @@ class ComposeFile:
         """
         node = self.find(*path[:1])
         for name in path[1:]:
-            key, node = self._find_own_entry(node, name)
+            key, node = self._find_direct_entry(node, name)
             if key is None or node is None or node in self._aliases:
                 node = None
                 break
@@ -181,7 +181,7 @@ class ComposeFile:
             remedy="move the anchor to a top-level `x-` entry",
         )
 
-    def _find_own_entry(self, parent: Node | None, name: str) -> tuple[Node | None, Node | None]:
+    def _find_direct_entry(self, parent: Node | None, name: str) -> tuple[Node | None, Node | None]:
         entries = list_entries(parent, merged=False)
         return next(((key, value) for entry_name, key, value in entries if entry_name == name), (None, None))
 

@@ -134,7 +134,7 @@ class Container:
 
     def find_mount(self, path: str) -> ContainerMount | None:
         """Return the innermost mount that contains this path."""
-        around = (mount for mount in self.mounts if is_below(path, mount.target))
+        around = (mount for mount in self.mounts if is_within_directory(path, mount.target))
         return max(around, key=lambda mount: len(mount.target), default=None)
 
     def mask_secrets(self, text: str) -> str:
@@ -159,6 +159,6 @@ def list_sidecars(containers: Sequence[Container], service: str) -> list[Contain
     return sidecars
 
 
-def is_below(path: str, directory: str) -> bool:
+def is_within_directory(path: str, directory: str) -> bool:
     """Return whether the path is the directory itself, or inside it."""
     return PurePosixPath(path).is_relative_to(directory)

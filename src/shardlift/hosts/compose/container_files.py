@@ -6,7 +6,7 @@ import posixpath
 import re
 from collections.abc import Collection, Mapping
 
-from shardlift.hosts.compose.container import Container, is_below
+from shardlift.hosts.compose.container import Container, is_within_directory
 from shardlift.hosts.compose.demo_security import select_demo_files
 from shardlift.hosts.compose.findings import make_blocker, make_warning
 from shardlift.hosts.compose.project import Sources
@@ -32,10 +32,10 @@ async def check_node_files(
     if (
         f"{plugins}/.elasticsearch-plugins.yml.cache" in lost
     ):  # each start installs what elasticsearch-plugins.yml lists
-        lost = {path for path in lost if not is_below(path, plugins)}
+        lost = {path for path in lost if not is_within_directory(path, plugins)}
     for engine in ("elasticsearch", "opensearch"):
         keystore = f"{node.config}/{engine}.keystore"
-        if keystore in lost and not await _has_own_secrets(services, node, container, engine):
+        if keystore in lost and not await _has_custom_keystore_entries(services, node, container, engine):
             lost.remove(keystore)
     return report_lost_files(container, lost, plugins, {node.config: "config"}, node.user)
 
@@ -61,11 +61,13 @@ def report_lost_files(
     """
     if not lost:
         return None
-    names = sorted({posixpath.relpath(path, plugins).partition("/")[0] for path in lost if is_below(path, plugins)})
+    names = sorted(
+        {posixpath.relpath(path, plugins).partition("/")[0] for path in lost if is_within_directory(path, plugins)}
+    )
     evidence = [f"the plugin {name}" for name in names]
     copies = []
     for directory, suffix in directories.items():
-        if files := sorted(posixpath.relpath(path, directory) for path in lost if is_below(path, directory)):
+        if files := sorted(posixpath.relpath(path, directory) for path in lost if is_within_directory(path, directory)):
             evidence += files
             copies.append((directory, f"./{container.service}-{suffix}"))
     remedy = "install the plugins in a Dockerfile with a version argument"
@@ -78,7 +80,9 @@ def report_lost_files(
     )
 
 
-async def _has_own_secrets(services: Services, node: ComposeNode, container: Container, engine: str) -> bool:
+async def _has_custom_keystore_entries(
+    services: Services, node: ComposeNode, container: Container, engine: str
+) -> bool:
     """Return whether the keystore may have entries that a new container would lack."""
     if container.status != "running":
         return False

@@ -23,7 +23,7 @@ from shardlift.hosts.compose.image_edits import split_image
 from shardlift.hosts.compose.last_start import explain_container_exit
 from shardlift.hosts.compose.project import Sources
 from shardlift.hosts.compose.services import Services
-from shardlift.hosts.compose.sidecars import finish_sidecars, reattach_sidecars
+from shardlift.hosts.compose.sidecars import finish_reattaching_sidecars, reattach_sidecars
 from shardlift.model import EngineKind
 from shardlift.system.deadlines import Deadline
 from shardlift.text.log_cause import find_cause
@@ -55,7 +55,7 @@ def list_dashboards(sources: Sources, engine: EngineKind) -> list[str]:
     return dashboards
 
 
-def is_known_dashboards(service: str, definition: Mapping[str, Any]) -> bool:
+def is_known_dashboards_service(service: str, definition: Mapping[str, Any]) -> bool:
     """Return whether the service can be positively identified as Kibana or OpenSearch Dashboards.
 
     The name "dashboards" is not sufficient, because such a service could run another product, such as Grafana.
@@ -81,7 +81,7 @@ async def suspend_dashboards(services: Services) -> None:
     """Stop the running OpenSearch Dashboards services, and record them for `restart_suspended_dashboards`."""
     sources = await services.project.load()
     candidates = list_dashboards(sources, EngineKind.OPENSEARCH)
-    names = {name for name in candidates if is_known_dashboards(name, sources.services[name])}
+    names = {name for name in candidates if is_known_dashboards_service(name, sources.services[name])}
     running = {
         container.service
         for container in await services.docker.list_services()
@@ -104,7 +104,7 @@ async def restart_suspended_dashboards(services: Services) -> None:
         if container.service in suspended:
             await services.docker.run("docker", "start", container.id, action=f"start {container.service}")
     await reattach_sidecars(services)
-    await finish_sidecars(services)
+    await finish_reattaching_sidecars(services)
     async with services.state.update() as state:
         state.suspended.clear()
 

@@ -75,7 +75,7 @@ async def discover_project(host: SshHost, requested: ComposeProject, diagnose: s
             f"no service in {requested.directory} is running an Elasticsearch or OpenSearch node",
             advise("run `{}` to see how to start the node safely", diagnose),
         )
-    _require_supported([container for container, _ in nodes], [node for _, node in nodes], requested.directory)
+    _require_supported_project([container for container, _ in nodes], [node for _, node in nodes], requested.directory)
     return replace(
         read_project_labels(docker.project, nodes[0][0]),
         nodes={node.service: node for _, node in sorted(nodes, key=lambda pair: pair[1].service)},
@@ -208,7 +208,7 @@ async def _is_in_project(docker: Docker, container: Container, requested: str) -
     return requested in (await docker.run_unchecked(("readlink", "-e", "--", *paths))).stdout.decode().splitlines()
 
 
-def _require_supported(containers: Sequence[Container], nodes: Sequence[ComposeNode], directory: str) -> None:
+def _require_supported_project(containers: Sequence[Container], nodes: Sequence[ComposeNode], directory: str) -> None:
     require_single_project(containers, directory)
     if any(container.get_label("version").startswith("1.") for container in containers):
         raise _make_usage_error(

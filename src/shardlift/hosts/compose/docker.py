@@ -14,7 +14,7 @@ from typing import Any
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.container import LABEL, SECRET_LENGTH_MIN, Container
 from shardlift.hosts.compose.invocation import Invocation, build_model_invocation
-from shardlift.hosts.compose.variables import advise_variables
+from shardlift.hosts.compose.variables import advise_setting_variables
 from shardlift.hosts.configuration.change import redact_config
 from shardlift.hosts.protocol import CompletedCommand, HostUnreachableError
 from shardlift.hosts.ssh.commands import SshHost
@@ -95,13 +95,15 @@ class Docker:
         if missing := sorted(set(_REQUIRED_VARIABLE.findall(result.stderr))):
             raise DriverError(
                 f"{problem}: a required variable is not set: {', '.join(missing)}",
-                remedy=advise_variables(missing, self.project),
+                remedy=advise_setting_variables(missing, self.project),
             )
         for value in self.project.variables.values():
             if len(value) >= SECRET_LENGTH_MIN:
                 result = replace(result, stderr=result.stderr.replace(value, "***"))
         if missing := sorted(set(_UNSET_VARIABLE.findall(result.stderr))):
-            raise build_command_error(problem, result, f"fix the cause. {advise_variables(missing, self.project)}")
+            raise build_command_error(
+                problem, result, f"fix the cause. {advise_setting_variables(missing, self.project)}"
+            )
         raise build_command_error(problem, result)
 
     async def run_with_model(self, name: str, model: Mapping[str, Any], *arguments: str, action: str) -> None:

@@ -8,10 +8,15 @@ from collections.abc import Collection
 from shardlift.hosts.compose.container import HOLD_MESSAGE, Container
 from shardlift.hosts.compose.definitions import unescape_dollars
 from shardlift.hosts.compose.findings import make_blocker
-from shardlift.hosts.compose.pending_edits import advise_pending_edit
+from shardlift.hosts.compose.pending_edits import advise_resolving_pending_edit
 from shardlift.hosts.compose.project import Sources
 from shardlift.hosts.compose.services import Services
-from shardlift.hosts.compose.variables import advise_variables, list_missing_variables, list_references, parse_env_file
+from shardlift.hosts.compose.variables import (
+    advise_setting_variables,
+    list_missing_variables,
+    list_references,
+    parse_env_file,
+)
 from shardlift.model import Finding
 from shardlift.text.formatting import format_names
 from shardlift.text.remedy import advise
@@ -37,7 +42,7 @@ async def check_drift(services: Services, sources: Sources, container: Container
     if missing := list_missing_variables(used, sources.env_files.values(), docker.project):
         remedy = advise(
             "{}. If you have edited the service instead, {}",
-            *(advise_variables(missing, docker.project), advise_pending_edit(service)),
+            *(advise_setting_variables(missing, docker.project), advise_resolving_pending_edit(service)),
         )
         return make_blocker(
             service, _DRIFT_REASON, f"it uses variables that no file sets: {', '.join(missing)}", remedy
@@ -48,7 +53,7 @@ async def check_drift(services: Services, sources: Sources, container: Container
     elif await docker.find_image(container.image) != container.image_id:
         evidence += f", because {container.image} now refers to a different image"
     shell = ". If a value comes from your shell, repeat `cluster adopt` with --compose-env NAME"
-    return make_blocker(service, _DRIFT_REASON, evidence, advise_pending_edit(service) + shell)
+    return make_blocker(service, _DRIFT_REASON, evidence, advise_resolving_pending_edit(service) + shell)
 
 
 def _has_changed(resolved: str | None, actual: str | None) -> bool:
@@ -88,12 +93,16 @@ async def _check_injected_files(services: Services, sources: Sources, container:
             if variable := source.get("environment"):
                 if missing := list_missing_variables([variable], sources.env_files.values(), project):
                     evidence = f"{path} needs variables that no file sets: {', '.join(missing)}"
-                    return make_blocker(service, _DRIFT_REASON, evidence, advise_variables(missing, project))
+                    return make_blocker(service, _DRIFT_REASON, evidence, advise_setting_variables(missing, project))
             elif content := source.get("content"):
                 actual = await services.read_file(container, path) or b""
                 if not actual.startswith(unescape_dollars(content).encode()):  # an entrypoint can append to it
                     used = list_references([file.resolve(kind, name) for file in sources.files])
                     missing = list_missing_variables(used, sources.env_files.values(), project)
-                    remedy = advise_variables(missing, project) if missing else advise_pending_edit(service)
+                    remedy = (
+                        advise_setting_variables(missing, project)
+                        if missing
+                        else advise_resolving_pending_edit(service)
+                    )
                     return make_blocker(service, _DRIFT_REASON, f"a new container would get a different {path}", remedy)
     return None

@@ -19,7 +19,7 @@ from shardlift.hosts.compose.pending_edits import PendingEditError
 from shardlift.hosts.compose.sandbox import NodeCopy
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import SettingsChange, remove_bootstrap_variables
-from shardlift.hosts.compose.sidecars import finish_sidecars, reattach_sidecars
+from shardlift.hosts.compose.sidecars import finish_reattaching_sidecars, reattach_sidecars
 from shardlift.hosts.compose.startup_settings import read_container_settings
 from shardlift.hosts.compose.state import ServicePlan, Upgrade
 from shardlift.hosts.configuration.moved_settings import plan_bootstrap_removal
@@ -196,7 +196,7 @@ class ComposeDriver(ComposeInspection, RevertDriver):
     async def switch_image(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
         services = self._services
         spec = self._get_compose_node(node)
-        helper = services.make_helper(spec, await services.put_on_hold(spec))
+        helper = services.make_helper(spec, await services.replace_with_placeholder(spec))
         if fresh_data:
             await self._remove_bootstrap_setting(node)
             await helper.run_operation("empty", key)
@@ -269,7 +269,7 @@ class ComposeDriver(ComposeInspection, RevertDriver):
                 await finalize_files(services)
             if is_upgraded or not switched:
                 await dashboards.start_dashboards(services, timeout_s)
-            await finish_sidecars(services)
+            await finish_reattaching_sidecars(services)
             if upgrade is not None and (is_upgraded or state.returned):
                 await verification.verify_result(services, upgrade.plans)
 
@@ -288,13 +288,13 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         """Restore the old image, unless the new version has already written the node's metadata."""
         services = self._services
         spec = self._get_compose_node(node)
-        upgrade = await self._require_upgrade(key)
+        upgrade = await self._require_upgrade_record(key)
         await self.stop(node, timeout_s=_REVERT_STOP_S)
         helper = await services.open_helper(spec)
         before = upgrade.fingerprints.get(spec.service)
         if spec.service in upgrade.switched and before != await helper.run_operation("fingerprint", key):
             raise CannotRevertError("the new version has already upgraded its data")
-        helper = services.make_helper(spec, await services.put_on_hold(spec))
+        helper = services.make_helper(spec, await services.replace_with_placeholder(spec))
         await helper.run_operation("restore", key)
         await switch_to_old_image(services, spec.service)
         await self.start(node)
@@ -305,7 +305,7 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         del image
         services = self._services
         service = self._get_compose_node(node).service
-        plan = (await self._require_upgrade(upgrade)).nodes[service]
+        plan = (await self._require_upgrade_record(upgrade)).nodes[service]
         await services.pull_helper_image()
         await services.images.require_old_image(plan.old_image, plan.old_image_id)
         await services.project.rewrite(apply=plan.edits, dry_run=True)
@@ -316,7 +316,7 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         del image
         services = self._services
         spec = self._get_compose_node(node)
-        helper = services.make_helper(spec, await services.put_on_hold(spec))
+        helper = services.make_helper(spec, await services.replace_with_placeholder(spec))
         async with services.state.update() as state:
             state.incomplete.add(spec.service)
         await helper.run_operation("restore", upgrade)
@@ -367,7 +367,7 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         with suppress(PendingEditError):
             await reattach_sidecars(self._services)
 
-    async def _require_upgrade(self, key: str) -> Upgrade:
+    async def _require_upgrade_record(self, key: str) -> Upgrade:
         upgrade = (await self._services.state.read()).upgrade
         if upgrade is None or upgrade.key != key:
             raise CannotRevertError(

@@ -106,7 +106,7 @@ def _measure_indent(lines: Sequence[str]) -> int:
     return len(first) - len(first.lstrip(" "))
 
 
-def _qualify_lines(lines: Sequence[str]) -> list[tuple[str, ...]]:
+def _prefix_lines_with_parent_keys(lines: Sequence[str]) -> list[tuple[str, ...]]:
     """Prefix each line with the keys that enclose it, so that equal lines of different services never match."""
     parents: dict[int, str] = {}
     qualified = []
@@ -123,7 +123,9 @@ def _qualify_lines(lines: Sequence[str]) -> list[tuple[str, ...]]:
 
 
 def _find_matching_blocks(first: Sequence[str], second: Sequence[str]) -> Sequence[tuple[int, int, int]]:
-    return SequenceMatcher(None, _qualify_lines(first), _qualify_lines(second), autojunk=False).get_matching_blocks()
+    return SequenceMatcher(
+        None, _prefix_lines_with_parent_keys(first), _prefix_lines_with_parent_keys(second), autojunk=False
+    ).get_matching_blocks()
 
 
 def _find_hunks(before: list[str], after: list[str]) -> Iterator[tuple[int, int, list[str]]]:

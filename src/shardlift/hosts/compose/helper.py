@@ -56,7 +56,7 @@ class HelperContainer(NodeAgent):
         """List the manifest and blobs of an image as Docker exports it, without storing the archive."""
         return AgentResponse(await self._run_pipeline(_SAVE_IMAGE, ("save", image_id), "list-image", "none"))
 
-    async def list_stored_image(self, key: str, digest: str) -> AgentResponse:
+    async def list_stored_image_contents(self, key: str, digest: str) -> AgentResponse:
         """List the manifest and blobs of the image archive in the rollback data."""
         return await self.run_verb("list-stored-image", key, digest, timeout_s=LONG_TIMEOUT_S)
 

@@ -78,7 +78,7 @@ async def switch_to_old_image(services: Services, service: str) -> None:
             _get_upgrade(state).fingerprints.pop(service, None)
 
 
-async def require_undoable(services: Services, upgrade: Upgrade) -> None:
+async def require_revertible_edits(services: Services, upgrade: Upgrade) -> None:
     """Raise DriverError if the user has edited a line that a rollback must restore."""
     final = upgrade.final.edits if upgrade.is_final else ()
     pins = _list_pins(upgrade)

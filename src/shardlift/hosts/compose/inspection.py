@@ -122,7 +122,7 @@ class ComposeInspection(Hosts):
                 with track_activity(node.name, "checking its container and the Compose files"):
                     reports[node.name] = await self._inspect_node(sources, node)
             if image is not None and (upgrade := await self._plan_upgrade(image)) is not None:
-                shared += [item async for item in checks.check_writable(self._services, sources, upgrade)]
+                shared += [item async for item in checks.check_files_editable(self._services, sources, upgrade)]
                 for service in upgrade.dashboards:
                     dashboards_findings = checks.check_dashboards(self._services, sources, service, image.version)
                     shared += [item async for item in dashboards_findings]

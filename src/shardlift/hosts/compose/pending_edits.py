@@ -81,11 +81,11 @@ class PendingEdits:
         if is_own_placeholder or await self._project.needs_recreation(service):
             raise PendingEditError(
                 f"the service {service} was edited during the task: {format_names(edited)}",
-                remedy=advise("{}; then try again", advise_pending_edit(service)),
+                remedy=advise("{}; then try again", advise_resolving_pending_edit(service)),
             )
         await self.record(model, [service])
 
 
-def advise_pending_edit(service: str) -> str:
+def advise_resolving_pending_edit(service: str) -> str:
     up = command("docker compose up -d --no-deps --force-recreate {}", service)
     return advise("undo the edit, or apply it with `{}`", up)

@@ -20,7 +20,7 @@ from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.hosts.ssh.rehearsal import run_upgrade_rehearsal
 from shardlift.model import Image, Rehearsal
 from shardlift.model.access import ComposeNode
-from shardlift.releases.node_storage import limit_caches
+from shardlift.releases.node_storage import build_sandbox_cache_overrides
 
 _START_TIMEOUT_S = 240
 _IDLE_S = 120
@@ -107,7 +107,9 @@ class ComposeRehearsal:
             filled = await copy.populate_volumes(
                 metadata=metadata, key=key or "-", below=key and f"/shardlift-kept-{key}/tree"
             )
-            environment = _build_isolation_settings(settings) | limit_caches(settings, _list_roles(settings, variables))
+            environment = _build_isolation_settings(settings) | build_sandbox_cache_overrides(
+                settings, _list_roles(settings, variables)
+            )
             heap_mib = int(filled.get_value("heap_mib"))
             launch = LaunchSpec(model, image, self.node.port, heap_mib, _START_TIMEOUT_S, environment, files)
             started_s = get_loop_time()

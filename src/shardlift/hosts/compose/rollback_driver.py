@@ -11,7 +11,7 @@ from shardlift.hosts.agent.rollback_driver import make_rollback_key
 from shardlift.hosts.compose.driver import ComposeDriver
 from shardlift.hosts.compose.helper import HelperContainer
 from shardlift.hosts.compose.image_archive import find_archive_defect, require_complete_archive
-from shardlift.hosts.compose.image_switch import require_undoable, switch_to_old_image
+from shardlift.hosts.compose.image_switch import require_revertible_edits, switch_to_old_image
 from shardlift.hosts.compose.rehearsal import ComposeRehearsal
 from shardlift.hosts.compose.state import ProjectState
 from shardlift.hosts.compose.verification import verify_dashboards, verify_node_recovery
@@ -67,21 +67,23 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
             image_id = helper.container.image_id
             if image_id not in (await services.state.read()).archives:
                 digest = await helper.save_image(data_key, image_id)
-                require_complete_archive(helper.container.image, await helper.list_stored_image(data_key, digest))
+                require_complete_archive(
+                    helper.container.image, await helper.list_stored_image_contents(data_key, digest)
+                )
                 async with services.state.update() as state:
                     state.archives[image_id] = service, digest
 
     async def save_rollback_data(self, node: Node, *, key: str) -> int:
         spec = self._get_compose_node(node)
-        helper = self._services.make_helper(spec, await self._services.put_on_hold(spec))
+        helper = self._services.make_helper(spec, await self._services.replace_with_placeholder(spec))
         return int(
             (await helper.run_verb("keep", make_rollback_key(key, node), "data", timeout_s=3600)).get_value("bytes")
         )
 
     async def verify_rollback_data(self, node: Node, *, key: str) -> Version | None:
         await (await self._open_helper(node)).run_operation("verify", make_rollback_key(key, node))
-        upgrade = await self._require_upgrade(key)
-        await require_undoable(self._services, upgrade)
+        upgrade = await self._require_upgrade_record(key)
+        await require_revertible_edits(self._services, upgrade)
         spec = self._get_compose_node(node)
         state = await self._services.state.read()
         await verify_node_recovery(self._services, spec.service)
@@ -93,7 +95,7 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
     async def rehearse_rollback(self, node: Node, *, key: str) -> Rehearsal:
         services = self._services
         spec = self._get_compose_node(node)
-        plan = (await self._require_upgrade(key)).nodes[spec.service]
+        plan = (await self._require_upgrade_record(key)).nodes[spec.service]
         engine = str(self._get_release(node).engine)
         async with services.planning:
             with track_activity(node.name, "rehearsing the rollback"):
@@ -115,10 +117,10 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
         services = self._services
         spec = self._get_compose_node(node)
         state = await services.state.read()
-        upgrade = await self._require_upgrade(key)
+        upgrade = await self._require_upgrade_record(key)
         if state.returned.get(spec.service) == attempt and spec.service not in state.incomplete:
             return
-        helper = services.make_helper(spec, await services.put_on_hold(spec))
+        helper = services.make_helper(spec, await services.replace_with_placeholder(spec))
         await self._load_old_image(state, spec.service)
         async with services.state.update() as state:
             state.incomplete.add(spec.service)
@@ -175,7 +177,7 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
             helper = await self._open_helper(node)
             data_key = state.kept[owner]
             # Earlier releases stored archives without layers. Loading one would create an image that cannot start.
-            if find_archive_defect(await helper.list_stored_image(data_key, digest)):
+            if find_archive_defect(await helper.list_stored_image_contents(data_key, digest)):
                 await helper.run_operation(
                     "verify-image", data_key, digest
                 )  # reports an archive that was damaged later

@@ -15,7 +15,7 @@ from typing import Any
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.node import AgentResponse, require_success
 from shardlift.hosts.agent.systemd import build_tar_archive
-from shardlift.hosts.compose.container import Container, is_below
+from shardlift.hosts.compose.container import Container, is_within_directory
 from shardlift.hosts.compose.helper import build_agent_command
 from shardlift.hosts.compose.project import Model
 from shardlift.hosts.compose.services import Services
@@ -157,7 +157,7 @@ class NodeCopy:
             mounts.append({"type": "tmpfs", "target": logs, "tmpfs": {"mode": 0o1777}})
         replaced = {*volume_paths.values(), logs, *(f"{node.config}/{file}" for file in launch.files)}
         for mount in container.mounts:
-            copied = "config" in volume_paths and is_below(mount.target, node.config)
+            copied = "config" in volume_paths and is_within_directory(mount.target, node.config)
             if mount.kind != "tmpfs" and mount.target not in replaced and not copied:
                 volumes |= {mount.source: {"external": True}} if mount.kind == "volume" else {}
                 source = _escape_dollars(mount.source)

@@ -30,11 +30,11 @@ class ServiceEditor:
 
         A value of None unsets a variable, even if it is inherited from a YAML anchor, an `env_file` or another file.
         """
-        file = self._ensure_own_block(block, name)
+        file = self._ensure_unshared_block(block, name)
         self._record_edit(file, file.set_value(("services", self._service, block, name), value))
 
     def remove_variable(self, name: str) -> None:
-        file = self._ensure_own_block("environment", name)
+        file = self._ensure_unshared_block("environment", name)
         self._record_edit(file, file.remove(("services", self._service, "environment", name)))
 
     def rename_variable(self, name: str, new_name: str, value: str) -> None:
@@ -43,7 +43,7 @@ class ServiceEditor:
         The value is copied without interpolation, because it may refer to other variables. `value` is the resolved
         value, which is used only if the Compose file does not contain one.
         """
-        file = self._ensure_own_block("environment", name)
+        file = self._ensure_unshared_block("environment", name)
         path = ("services", self._service, "environment", name)
         if text := file.rename(path, new_name):
             self._record_edit(file, text)
@@ -51,9 +51,9 @@ class ServiceEditor:
             self.set_entry("environment", new_name, file.resolve(*path) or value)
             self.remove_variable(name)
 
-    def _ensure_own_block(self, block: str, name: str) -> ComposeFile:
+    def _ensure_unshared_block(self, block: str, name: str) -> ComposeFile:
         file = find_defining_file(list(self._files.values()), self._service, block, name)
-        self._record_edit(file, file.ensure_own_block(self._service, block))
+        self._record_edit(file, file.ensure_unshared_block(self._service, block))
         return self._files[file.name]
 
     def _record_edit(self, file: ComposeFile, text: str) -> None:

@@ -103,7 +103,7 @@ class Services:
         await self.project.recreate(service, *(["--force-recreate"] if force else []), start=True)
         await self.pending_edits.discard_definition(service)
 
-    async def put_on_hold(self, node: ComposeNode) -> Container:
+    async def replace_with_placeholder(self, node: ComposeNode) -> Container:
         """Replace a stopped node's container with a placeholder and return it.
 
         Raises DriverError if the node is running.
@@ -132,7 +132,7 @@ class Services:
         await self.pending_edits.record_placeholder(service, placeholder.id)
         return placeholder
 
-    async def release_hold(self, service: str) -> bool:
+    async def remove_placeholder_from_files(self, service: str) -> bool:
         """Remove the service's placeholder from the Compose files, and return whether there was one."""
         released = False
         async with self.editing:
@@ -157,7 +157,7 @@ class Services:
                 await self.stop(service, 0)
             if service in state.data_sources:
                 await self.pending_edits.require_no_edits(service)
-            released = await self.release_hold(service)
+            released = await self.remove_placeholder_from_files(service)
             if released or container is None or container.is_placeholder or service in state.data_sources:
                 container = await self._recreate_and_verify(node, state)
             await self._start_container(container)
@@ -198,7 +198,7 @@ class Services:
                 expected = plan.new_image if switched else plan.old_image
                 problem = f"it would run {container.image}", f"set its image to {expected}"
         if problem is not None and not container.is_active:
-            await self.put_on_hold(node)
+            await self.replace_with_placeholder(node)
             raise DriverError(
                 f"Shardlift will not start {service}: {problem[0]}", remedy=f"{problem[1]}, then try again"
             )

@@ -50,7 +50,7 @@ async def stop_service(docker: Docker, service: str, timeout_s: float) -> StopRe
         wrapped = {
             container_id: pids
             for container_id in active
-            if timeout_s and (pids := await _find_wrapped_engines(docker, container_id))
+            if timeout_s and (pids := await _find_shell_started_engine_pids(docker, container_id))
         }
     if not active:
         return StopResult(already_done=True, killed=False, took_s=get_loop_time() - started_s)
@@ -64,12 +64,12 @@ async def stop_service(docker: Docker, service: str, timeout_s: float) -> StopRe
     return StopResult(already_done=False, killed=_KILLED in map(int, codes.split()), took_s=get_loop_time() - started_s)
 
 
-async def _find_wrapped_engines(docker: Docker, container: str) -> list[str]:
+async def _find_shell_started_engine_pids(docker: Docker, container: str) -> list[str]:
     result = await docker.run_unchecked(("docker", "exec", container, "bash", "-c", _LIST_PROCESSES))
-    return select_wrapped_engines(result.stdout.decode(errors="replace"))
+    return parse_shell_started_engine_pids(result.stdout.decode(errors="replace"))
 
 
-def select_wrapped_engines(listing: str) -> list[str]:
+def parse_shell_started_engine_pids(listing: str) -> list[str]:
     """Return the PIDs of the engine processes that were started by a shell.
 
     A server process that runs under Elasticsearch's launcher is excluded, because the launcher stops it.

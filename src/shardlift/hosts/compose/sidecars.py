@@ -11,7 +11,7 @@ import re
 from collections.abc import AsyncIterator, Sequence
 
 from shardlift.errors import DriverError
-from shardlift.hosts.compose.container import Container, is_below, list_sidecars
+from shardlift.hosts.compose.container import Container, is_within_directory, list_sidecars
 from shardlift.hosts.compose.drift import check_drift
 from shardlift.hosts.compose.findings import make_blocker, make_warning
 from shardlift.hosts.compose.last_start import explain_container_exit
@@ -65,7 +65,7 @@ async def _list_container_only_files(services: Services, container: Container) -
     changed = set(re.findall(r"(?m)^[AC] (.*)$", output.decode(errors="replace")))
     files = sorted(changed - set(map(posixpath.dirname, changed)))
     ignored = (*_TEMPORARY, *(mount.target for mount in container.mounts))
-    return [path for path in files if not any(is_below(path, directory) for directory in ignored)]
+    return [path for path in files if not any(is_within_directory(path, directory) for directory in ignored)]
 
 
 async def reattach_sidecars(services: Services) -> list[str]:
@@ -97,7 +97,7 @@ async def _reattach_sidecar(services: Services, service: str, parents: Sequence[
             await services.docker.run("docker", "restart", container.id, action=f"restart {service}")
 
 
-async def finish_sidecars(services: Services) -> None:
+async def finish_reattaching_sidecars(services: Services) -> None:
     """Reattach the sidecars a final time, in case one exited because its node was not ready yet."""
     for service in await reattach_sidecars(services):
         container = await services.require_container(service)

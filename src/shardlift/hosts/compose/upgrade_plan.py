@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.container import Container
-from shardlift.hosts.compose.dashboards import is_known_dashboards, list_dashboards
+from shardlift.hosts.compose.dashboards import is_known_dashboards_service, list_dashboards
 from shardlift.hosts.compose.image_edits import ImageChange, plan_image_change, require_isolated_edit
 from shardlift.hosts.compose.project import Sources, find_defining_file
 from shardlift.hosts.compose.services import Services
@@ -52,7 +52,7 @@ async def plan_upgrade(services: Services, nodes: Nodes, target: Image, key: str
         try:
             change = plan_image_change(sources, service, str(oldest.version), version)
         except DriverError as error:
-            if is_known_dashboards(service, sources.services[service]):
+            if is_known_dashboards_service(service, sources.services[service]):
                 skipped[service] = error.message, str(error.remedy)
             continue
         existing, image = await services.find_container(service), sources.services[service].get("image", "")

@@ -48,7 +48,7 @@ def list_missing_variables(names: Iterable[str], env_files: Iterable[str], proje
     return sorted(missing)
 
 
-def advise_variables(names: Collection[str], project: ComposeProject) -> str:
+def advise_setting_variables(names: Collection[str], project: ComposeProject) -> str:
     """Return advice on how to provide missing variables.
 
     The suggested options include the stored variables, because adopting the project again replaces them.

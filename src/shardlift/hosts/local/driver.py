@@ -347,7 +347,7 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
 
     def _select_java(self, image: jvm.NeedsJava, user: NodeUser) -> jvm.Jvm:
         chosen = jvm.select_jvm(image, jvm.discover_jvms(self._settings))
-        return jvm.ensure_accessible(chosen, user, self._state_dir / "jvms")
+        return jvm.ensure_jvm_accessible(chosen, user, self._state_dir / "jvms")
 
     async def _apply_change(self, verb: str, key: str, node: Node, *words: str) -> bool:
         """Run an agent subcommand, and return whether it changed anything."""

@@ -148,7 +148,7 @@ def explain_missing_jvm(image: NeedsJava, jvms: Sequence[Jvm]) -> str | None:
     return None
 
 
-def ensure_accessible(jvm: Jvm, user: NodeUser, jvms_path: Path) -> Jvm:
+def ensure_jvm_accessible(jvm: Jvm, user: NodeUser, jvms_path: Path) -> Jvm:
     """Return the JVM at a path that the user can access, copying it to `jvms_path` once if necessary."""
     if user.find_inaccessible_path(jvm.home / "bin" / "java") is None:
         return jvm

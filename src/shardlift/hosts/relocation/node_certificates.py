@@ -81,7 +81,7 @@ def get_certificate_files(settings: SettingsFile) -> dict[str, str]:
     return files
 
 
-def list_identity_files(settings: SettingsFile) -> tuple[str, ...]:
+def list_certificate_and_key_files(settings: SettingsFile) -> tuple[str, ...]:
     """Return the node's certificate and key files. A new host may provide its own files at these paths."""
     return tuple(
         path for name, setting in settings.settings.items() if _OWN_FILE.fullmatch(name) for path in setting.words
@@ -93,14 +93,18 @@ def check_node_certificates(
 ) -> Iterator[Finding]:
     """Yield findings for certificates that peers would reject or that cannot be verified yet, without duplicates."""
     seen = set[tuple[str, str]]()
-    findings = [finding for layer in served for finding in _check_layer(quote_name(node), host, layer, peers, now)]
+    findings = [
+        finding for layer in served for finding in _check_tls_certificate(quote_name(node), host, layer, peers, now)
+    ]
     for finding in sorted(findings, key=lambda item: item.severity):  # blocking findings first
         if (finding.reason, finding.remedy) not in seen:
             seen.add((finding.reason, finding.remedy))
             yield finding
 
 
-def _check_layer(node: str, host: str, served: LayerCertificate, peers: TlsPeers, now: datetime) -> Iterator[Finding]:
+def _check_tls_certificate(
+    node: str, host: str, served: LayerCertificate, peers: TlsPeers, now: datetime
+) -> Iterator[Finding]:
     path = served.path
     old = served.old
     new = served.new

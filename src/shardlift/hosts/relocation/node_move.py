@@ -32,7 +32,7 @@ from shardlift.hosts.relocation.node_certificates import (
     check_node_certificates,
     decode_certificate,
     get_certificate_files,
-    list_identity_files,
+    list_certificate_and_key_files,
 )
 from shardlift.hosts.relocation.spare_host_checks import (
     build_spare_host_queries,
@@ -236,7 +236,7 @@ class NodeMove:
                     await asyncio.to_thread(sanitize_archive, downloaded, sanitized, replaced)
                     await hosts.upload_file(moved, (package, version, file), sanitized)
         config = next(row[1] for row in facts if row[0] == "config")
-        key_files = (PurePosixPath(config, file) for file in list_identity_files(self.settings))
+        key_files = (PurePosixPath(config, file) for file in list_certificate_and_key_files(self.settings))
         rows += [
             ("own", str(key_file.relative_to(config)))
             for key_file in key_files

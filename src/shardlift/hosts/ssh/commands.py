@@ -108,7 +108,7 @@ class _SudoPassword:
                         remedy=advise("correct it, or use sudo without a password: {}", _SUDOERS),
                     )
                     raise self._error
-                await host.require_intact_input(self._password)
+                await host.require_sudo_preserves_stdin(self._password)
                 self._accepted.add(host.name)
         return self._password
 
@@ -171,7 +171,7 @@ class SshHost:
             raise DriverError(f"sudo on {self.name} refuses a command: {match[0]}", remedy=_SUDOERS)
         return result
 
-    async def require_intact_input(self, password: str) -> None:
+    async def require_sudo_preserves_stdin(self, password: str) -> None:
         """Raise DriverError if sudo consumes the input that follows a valid password, as early sudo-rs releases do."""
         argv = ("sh", "-c", '"$@" && tail -n 1', "sh", *_SUDO, *_READ_PASSWORD, "-v")
         result = await self._execute(argv, f"{password}\ninput\n".encode())

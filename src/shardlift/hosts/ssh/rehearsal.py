@@ -16,7 +16,7 @@ from shardlift.hosts.agent.systemd import HostAgent
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
 from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.model import Image, Rehearsal
-from shardlift.releases.node_storage import limit_caches
+from shardlift.releases.node_storage import build_sandbox_cache_overrides
 
 
 class Rehearser(Protocol):
@@ -55,7 +55,9 @@ class UnitRehearser:
             return None
         settings = {name: ",".join(setting.words) for name, setting in parsed.settings.items()}
         configured = settings.get("node.roles", "")
-        return limit_caches(settings, self.roles if "${" in configured else configured.replace(",", " ").split())
+        return build_sandbox_cache_overrides(
+            settings, self.roles if "${" in configured else configured.replace(",", " ").split()
+        )
 
 
 async def run_upgrade_rehearsal(
@@ -92,7 +94,7 @@ async def run_upgrade_rehearsal(
     return result
 
 
-async def rehearse_saved_release(rehearser: UnitRehearser, unit: str, key: str) -> Rehearsal:
+async def rehearse_from_rollback_data(rehearser: UnitRehearser, unit: str, key: str) -> Rehearsal:
     """Test-start a copy of the node from its rollback data.
 
     A failure is reported as inconclusive if the sandbox itself could be the cause. To find out, the installed version

@@ -12,7 +12,7 @@ from shardlift.hosts.agent.node import AgentResponse
 from shardlift.hosts.agent.programs import MissingProgramsError
 from shardlift.hosts.agent.systemd import HostAgent, build_tar_archive
 from shardlift.hosts.protocol import Sandbox
-from shardlift.hosts.sandbox_protocol import exchange_requests, select_query_settings
+from shardlift.hosts.sandbox_protocol import select_query_settings, send_sandbox_requests
 from shardlift.model import Image
 from shardlift.model.comparison import Reply, Request, SandboxCapacity
 from shardlift.model.host_programs import Purpose
@@ -83,7 +83,7 @@ class UnitSandbox(Sandbox):
         async def send_batch(sent: bytes, timeout_s: float) -> bytes:
             return await self._agent.run_sandbox_verb("ask", self._key, str(each_s), stdin=sent, timeout_s=timeout_s)
 
-        return await exchange_requests(self._agent.host.name, requests, each_s, send_batch)
+        return await send_sandbox_requests(self._agent.host.name, requests, each_s, send_batch)
 
     async def remove(self, *, cleanup: bool) -> None:
         await (

@@ -26,7 +26,7 @@ from shardlift.errors import DriverError
 from shardlift.hosts.protocol import CompletedCommand, HostUnreachableError
 from shardlift.hosts.ssh.ssh_config import convert_for_asyncssh
 from shardlift.system.deadlines import active_timeout
-from shardlift.system.pausing import create_ungated_context
+from shardlift.system.pausing import create_unpausable_context
 from shardlift.text.quoting import command
 from shardlift.text.remedy import advise
 
@@ -157,7 +157,7 @@ class Connections:
         task = self._opened.get(dest)
         if not self._closed and (task is None or (task.done() and not _has_open_connection(task))):
             # The connection is shared, and must send its keepalives while this caller is paused.
-            task = self._opened[dest] = asyncio.create_task(self._open(dest), context=create_ungated_context())
+            task = self._opened[dest] = asyncio.create_task(self._open(dest), context=create_unpausable_context())
         if task is not None:
             await asyncio.wait((task,))
         if task is None or task.cancelled():

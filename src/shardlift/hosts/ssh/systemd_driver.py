@@ -33,7 +33,7 @@ from shardlift.hosts.protocol import (
     Sandbox,
 )
 from shardlift.hosts.relocation.transport_certificates import list_transport_certificates
-from shardlift.hosts.ssh.rehearsal import UnitRehearser, rehearse_saved_release, run_upgrade_rehearsal
+from shardlift.hosts.ssh.rehearsal import UnitRehearser, rehearse_from_rollback_data, run_upgrade_rehearsal
 from shardlift.hosts.ssh.sandbox import UnitSandbox
 from shardlift.hosts.ssh.startup_settings import read_unit_settings
 from shardlift.images.archive import compute_file_sha256, is_gzip
@@ -522,7 +522,7 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         async with self._host_locks[node.address]:
             try:
                 with track_activity(node.name, "rehearsing the rollback"):
-                    return await rehearse_saved_release(
+                    return await rehearse_from_rollback_data(
                         self.make_rehearser(node), self.get_unit(node), make_rollback_key(key, node)
                     )
             finally:

@@ -68,15 +68,15 @@ class BlockedCopies:
             return
         if decider is None:
             self._detailed[held] += 1
-            by_node = self._collect_objections(copy)
+            by_node = self._collect_negative_decisions(copy)
             decider = self._known[key] = _choose_main_decider(by_node)
-            self._entries.setdefault((index, place.name, decider, held), _Entry(_summarize_objections(by_node)))
+            self._entries.setdefault((index, place.name, decider, held), _Entry(_summarize_negative_decisions(by_node)))
         entry = self._entries[index, place.name, decider, held]
         entry.copies += 1
         if len(entry.shards) < _SHARDS_MAX:
             entry.shards.append(copy.group.shard)
 
-    def _collect_objections(self, copy: AllocationCopy) -> list[tuple[Decision, ...]]:
+    def _collect_negative_decisions(self, copy: AllocationCopy) -> list[tuple[Decision, ...]]:
         """Return the allocation decisions that reject the shard copy, grouped by candidate node.
 
         Only nodes that accept shards are candidates.
@@ -109,7 +109,7 @@ def _choose_main_decider(by_node: list[tuple[Decision, ...]]) -> str:
     return max(overall, key=rank_decider, default="no_node")
 
 
-def _summarize_objections(by_node: list[tuple[Decision, ...]]) -> tuple[Decision, ...]:
+def _summarize_negative_decisions(by_node: list[tuple[Decision, ...]]) -> tuple[Decision, ...]:
     """Return one example NO decision per allocation decider, with the number of nodes that it rejects."""
     by_decider: dict[str, list[Decision]] = defaultdict(list)
     for decisions in by_node:

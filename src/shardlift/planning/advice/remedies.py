@@ -108,7 +108,7 @@ def _find_excluding_filters(rule_input: RuleInput, filters: tuple[AllocationFilt
                 if allocation_filter.kind == "include"
                 else AllocationFilter(allocation_filter.scope, allocation_filter.kind, ((key, foreign),))
             )
-            if foreign and any(tested.find_objection(node) for node in nodes):
+            if foreign and any(tested.find_mismatch_reason(node) for node in nodes):
                 excluding[f"{allocation_filter.scope}.routing.allocation.{allocation_filter.kind}.{key}"] = values
     return excluding
 

@@ -48,7 +48,7 @@ def data_role(_state: AllocationState, constraints: Constraints, place: Allocati
 def filter(_state: AllocationState, constraints: Constraints, place: AllocationNode) -> Objection:  # noqa: A001 - the engine's name
     """Apply the cluster's `require`, `include` and `exclude` filters, then the index's."""
     for allocation_filter in constraints.filters:
-        objection = allocation_filter.find_objection(place)
+        objection = allocation_filter.find_mismatch_reason(place)
         if objection is not None:
             return objection
     return None

@@ -121,7 +121,7 @@ def _has_surplus_replicas(selector: NodeSelector, copy: AllocationCopy) -> bool:
     if bounds is None:
         return False
     low, high = bounds
-    nodes = selector.count_open_nodes(copy.group.index.constraints)
+    nodes = selector.count_nodes_accepting_shards(copy.group.index.constraints)
     replicas = max(low, nodes - 1 if high is None else min(high, nodes - 1))
     return sum(other.place is not None for other in copy.group.copies) > replicas + 1
 

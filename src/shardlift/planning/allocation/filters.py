@@ -38,7 +38,7 @@ class AllocationFilter:
     kind: str
     terms: tuple[tuple[str, tuple[str, ...]], ...]
 
-    def find_objection(self, node: FilterableNode) -> str | None:
+    def find_mismatch_reason(self, node: FilterableNode) -> str | None:
         hits = [is_filter_match(node, key, values, self.kind) for key, values in self.terms]
         allowed = all(hits) if self.kind == "require" else any(hits) is (self.kind == "include")
         if allowed:

@@ -56,7 +56,7 @@ class _Pool:
         self.room = 0
         self.sample = places[0]
 
-    def park_node(self, entry: _Entry) -> None:
+    def mark_nearly_full(self, entry: _Entry) -> None:
         self.parked.append(entry)
         self.room = max(self.room, _get_free_bytes(entry[3]))
 
@@ -110,7 +110,9 @@ class NodeSelector:
                 return None
         high = self.get_max_version_rank(copy)
         target = self._state.target_rank
-        return self._select_up_to_rank(high, copy) or (self._select_up_to_rank(target, copy) if high < target else None)
+        return self._select_node_up_to_version_rank(high, copy) or (
+            self._select_node_up_to_version_rank(target, copy) if high < target else None
+        )
 
     def get_max_version_rank(self, copy: AllocationCopy) -> int:
         """Return the rank of the newest version that is safe for the copy.
@@ -127,7 +129,7 @@ class NodeSelector:
             default=target,
         )
 
-    def _select_up_to_rank(self, high: int, copy: AllocationCopy) -> AllocationNode | None:
+    def _select_node_up_to_version_rank(self, high: int, copy: AllocationCopy) -> AllocationNode | None:
         state = self._state
         index = copy.group.index
         deciders = self._deciders.get(index)
@@ -162,13 +164,13 @@ class NodeSelector:
                 break
             attempts -= 1
             if common and node.max_bytes is not None and _get_free_bytes(node) < copy.size_bytes:
-                pool.park_node(heappop(heap))
+                pool.mark_nearly_full(heappop(heap))
             else:
                 rejected.append(heappop(heap))
         if selected is None and best is None:
             self._misses += len(rejected)
             if copy.size_bytes <= pool.room:
-                selected = self._find_parked_node(pool, copy, deciders)
+                selected = self._find_nearly_full_node(pool, copy, deciders)
         for entry in rejected:
             heappush(heap, entry)
         return selected
@@ -185,7 +187,7 @@ class NodeSelector:
                 return node
         return None
 
-    def _find_parked_node(
+    def _find_nearly_full_node(
         self, pool: _Pool, copy: AllocationCopy, deciders: tuple[Decider, ...]
     ) -> AllocationNode | None:
         """Return the first nearly full node that accepts the copy."""
@@ -289,7 +291,7 @@ class NodeSelector:
                 return False
         return True
 
-    def count_open_nodes(self, constraints: Constraints) -> int:
+    def count_nodes_accepting_shards(self, constraints: Constraints) -> int:
         """Return the number of nodes that satisfy the index constraints and are open to allocation."""
         candidates = self._get_candidates(constraints)
         if candidates.open is None:

@@ -177,7 +177,7 @@ class _RestartSimulation:
             for constraints in {copy.group.index.constraints for copy in replicas}
         }
         for copy in replicas:
-            objection = unsuited[copy.group.index.constraints] or self._find_objection(copy, node, used_bytes)
+            objection = unsuited[copy.group.index.constraints] or self._find_negative_decision(copy, node, used_bytes)
             target = node if objection is None else self._find_other_node(copy, node)
             if target is not None:
                 _start_copy(state, copy, target)
@@ -216,9 +216,11 @@ class _RestartSimulation:
         free = (
             node for node in self._eligible[constraints] if node is not own and same_shard(state, copy, node) is None
         )
-        return next((node for node in free if self._find_objection(copy, node, node.used_bytes) is None), None)
+        return next((node for node in free if self._find_negative_decision(copy, node, node.used_bytes) is None), None)
 
-    def _find_objection(self, copy: AllocationCopy, node: AllocationNode, used_bytes: int | None) -> Decision | None:
+    def _find_negative_decision(
+        self, copy: AllocationCopy, node: AllocationNode, used_bytes: int | None
+    ) -> Decision | None:
         for name, decide in self._deciders.items():
             if (reason := decide(self._state, copy, node)) is not None:
                 return Decision(name, "NO", reason)

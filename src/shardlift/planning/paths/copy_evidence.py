@@ -64,7 +64,7 @@ def find_visibility_obstacle(*, stored: int, visible: int, only_empty: bool) -> 
     return None
 
 
-def build_protection_obstacle(refusal: str) -> CopyObstacle:
+def build_protected_index_obstacle(refusal: str) -> CopyObstacle:
     """Return the obstacle for an account that can set a write block but not remove it."""
     return CopyObstacle(
         "the account may not change its settings, so writes could stay blocked", refusal, _PROTECTED_INDEX

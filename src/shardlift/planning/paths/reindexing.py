@@ -100,7 +100,7 @@ def plan_rebuilds(
     return ReindexPlan(tuple(rebuilds), tuple(findings))
 
 
-def exclude_rebuilds(plan: ReindexPlan, obstacles: Mapping[str, CopyObstacle]) -> ReindexPlan:
+def exclude_blocked_rebuilds(plan: ReindexPlan, obstacles: Mapping[str, CopyObstacle]) -> ReindexPlan:
     """Return the plan without the indices in `obstacles`, adding a finding for each of them."""
     findings = (
         build_rebuild_finding(name, obstacle.reason, obstacle.evidence, obstacle.remedy)
@@ -111,7 +111,7 @@ def exclude_rebuilds(plan: ReindexPlan, obstacles: Mapping[str, CopyObstacle]) -
     )
 
 
-def list_not_in_snapshot(names: Iterable[str], seen: Observation) -> tuple[str, ...] | None:
+def list_indices_without_snapshot(names: Iterable[str], seen: Observation) -> tuple[str, ...] | None:
     """Return the given indices that have no backup, or None if the snapshots could not be read."""
     return None if seen.snapshotted is None else tuple(name for name in names if name not in seen.snapshotted)
 

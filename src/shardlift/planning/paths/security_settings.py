@@ -10,7 +10,7 @@ from shardlift.model.system_indices import DEFAULT_INIT, StartupSettings
 _PROTECTED_LISTS = ("system_indices.indices", "protected_indices.indices", "config_index_name")
 
 
-def find_default_init_evidence(settings: StartupSettings) -> str | None:
+def find_security_auto_init_evidence(settings: StartupSettings) -> str | None:
     """Return evidence that the node may initialize a missing security index with the users in its files.
 
     Return None if the node's settings rule this out.

@@ -16,14 +16,14 @@ _FINAL_PIPELINE = "index.final_pipeline"
 _MISSING_PIPELINE = "shardlift-is-rebuilding-this-index"
 
 
-def build_guarded_index(old: IndexBody) -> IndexBody:
+def build_ingest_blocked_index(old: IndexBody) -> IndexBody:
     """Build the definition of the new index, which rejects other clients' documents until it is complete."""
     new = build_replacement_index(old, old.name)
     guard = {_DEFAULT_PIPELINE: _MISSING_PIPELINE, _FINAL_PIPELINE: "_none"}
     return replace(new, settings={**new.settings, **guard}, aliases=old.aliases)
 
 
-def build_trial_index(old: IndexBody) -> IndexBody:
+def build_validation_index(old: IndexBody) -> IndexBody:
     """Build the definition of an empty trial index, to test whether the engine accepts the real one.
 
     The trial name starts with the old index's name, so that the same index templates apply. The aliases are renamed,
@@ -31,7 +31,7 @@ def build_trial_index(old: IndexBody) -> IndexBody:
     """
     name = f"{old.name}-shardlift-trial"
     aliases = {f"{name}-{number}": fields for number, fields in enumerate(old.aliases.values())}
-    return replace(build_guarded_index(old), name=name, aliases=aliases)
+    return replace(build_ingest_blocked_index(old), name=name, aliases=aliases)
 
 
 def build_final_settings(saved: SavedIndex) -> dict[str, object]:

@@ -11,7 +11,7 @@ from shardlift.model.cluster import ADOPTED, COMPOSE, COMPOSE_SSH
 from shardlift.model.system_indices import DEFAULT_INIT, StartupSettings
 from shardlift.planning.advice.system_indices import SECURITY_INDEX
 from shardlift.planning.paths.copy_evidence import CopyObstacle
-from shardlift.planning.paths.security_settings import find_default_init_evidence
+from shardlift.planning.paths.security_settings import find_security_auto_init_evidence
 from shardlift.text.formatting import format_names, format_size
 from shardlift.text.remedy import advise
 
@@ -111,18 +111,21 @@ def _check_security(facts: RebuildFacts) -> _Unmet:
     causes = [
         f"{node.name}: {cause}"
         for node in facts.seen.nodes
-        if (cause := find_default_init_evidence(facts.settings.get(node.name, unread)))
+        if (cause := find_security_auto_init_evidence(facts.settings.get(node.name, unread)))
     ]
     if causes:
         reason = f"{DEFAULT_INIT} may be on, so a node that restarts could enable the default passwords"
-        yield Requirement.NO_DEFAULT_INIT, CopyObstacle(reason, format_names(causes), _advise_default_init(facts))
+        yield (
+            Requirement.NO_DEFAULT_INIT,
+            CopyObstacle(reason, format_names(causes), _advise_disabling_security_auto_init(facts)),
+        )
     if facts.seen.readiness is not None and facts.seen.readiness.old_security:
         remedy = "follow the remedy of the rule security_documents_current, which also recreates the index"
         obstacle = CopyObstacle("its documents are in an old format", "the plugin can migrate them", remedy)
         yield Requirement.CURRENT_FORMAT, obstacle
 
 
-def _advise_default_init(facts: RebuildFacts) -> str:
+def _advise_disabling_security_auto_init(facts: RebuildFacts) -> str:
     cluster = facts.cluster
     if cluster.driver in {COMPOSE, COMPOSE_SSH}:
         return (

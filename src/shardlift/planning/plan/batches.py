@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from shardlift.model import Node, Observation, Severity
-from shardlift.planning.plan.canary import prefer_canary_without_ml
+from shardlift.planning.plan.canary import move_non_ml_node_first
 from shardlift.planning.plan.votes import count_stoppable_masters
 from shardlift.planning.roles import get_expected_data_nodes, get_expected_masters, get_tier_rank, is_master_eligible
 from shardlift.planning.rules.registry import check_batches
@@ -49,7 +49,7 @@ def make_batches(rule_input: RuleInput) -> Batches:
     half of the data nodes, and one master-eligible node or as many as `count_stoppable_masters` allows. If a rule still
     blocks the result, nodes stop one at a time.
     """
-    ordered = prefer_canary_without_ml(order_nodes(rule_input.nodes_to_stop, rule_input.seen), rule_input)
+    ordered = move_non_ml_node_first(order_nodes(rule_input.nodes_to_stop, rule_input.seen), rule_input)
     singles = tuple((node,) for node in ordered)
     limit = min(rule_input.batch_size, len(get_expected_data_nodes(rule_input)) // 2)
     if limit < 2 or not rule_input.strategy.should_keep_data or rule_input.unsaved:  # noqa: PLR2004  (two make a batch)
@@ -83,7 +83,7 @@ def _group_into_batches(rule_input: RuleInput, limit: int) -> Batches:
     batches: list[list[Node]] = []
     batch_shards: set[tuple[str, int]] = set()
     alone = True
-    for node in prefer_canary_without_ml(_order_for_batching(rule_input), rule_input):
+    for node in move_non_ml_node_first(_order_for_batching(rule_input), rule_input):
         shards = {copy.group for copy in seen.get_node_copies(node.name) if copy.index not in everywhere}
         last = batches[-1] if batches else []
         repair = node.name not in members

@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from shardlift.model import Node, TaskKind
-from shardlift.planning.rejection import list_unrouted_indices
+from shardlift.planning.rejection import list_closed_indices_without_routing
 from shardlift.planning.roles import get_node_roles, get_tier_rank, is_data_node, is_master_eligible
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.text.formatting import format_names
 from shardlift.text.quoting import quote_name
 
 
-def prefer_canary_without_ml(ordered: Sequence[Node], rule_input: RuleInput) -> Sequence[Node]:
+def move_non_ml_node_first(ordered: Sequence[Node], rule_input: RuleInput) -> Sequence[Node]:
     """Move a node without the `ml` role ahead of the canary, if it has the same tier and master eligibility."""
     seen = rule_input.seen
     members = [node for node in ordered if node.name in seen.members]
@@ -65,7 +65,7 @@ def list_closed_indices_at_risk(canary: str, rule_input: RuleInput) -> list[str]
         rule_input.cluster.get_node(canary), seen.find_node(canary)
     ):
         return []
-    return list_unrouted_indices((index.name for index in seen.indices if index.closed), seen.shards)
+    return list_closed_indices_without_routing((index.name for index in seen.indices if index.closed), seen.shards)
 
 
 def _can_run_ml_jobs(node: Node, rule_input: RuleInput) -> bool:

@@ -173,11 +173,13 @@ def _exclude_live_system_indices(
     """Skip system indices that already exist in the target, so that they do not block the restore of other indices."""
     patterns = {*wanted.split(",")}
 
-    def is_incidental(name: str) -> bool:
+    def is_system_or_unrequested_audit_index(name: str) -> bool:
         system = name.startswith(SYSTEM_PREFIXES) and not name.startswith(BACKING_PREFIXES)
         return system or (name.startswith(AUDIT_LOG) and name not in patterns)
 
-    return [name for name in names if not (is_incidental(name) and renaming.apply(name) in taken)] or names
+    return [
+        name for name in names if not (is_system_or_unrequested_audit_index(name) and renaming.apply(name) in taken)
+    ] or names
 
 
 def _find_feature_states(
@@ -193,12 +195,12 @@ def _find_feature_states(
                 value=renaming.replacement,
                 remedy="restore them without renaming, perhaps into a different cluster",
             )
-        families = {_get_index_family(index) for index in contents.feature_states[feature]}
-        _require_unused_names([name for name in taken if _get_index_family(name) in families], taken)
+        families = {_get_system_index_prefix(index) for index in contents.feature_states[feature]}
+        _require_unused_names([name for name in taken if _get_system_index_prefix(name) in families], taken)
     return features
 
 
-def _get_index_family(name: str) -> str:
+def _get_system_index_prefix(name: str) -> str:
     """Return the prefix that all versions of a system index share with their alias, such as `.kibana`."""
     return name[:1] + re.split("[-_]", name[1:], maxsplit=1)[0]
 
@@ -246,9 +248,9 @@ def _can_engine_restore_aliases(
         return False
     if saved is not None:
         return all(alias not in taken for owner in restored for alias in saved.aliases.get(owner, ()))
-    families = {_get_index_family(name) for name in restored}
+    families = {_get_system_index_prefix(name) for name in restored}
     return not any(
-        kind is NameKind.ALIAS and (not name.startswith(SYSTEM_PREFIXES) or _get_index_family(name) in families)
+        kind is NameKind.ALIAS and (not name.startswith(SYSTEM_PREFIXES) or _get_system_index_prefix(name) in families)
         for name, kind in taken.items()
     )
 

@@ -23,7 +23,7 @@ def is_shard_unreadable(reason: str) -> bool:
     return _UNREADABLE_SHARD.search(reason) is not None and _DAMAGED_REPOSITORY not in reason
 
 
-def warn_about_unassigned(replaced: Collection[str], copies: Iterable[ShardCopy]) -> tuple[str, ...]:
+def warn_about_unassigned_primaries(replaced: Collection[str], copies: Iterable[ShardCopy]) -> tuple[str, ...]:
     """Return the warning for the confirmation prompt, if the safety snapshot will miss an index."""
     unassigned = sorted({copy.index for copy in copies if copy.primary and copy.node is None} & {*replaced})
     if not unassigned:
@@ -45,7 +45,7 @@ def list_unsaved_indices(replaced: Sequence[str], contents: SnapshotContents | N
     return tuple(index for index in replaced if index not in saved)
 
 
-def warn_about_unsaved(unsaved: Sequence[str]) -> tuple[str, ...]:
+def warn_about_unsaved_indices(unsaved: Sequence[str]) -> tuple[str, ...]:
     """Return a warning about replaced indices whose previous data was not saved, for the restore's result."""
     if not unsaved:
         return ()

@@ -9,7 +9,7 @@ from shardlift.planning.advice.diagnose_commands import advise_diagnosis
 from shardlift.planning.advice.remedy_requests import format_index_update
 from shardlift.planning.plan.votes import find_relocating_masters, find_temporary_master_problem, predict_electorate
 from shardlift.planning.roles import get_expected_data_nodes, get_expected_masters
-from shardlift.planning.rules.leftovers import iter_foreign_exclusions
+from shardlift.planning.rules.leftovers import iter_external_allocation_exclusions
 from shardlift.planning.rules.placement import count_evacuation_targets
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
@@ -128,7 +128,7 @@ def not_leaving(rule_input: RuleInput) -> Iterator[Finding]:
     member = None if rule_input.node is None else rule_input.seen.find_node(rule_input.node.name)
     if member is None:
         return
-    for exclude in iter_foreign_exclusions(rule_input):
+    for exclude in iter_external_allocation_exclusions(rule_input):
         if member.name in exclude.hit:
             yield blocks(
                 member.name,

@@ -64,7 +64,7 @@ def check_snapshot_coverage(rule_input: RuleInput, alternative: str) -> Iterator
             reason=f"{pluralize(len(missing), 'index is', 'indices are')} not in any successful snapshot",
             evidence=_explain_missing_backups(seen, missing),
             remedy=advise("{}{}", _advise_taking_snapshot(rule_input), alternative and f", or {alternative}"),
-            tag=FindingTag.SNAPSHOT_POSSIBLE if _has_own_repository(rule_input) else None,
+            tag=FindingTag.SNAPSHOT_POSSIBLE if _can_take_snapshot(rule_input) else None,
         )
     stale = {
         name: f"{name}: {backup.snapshot} finished at {backup.ended_at:%Y-%m-%d %H:%M} UTC"
@@ -135,7 +135,7 @@ def advise_repository_repair(cluster: str) -> str:
 
 
 def _advise_repair(rule_input: RuleInput, repository: ObservedRepository) -> str:
-    if rule_input.cluster.id and repository == _find_own_repository(rule_input):
+    if rule_input.cluster.id and repository == _find_default_repository(rule_input):
         return advise_repository_repair(rule_input.cluster.name)
     return "register the repository at an empty location that all nodes can write to, and take a new snapshot"
 
@@ -147,7 +147,7 @@ def advise_repository_rotation(cluster: str) -> str:
 
 def suggest_snapshot_option(rule_input: RuleInput) -> str:
     """Suggest the `--snapshot` option, or return an empty string if Shardlift cannot take a snapshot."""
-    return "add --snapshot to take one first" if _has_own_repository(rule_input) else ""
+    return "add --snapshot to take one first" if _can_take_snapshot(rule_input) else ""
 
 
 @rule(RuleStage.PLAN, verified_if=lambda rule_input: rule_input.seen.lacking is not None)
@@ -188,19 +188,19 @@ def _explain_missing_backups(seen: Observation, missing: list[str]) -> str:
     return "; ".join(parts)
 
 
-def _has_own_repository(rule_input: RuleInput) -> bool:
+def _can_take_snapshot(rule_input: RuleInput) -> bool:
     """Return whether Shardlift can take a snapshot of the cluster itself.
 
     This is never possible for an unregistered cluster, which has no ID.
     """
     cluster = rule_input.cluster
-    repository = _find_own_repository(rule_input)
+    repository = _find_default_repository(rule_input)
     if not cluster.id or cluster.driver not in _ADOPTED_DRIVERS:
         return bool(cluster.id) and not (repository and (repository.unsafe or repository.has_failed_verification))
     return repository is not None and _is_usable(repository)
 
 
-def _find_own_repository(rule_input: RuleInput) -> ObservedRepository | None:
+def _find_default_repository(rule_input: RuleInput) -> ObservedRepository | None:
     cluster = rule_input.cluster
     bucket = cluster.snapshots.bucket if cluster.driver in _ADOPTED_DRIVERS else ""
     return choose_default_repository(rule_input.seen.repositories, bucket)
@@ -215,7 +215,7 @@ def _advise_taking_snapshot(rule_input: RuleInput) -> str:
     cluster = rule_input.cluster
     seen = rule_input.seen
     working = [repository for repository in seen.repositories if _is_usable(repository)]
-    if _has_own_repository(rule_input):
+    if _can_take_snapshot(rule_input):
         return advise("run `shardlift snapshot create {}`", cluster.name)
     if not working and any(repository.unsafe for repository in seen.repositories):
         return advise_repository_rotation(cluster.name)

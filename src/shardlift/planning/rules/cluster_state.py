@@ -10,7 +10,7 @@ from shardlift.planning.advice.remedy_requests import format_replica_update
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RuleStage, rule
 from shardlift.planning.rules.unassigned import (
-    find_unexpected_unassigned,
+    find_unexpected_unassigned_copies,
     is_replica_awaiting_rejoin,
     is_waiting_for_node,
 )
@@ -58,7 +58,7 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
             remedy="wait until GET _cluster/health shows no relocating or initializing shards, then try again",
             tag=FindingTag.PASSES_BY_ITSELF,
         )
-    unexplained = find_unexpected_unassigned(rule_input.seen)
+    unexplained = find_unexpected_unassigned_copies(rule_input.seen)
     if rule_input.nodes_to_repair:
         unexplained = tuple(
             copy for copy in unexplained if not is_replica_awaiting_rejoin(copy, rule_input.seen.groups[copy.group])

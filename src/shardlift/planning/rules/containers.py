@@ -14,12 +14,12 @@ from shardlift.text.remedy import advise
 _IN_MEMORY = frozenset({"tmpfs", "ramfs"})
 
 
-def _has_only_engine_mount_data(rule_input: RuleInput) -> bool:
+def _has_mount_info_only_from_api(rule_input: RuleInput) -> bool:
     readiness = rule_input.seen.readiness
     return readiness is not None and bool(readiness.data_mounts) and not rule_input.hosts
 
 
-@rule(RuleStage.PLAN, verified_if=_has_only_engine_mount_data)
+@rule(RuleStage.PLAN, verified_if=_has_mount_info_only_from_api)
 def data_outlives_container(rule_input: RuleInput) -> Iterator[Finding]:
     """A node in a container has its data on a volume or a bind mount.
 

@@ -210,7 +210,7 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
         needed = None if total is None else get_low_watermark_headroom(settings, total)
         if free is not None and needed is not None and free > needed:
             continue
-        existing = _find_existing_problem(rule_input, node, settings)
+        existing = _find_existing_disk_problem(rule_input, node, settings)
         if existing is not None:
             yield existing
         if rule_input.downtime:
@@ -238,13 +238,13 @@ def _is_above_watermark(node: ObservedNode, watermark: _Watermark, settings: Clu
     return free is not None and needed is not None and free <= needed
 
 
-def _find_existing_problem(rule_input: RuleInput, node: ObservedNode, after: ClusterSettings) -> Finding | None:
+def _find_existing_disk_problem(rule_input: RuleInput, node: ObservedNode, after: ClusterSettings) -> Finding | None:
     """Return a warning if the node's disk usage already prevents writes or index creation.
 
     The problem must exist under both the current settings and those in effect after the task (`after`).
     """
 
-    def is_persistently_above(data_node: ObservedNode, watermark: _Watermark) -> bool:
+    def is_above_watermark_before_and_after(data_node: ObservedNode, watermark: _Watermark) -> bool:
         return _is_above_watermark(data_node, watermark, rule_input.seen.settings) and _is_above_watermark(
             data_node, watermark, after
         )
@@ -256,13 +256,15 @@ def _find_existing_problem(rule_input: RuleInput, node: ObservedNode, after: Clu
             if data_node.is_data_node and not data_node.is_dedicated_frozen_node
         ]
         enforced = len(data) > 1 or node.version >= _FIRST_ENFORCED_ALONE[node.engine]
-        return enforced and all(is_persistently_above(data_node, get_high_watermark_headroom) for data_node in data)
+        return enforced and all(
+            is_above_watermark_before_and_after(data_node, get_high_watermark_headroom) for data_node in data
+        )
 
     if rule_input.node is not None:
         return None
-    if is_persistently_above(node, get_flood_stage_headroom):
+    if is_above_watermark_before_and_after(node, get_flood_stage_headroom):
         reason = "the disk is above the flood stage, so the indices on this node reject writes"
-    elif is_persistently_above(node, get_high_watermark_headroom) and is_index_creation_blocked():
+    elif is_above_watermark_before_and_after(node, get_high_watermark_headroom) and is_index_creation_blocked():
         reason = "all data nodes are above the high watermark, so no index can be created"
     else:
         return None
@@ -283,26 +285,28 @@ def _check_disk_after_restart(
     total = node.disk_total_bytes
     is_only_data_node = len(get_expected_data_nodes(rule_input)) == 1
 
-    def is_above(watermark: _Watermark, in_force: ClusterSettings = settings) -> bool:
+    def is_node_above_watermark(watermark: _Watermark, in_force: ClusterSettings = settings) -> bool:
         return _is_above_watermark(node, watermark, in_force)
 
     replicated = any(
         sum(other.is_serving for other in seen.groups[copy.group]) > 1 for copy in seen.get_node_copies(node.name)
     )
-    if is_above(get_flood_stage_headroom) and not is_above(get_flood_stage_headroom, seen.settings):
+    if is_node_above_watermark(get_flood_stage_headroom) and not is_node_above_watermark(
+        get_flood_stage_headroom, seen.settings
+    ):
         report = blocks
         reason = "after the restart, the disk would be above the flood stage, which blocks all writes"
-    elif is_above(get_low_watermark_headroom) and replicated:
+    elif is_node_above_watermark(get_low_watermark_headroom) and replicated:
         report, reason = blocks, "the disk is above the low watermark, so the node's replicas would stay unassigned"
     elif is_only_data_node and free is not None and total is not None:
         target = rule_input.image
-        already = node.version >= _FIRST_ENFORCED_ALONE[node.engine] and is_above(
+        already = node.version >= _FIRST_ENFORCED_ALONE[node.engine] and is_node_above_watermark(
             get_high_watermark_headroom, seen.settings
         )
         if (
             already
             or target.version < _FIRST_ENFORCED_ALONE[target.engine]
-            or not is_above(get_high_watermark_headroom)
+            or not is_node_above_watermark(get_high_watermark_headroom)
         ):
             return
         report, reason = blocks, "the disk is above the high watermark, so after the restart no index can be created"

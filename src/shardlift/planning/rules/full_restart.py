@@ -142,7 +142,7 @@ def cluster_can_form(rule_input: RuleInput) -> Iterator[Finding]:
     for host in (
         _drop_removed_settings(entry, rule_input) for entry in (ready.hosts if ready else ()) if entry.node in masters
     ):
-        if never := _find_excessive_node_count(host, "gateway.recover_after_", counts):
+        if never := _describe_unmet_node_count_setting(host, "gateway.recover_after_", counts):
             yield blocks(
                 host.node,
                 reason="after the restart, the cluster would wait indefinitely for more nodes than it has",
@@ -152,7 +152,7 @@ def cluster_can_form(rule_input: RuleInput) -> Iterator[Finding]:
             continue
         expects = any(f"gateway.expected_{kind}" in host.settings for kind in counts)
         time = host.settings.get(_RECOVER_AFTER_TIME)
-        if waits := _find_excessive_node_count(host, "gateway.expected_", counts) or (time and not expects):
+        if waits := _describe_unmet_node_count_setting(host, "gateway.expected_", counts) or (time and not expects):
             yield warns(
                 host.node,
                 reason=f"after the restart, the cluster will wait {time or '5m'} before it starts any shard",
@@ -177,7 +177,7 @@ def _drop_removed_settings(host: ObservedHost, rule_input: RuleInput) -> Observe
     return replace(host, settings=kept)
 
 
-def _find_excessive_node_count(host: ObservedHost, prefix: str, counts: dict[str, int]) -> str:
+def _describe_unmet_node_count_setting(host: ObservedHost, prefix: str, counts: dict[str, int]) -> str:
     """Describe the setting that requires more nodes than the cluster has, or return an empty string."""
     for kind, number in counts.items():
         value = host.settings.get(f"{prefix}{kind}", "")

@@ -44,7 +44,7 @@ class ForeignExclusion:
     removal: str
 
 
-def iter_foreign_exclusions(rule_input: RuleInput) -> Iterator[ForeignExclusion]:
+def iter_external_allocation_exclusions(rule_input: RuleInput) -> Iterator[ForeignExclusion]:
     """Yield every `cluster.routing.allocation.exclude.*` setting that matches a node and was not set by this task."""
     settings = rule_input.seen.settings
     for key in sorted({*settings.persistent, *settings.transient, *settings.defaults}):
@@ -78,7 +78,7 @@ def no_leftover_excludes(rule_input: RuleInput) -> Iterator[Finding]:
 
     Two concurrent evacuations can leave shards unassigned. Shardlift never removes exclusions that it did not set.
     """
-    for exclude in iter_foreign_exclusions(rule_input):
+    for exclude in iter_external_allocation_exclusions(rule_input):
         yield blocks(
             reason="another operation has excluded nodes from shard allocation",
             evidence=f"{exclude.key} contains {format_names(exclude.words)}",

@@ -60,15 +60,17 @@ def unavailable_budget(rule_input: RuleInput) -> Iterator[Finding]:
     """
     out = [node.name for node in rule_input.missing_nodes]
     if not rule_input.batches and rule_input.node is None and len(out) > rule_input.budget:
-        yield _report_too_many_down(rule_input, rule_input.cluster.name, f"not in the cluster: {format_names(out)}")
+        yield _report_too_many_nodes_down(
+            rule_input, rule_input.cluster.name, f"not in the cluster: {format_names(out)}"
+        )
     for batch in _iter_batches(rule_input):
         others = sorted(batch.down - batch.names)
         if batch.healthy_nodes and len(others) + len(batch.nodes) > rule_input.budget:
             seen = f"{len(batch.nodes)} would stop together; not in the cluster: {format_names(others) or 'none'}"
-            yield _report_too_many_down(rule_input, str(batch), seen)
+            yield _report_too_many_nodes_down(rule_input, str(batch), seen)
 
 
-def _report_too_many_down(rule_input: RuleInput, subject: str, evidence: str) -> Finding:
+def _report_too_many_nodes_down(rule_input: RuleInput, subject: str, evidence: str) -> Finding:
     smaller = ", or use smaller batches" if rule_input.budget > 1 else ""
     return blocks(
         subject,

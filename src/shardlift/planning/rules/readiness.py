@@ -293,7 +293,7 @@ def own_java_fits(rule_input: RuleInput) -> Iterator[Finding]:
         return
     started = {name for name, host in rule_input.hosts.items() if host.rehearsal and host.rehearsal.starts}
     started |= ready.containers  # the container image includes its own Java
-    doubtful = (host for host in ready.hosts if _needs_other_java(host, target) and host.node not in started)
+    doubtful = (host for host in ready.hosts if _has_incompatible_java(host, target) and host.node not in started)
     nodes = [f"{host.node} (Java {host.java})" for host in doubtful]
     if nodes:
         variable = "OPENSEARCH_JAVA_HOME" if target.engine is EngineKind.OPENSEARCH else "ES_JAVA_HOME"
@@ -306,7 +306,7 @@ def own_java_fits(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
-def _needs_other_java(host: ObservedHost, target: Image) -> bool:
+def _has_incompatible_java(host: ObservedHost, target: Image) -> bool:
     return host.own_java and host.java is not None and not target.java_min <= host.java <= target.java_max
 
 
@@ -336,7 +336,7 @@ def jvm_options_fit(rule_input: RuleInput) -> Iterator[Finding]:
             if host.node in members
             and host.node not in ready.containers
             and (old.collector is None or old.collector in host.collectors)
-            and (members[host.node].release < first or _needs_other_java(host, target))
+            and (members[host.node].release < first or _has_incompatible_java(host, target))
         ]
         if nodes:
             yield warns(

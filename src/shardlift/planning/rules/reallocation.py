@@ -9,7 +9,7 @@ from shardlift.model import ALLOCATION_ENABLE, AWARENESS_ATTRIBUTES, ClusterSett
 from shardlift.planning.advice.remedies import suggest_allocation_remedy
 from shardlift.planning.allocation.limits import parse_list_setting
 from shardlift.planning.allocation.rejoin_simulation import PlannedRejoin, UnassignableCopy, find_unassignable_copies
-from shardlift.planning.rules.leftovers import iter_foreign_exclusions
+from shardlift.planning.rules.leftovers import iter_external_allocation_exclusions
 from shardlift.planning.rules.placement import zones_present
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RuleStage, rule
@@ -107,7 +107,7 @@ def _predict_settings_after_stop(rule_input: RuleInput) -> ClusterSettings:
     Before a task starts, the exclusions that `no_leftover_excludes` reports are removed too.
     """
     leftovers = (
-        {exclusion.key: exclusion.words for exclusion in iter_foreign_exclusions(rule_input)}
+        {exclusion.key: exclusion.words for exclusion in iter_external_allocation_exclusions(rule_input)}
         if rule_input.node is None
         else {}
     )

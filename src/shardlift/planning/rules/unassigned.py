@@ -11,7 +11,7 @@ from shardlift.planning.allocation.state import AllocationState, ReplicationGrou
 _LEFT = "NODE_LEFT"
 
 
-def find_unexpected_unassigned(seen: Observation) -> tuple[ShardCopy, ...]:
+def find_unexpected_unassigned_copies(seen: Observation) -> tuple[ShardCopy, ...]:
     """Return the unassigned copies that neither mixed node versions nor `auto_expand_replicas` explain.
 
     A replica is never allocated to an older node than its primary (NodeVersionAllocationDecider). If the primary is on
@@ -27,7 +27,8 @@ def find_unexpected_unassigned(seen: Observation) -> tuple[ShardCopy, ...]:
     explained = {
         key
         for key in groups
-        if _is_waiting_for_upgrade(state, state.groups[key]) or _is_over_expanded(state, state.groups[key])
+        if _is_waiting_for_upgrade(state, state.groups[key])
+        or _is_auto_expanded_beyond_awareness(state, state.groups[key])
     }
     return tuple(copy for copy in waiting if copy.primary or copy.group not in explained)
 
@@ -49,7 +50,7 @@ def _is_waiting_for_upgrade(state: AllocationState, group: ReplicationGroup) -> 
     )
 
 
-def _is_over_expanded(state: AllocationState, group: ReplicationGroup) -> bool:
+def _is_auto_expanded_beyond_awareness(state: AllocationState, group: ReplicationGroup) -> bool:
     """Return whether the index has auto-expanded to more copies than allocation awareness allows.
 
     Auto-expansion counts nodes rather than zones, so OpenSearch's security index is yellow while zones differ in size.

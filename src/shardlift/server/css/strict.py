@@ -28,7 +28,7 @@ def check_upgrade(cluster: Cluster) -> None:
     """Raise ApiError if any zone has only one node of some type."""
     for (zone, kind), count in Counter((node.zone, node.instance_type) for node in cluster.nodes).items():
         if count < _NODES_PER_ZONE_MIN:
-            raise _make_strict_error(
+            raise _make_strict_mode_error(
                 CHECK_FAILED, f"requires two nodes of each type per zone, and {zone} has one {kind} node"
             )
 
@@ -37,7 +37,7 @@ def check_retry(task: Task) -> None:
     """Raise ApiError unless the task has failed. CSS requires this for both retries and aborts."""
     if task.status is not TaskStatus.FAILED or task.aborting:
         state = "was aborted" if task.aborting else f"is {task.status}"
-        raise _make_strict_error(NOT_RETRYABLE, f"retries and aborts only a FAILED task, and this one {state}")
+        raise _make_strict_mode_error(NOT_RETRYABLE, f"retries and aborts only a FAILED task, and this one {state}")
 
 
 def check_abort(task: Task, cluster: Cluster, image: Image | None) -> None:
@@ -45,7 +45,7 @@ def check_abort(task: Task, cluster: Cluster, image: Image | None) -> None:
     crosses = task.kind is TaskKind.UPGRADING and image is not None and image.version != cluster.version
     if task.completed and (crosses or task.kind is TaskKind.AZ_MIGRATION):
         done = f"{len(task.completed)} of {len(task.total)}"
-        raise _make_strict_error(
+        raise _make_strict_mode_error(
             NOT_RETRYABLE, f"aborts such a task only before the first node has finished, and {done} have"
         )
 
@@ -57,20 +57,20 @@ def check_zones(cluster: Cluster, request: MigrateRequest) -> None:
     current = {node.zone for node in cluster.nodes}
     target = {*parse_comma_list(request.target)}
     if omitted := sorted(current - target):
-        raise _make_strict_error(
+        raise _make_strict_mode_error(
             BAD_AZ, f"keeps all current zones in a {MULTI_AZ_CHANGE}, and target_az omits {omitted[0]}"
         )
     if len(target) > _ZONES_MAX:
-        raise _make_strict_error(
+        raise _make_strict_mode_error(
             BAD_AZ, f"allows at most {_ZONES_MAX} zones per cluster, and target_az has {len(target)}"
         )
     if len(current) > 1:
         return
     if request.inst_type != "all":
-        raise _make_strict_error(BAD_PARAMETER, "spreads a single-zone cluster only with the inst_type all")
+        raise _make_strict_mode_error(BAD_PARAMETER, "spreads a single-zone cluster only with the inst_type all")
     data = sum(node.instance_type in _DATA_NODE_TYPES for node in cluster.nodes)
     if len(target) == _TWO_ZONES and data < _NODES_PER_ZONE_MIN * len(target):
-        raise _make_strict_error(
+        raise _make_strict_mode_error(
             CHECK_FAILED, f"expands from one zone to two only with two data nodes in each, and there are {data}"
         )
 
@@ -81,7 +81,7 @@ def check_replacement(cluster: Cluster, node: Node) -> None:
         other for other in cluster.nodes if other.zone == node.zone and other.instance_type in _DATA_NODE_TYPES
     ]
     if data_nodes == [node]:
-        raise _make_strict_error(
+        raise _make_strict_mode_error(
             CHECK_FAILED, f"replaces a data node only if its zone has another one, and {node.zone} has none"
         )
 
@@ -89,8 +89,8 @@ def check_replacement(cluster: Cluster, node: Node) -> None:
 def check_task_kind(kind: TaskKind) -> None:
     """Raise ApiError for a task kind that CSS cannot list."""
     if kind not in {TaskKind.UPGRADING, TaskKind.AZ_MIGRATION}:
-        raise _make_strict_error(BAD_PARAMETER, f"has no action_mode {kind}")
+        raise _make_strict_mode_error(BAD_PARAMETER, f"has no action_mode {kind}")
 
 
-def _make_strict_error(spec: ErrorSpec, restriction: str) -> ApiError:
+def _make_strict_mode_error(spec: ErrorSpec, restriction: str) -> ApiError:
     return ApiError(spec, f"CSS {restriction}. This emulator is in strict mode, so it also rejects the request.")

@@ -72,8 +72,8 @@ class NodeDiagnosisDocument(Document):
             state=node.state,
             restarts=node.restarts,
             log_cause=node.log_cause,
-            installed=_get_reference(node.installed),
-            written_by=_get_reference(node.written_by),
+            installed=_get_release_reference(node.installed),
+            written_by=_get_release_reference(node.written_by),
             is_upper_bound=node.is_upper_bound,
             data_paths=[path.path for path in node.data_paths],
             old_indices={index.name: f"{index.created_by}:{index.created_on}" for index in old},
@@ -81,7 +81,7 @@ class NodeDiagnosisDocument(Document):
             causes=[CauseDocument.model_validate(cause) for cause in result.causes],
             gaps=list(node.gaps),
             way_out=result.decision.way_out,
-            target=_get_reference(result.decision.target),
+            target=_get_release_reference(result.decision.target),
             reason=result.decision.reason,
         )
 
@@ -114,7 +114,7 @@ class DiagnosisDocument(Document):
         )
 
 
-def _get_reference(release: NodeRelease | None) -> str | None:
+def _get_release_reference(release: NodeRelease | None) -> str | None:
     return release.reference if release else None
 
 

@@ -24,7 +24,7 @@ from shardlift.service.clusters.discovery import add_host_access
 from shardlift.service.clusters.spare_hosts import SpareHosts
 from shardlift.service.clusters.url_check import UrlCheckReport, check_cluster_by_url, detect_ongoing_restart
 from shardlift.service.service import Service
-from shardlift.summary.check_summary import build_url_check_verdict, build_url_path_verdict
+from shardlift.summary.check_summary import build_url_check_verdict, build_url_upgrade_path_verdict
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 
@@ -102,7 +102,7 @@ class ExistingAnswer(CheckAnswer):
         route = None
         if report.path is not None:
             route = attach_summary(
-                UpgradePathReportDocument.model_validate(report.path), build_url_path_verdict(report)
+                UpgradePathReportDocument.model_validate(report.path), build_url_upgrade_path_verdict(report)
             )
         return cls.model_construct(
             **dict(check),

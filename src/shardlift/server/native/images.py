@@ -108,8 +108,8 @@ async def pull_image(caller: CallerDep, image: ImageRef) -> OperationDocument:
 
 async def _build_image_documents(caller: Caller, images: Sequence[Image]) -> list[StoredImageDocument]:
     files = caller.service.image_files
-    pulled = await files.list_pulled_ids(images)
-    extras = await files.list_extras(images)
+    pulled = await files.list_pulled_image_ids(images)
+    extras = await files.list_packages_and_plugins(images)
     documents = [StoredImageDocument.from_image(image) for image in images]
     return [
         doc.model_copy(update={"pulled": doc.image_id in pulled, "extras": list(extras[doc.image_id])})

@@ -150,7 +150,7 @@ async def _build_status(caller: Caller, state: ClusterState, *, of_task: bool) -
     may_rebuild = has_permission(Permission.REBUILD_INDICES)
     if of_task or not state.is_idle:
         records = [] if task is None else await summaries.load_task_audit_records(service, task)
-        summary = await summaries.summarize_task_or_path(
+        summary = await summaries.summarize_task_or_upgrade_path(
             service, state, may_act=may_act, may_rebuild=may_rebuild, records=records
         )
     else:

@@ -48,7 +48,7 @@ async def build_cluster_summary_document(service: Service, state: ClusterState) 
 
 async def build_task_summary_document(service: Service, state: ClusterState) -> SummaryDocument:
     return SummaryDocument.model_validate(
-        await summaries.summarize_task_or_path(
+        await summaries.summarize_task_or_upgrade_path(
             service,
             state,
             may_act=has_permission(Permission.RUN_TASKS),
@@ -57,7 +57,7 @@ async def build_task_summary_document(service: Service, state: ClusterState) -> 
     )
 
 
-def build_live_document(state: ClusterState) -> LiveDocument:
+def build_live_status_document(state: ClusterState) -> LiveDocument:
     return LiveDocument.model_validate(build_live_status(state))
 
 

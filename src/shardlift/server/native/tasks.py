@@ -27,7 +27,7 @@ from shardlift.server.native.schemas.requests import (
 from shardlift.server.native.schemas.tasks import ActivityList, ListedTask, TaskDocument, TaskPage
 from shardlift.server.native.summaries import (
     build_cluster_summary_document,
-    build_live_document,
+    build_live_status_document,
     build_status_line,
     build_task_summary_document,
 )
@@ -177,7 +177,7 @@ async def show_task(
     else:
         document = _serialize_task(caller, task)
     if state is not None:
-        document.cluster_name, document.live = state.cluster.name, build_live_document(state)
+        document.cluster_name, document.live = state.cluster.name, build_live_status_document(state)
         document.summary = await build_task_summary_document(caller.service, state)
         document.interrupted = state.is_interrupted
         document.undone_by = None if state.undone_by is None else state.undone_by.id

@@ -15,7 +15,7 @@ from shardlift.server.native.access import CheckClusterDep, ClusterDep
 from shardlift.server.native.schemas.checks import UpgradePathReportDocument
 from shardlift.server.native.schemas.requests import StartResponse, UpgradePathBody
 from shardlift.server.native.schemas.tasks import UpgradePathDocument
-from shardlift.server.native.summaries import attach_summary, build_cluster_summary_document, build_live_document
+from shardlift.server.native.summaries import attach_summary, build_cluster_summary_document, build_live_status_document
 from shardlift.server.native.upgrades import build_upgrade_request
 from shardlift.service.service import Service
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
@@ -47,7 +47,7 @@ async def show_route(
         state = await state_loader.load_cluster_state(caller.service, caller.cluster)
         document.summary, document.live = (
             await build_cluster_summary_document(caller.service, state),
-            build_live_document(state),
+            build_live_status_document(state),
         )
     return document
 

@@ -62,7 +62,7 @@ class Form:
         """Render a template with this form, using the form's HTTP status for the response."""
         return render_full_page(visit, render_content(template, form=self, **values), status=self.status)
 
-    def require_typed_name(self, name: str) -> None:
+    def require_name_confirmation(self, name: str) -> None:
         """Raise UsageError unless the user typed the given name as confirmation."""
         if self["confirm"] != name:
             raise UsageError(f"the cluster's name is {name}", field="confirm", remedy="type this name to confirm")

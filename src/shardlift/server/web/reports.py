@@ -54,7 +54,7 @@ async def build_task_context(
         "cluster_state": state,
         "task": task,
         "may_act": may_act,
-        "summary": await summaries.summarize_task_or_path(
+        "summary": await summaries.summarize_task_or_upgrade_path(
             service, state, may_act=may_act, may_rebuild=may_rebuild, records=records
         ),
         "picture": build_task_chart(

@@ -20,11 +20,11 @@ from shardlift.model.access import ComposeProject
 from shardlift.model.cluster import HERE
 from shardlift.planning.advice.diagnose_commands import build_access_diagnose_command
 from shardlift.planning.allocation.limits import detect_zone_attribute
-from shardlift.service.clusters.creation import validate_adopted_name
+from shardlift.service.clusters.creation import validate_adopted_cluster_name
 from shardlift.service.clusters.discovery import DiscoveredCluster
 from shardlift.service.clusters.url_check import build_observed_cluster
 from shardlift.store.encryption import Encryption, load_used_key_ids
-from shardlift.store.hooks import decrypt_access, encrypt_access
+from shardlift.store.hooks import decrypt_connection_settings, encrypt_connection_settings
 from shardlift.store.journal import Journal
 from shardlift.store.leases import Lease, LeaseAcquirer, retry_on_late_renewal
 from shardlift.store.store import Store, require_idle
@@ -111,7 +111,7 @@ class Adoption:
         Raises `ClusterNameConflictError` if the name belongs to a different cluster. With `replaces`, that cluster is
         removed from the database instead, so that the new one inherits nothing from it.
         """
-        validate_adopted_name(name)
+        validate_adopted_cluster_name(name)
         before = await self._find_adopted_cluster(project_id, name)
         if access.compose is None:
             discovered = await self._discover_cluster(access)
@@ -139,7 +139,7 @@ class Adoption:
             known = replace(known, spare_hosts=self._get_unused_spare_hosts(before, cluster))
         async with self._store.database.read() as connection:
             self._encryption.prepare(await connection.run_sync(load_used_key_ids))
-        cluster = replace(cluster, access=encrypt_access(self._encryption, cluster, known), driver=driver)
+        cluster = replace(cluster, access=encrypt_connection_settings(self._encryption, cluster, known), driver=driver)
         if other is not None:
             await require_idle(self._store.database, other)  # Fail early instead of waiting for a task's lease.
             await retry_on_late_renewal(lambda: self._replace_cluster(other, cluster))
@@ -187,7 +187,7 @@ class Adoption:
         kinds = {member.name: member.installed_as for member in members}
         if access.ssh is not None:
             pids = {member.name: places[member.name][1] for member in members}
-            engines = await self._find_engines(access.ssh, urls, pids)
+            engines = await self._discover_engine_installations(access.ssh, urls, pids)
             kinds = {node: engine.kind for node, engine in engines.items()}
             access = replace(
                 access,
@@ -221,7 +221,7 @@ class Adoption:
         Early Shardlift releases did not store the UUID, and it cannot be decrypted if the master key is lost.
         """
         try:
-            return decrypt_access(self._encryption, cluster).cluster_uuid
+            return decrypt_connection_settings(self._encryption, cluster).cluster_uuid
         except ShardliftError:
             return None
 
@@ -275,12 +275,14 @@ class Adoption:
         """Return the cluster with its current node IDs. A node gets a new ID when its data is wiped."""
         if cluster.access is None:
             return cluster
-        access = decrypt_access(self._encryption, cluster)
+        access = decrypt_connection_settings(self._encryption, cluster)
         names = {node.name for node in cluster.nodes}
         ids = {**access.node_ids, **{member.name: member.id for member in members if member.name in names}}
         if ids == access.node_ids:
             return cluster
-        return replace(cluster, access=encrypt_access(self._encryption, cluster, replace(access, node_ids=ids)))
+        return replace(
+            cluster, access=encrypt_connection_settings(self._encryption, cluster, replace(access, node_ids=ids))
+        )
 
     @needs_permission(Permission.SEE)
     def apply_observed_versions(self, cluster: Cluster, members: Sequence[ObservedNode]) -> Cluster:
@@ -301,22 +303,22 @@ class Adoption:
         """Return whether Shardlift sends a password, a key or a certificate to the cluster."""
         if cluster.access is None:
             return False
-        access = decrypt_access(self._encryption, cluster)
+        access = decrypt_connection_settings(self._encryption, cluster)
         return bool(access.authorization or access.client_pem)
 
     @needs_permission(Permission.SEE)
     def get_systemd_units(self, cluster: Cluster) -> Mapping[str, str]:
         """Return the systemd units by node name. The result is empty unless they were discovered on the hosts."""
-        login = decrypt_access(self._encryption, cluster).ssh if cluster.driver in {SSH, HERE} else None
+        login = decrypt_connection_settings(self._encryption, cluster).ssh if cluster.driver in {SSH, HERE} else None
         return {} if login is None else login.units
 
     @needs_permission(Permission.ADOPT)
-    def get_access_without_secrets(self, cluster: Cluster) -> Access:
+    def get_connection_without_secrets(self, cluster: Cluster) -> Access:
         """Return the cluster's connection settings without secrets, as a basis for new credentials.
 
         Raises EngineError if the cluster is not adopted.
         """
-        known = decrypt_access(self._encryption, cluster)
+        known = decrypt_connection_settings(self._encryption, cluster)
         ssh = None if known.ssh is None else SshAccess(known.ssh.user, machine=known.ssh.machine)
         compose = ComposeProject(known.compose.directory, known.compose.host) if known.compose else None
         return Access(known.urls, ca_pem=known.ca_pem, fingerprint=known.fingerprint, ssh=ssh, compose=compose)
@@ -329,7 +331,7 @@ class Adoption:
         if before is None or requested is None:
             return access
         try:
-            known = decrypt_access(self._encryption, before).compose
+            known = decrypt_connection_settings(self._encryption, before).compose
         except ShardliftError:  # A lost master key must not prevent adopting the cluster again.
             return access
         if known is None or (known.directory, known.host) != (requested.directory, requested.host):
@@ -354,7 +356,7 @@ class Adoption:
         """
         used_addresses = {node.address for node in cluster.nodes}
         try:
-            hosts = decrypt_access(self._encryption, before).spare_hosts
+            hosts = decrypt_connection_settings(self._encryption, before).spare_hosts
         except ShardliftError:
             return {}
         return {host: zone for host, zone in hosts.items() if host not in used_addresses}
@@ -373,7 +375,7 @@ class Adoption:
         missing = [node for node in before.nodes if node.name in planned - present]
         down = tuple(node for node in missing if (node.address, node.http_port) not in used_endpoints)
         if down and (login := access.ssh) is not None and before.access is not None:
-            earlier = decrypt_access(self._encryption, before)
+            earlier = decrypt_connection_settings(self._encryption, before)
             if access.compose is not None and earlier.compose is not None:
                 services = {
                     name: service for name, service in earlier.compose.nodes.items() if name in planned - present
@@ -419,7 +421,7 @@ class Adoption:
                 f"{force_hint}",
             )
 
-    async def _find_engines(
+    async def _discover_engine_installations(
         self, login: SshAccess, urls: Mapping[str, str], pids: Mapping[str, int]
     ) -> Mapping[str, DiscoveredEngine]:
         """Return how each node is installed on its host. Raises UsageError if Shardlift cannot upgrade a node."""

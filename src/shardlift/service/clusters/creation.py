@@ -51,7 +51,7 @@ def validate_cluster_name(name: str) -> None:
         raise _make_name_error(name, f"use {_NAME_LENGTH_MIN} to 32 letters, digits, - or _, starting with a letter")
 
 
-def validate_adopted_name(name: str) -> None:
+def validate_adopted_cluster_name(name: str) -> None:
     """Raise UsageError if the name is not valid for an adopted cluster.
 
     Short names such as `dev` and dotted names such as `search.prod` are allowed.

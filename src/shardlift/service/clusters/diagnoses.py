@@ -20,7 +20,7 @@ from shardlift.model.access import ComposeProject
 from shardlift.planning.advice.diagnose_commands import build_diagnose_command
 from shardlift.service.clusters.discovery import add_host_access, validate_host
 from shardlift.store.encryption import Encryption
-from shardlift.store.hooks import decrypt_access
+from shardlift.store.hooks import decrypt_connection_settings
 from shardlift.store.store import Store
 from shardlift.system.clock import Clock
 from shardlift.system.machine import read_machine_id
@@ -67,7 +67,7 @@ class DiagnosisService:
         """Diagnose all nodes of an adopted cluster. There are no steps while a task is responsible for them."""
         _require_host_access(cluster)
         self._backend.get_cluster_driver(cluster)  # refuses a cluster of a different site or machine
-        access = decrypt_access(self._encryption, cluster)
+        access = decrypt_connection_settings(self._encryption, cluster)
         assert access.ssh is not None, "the cluster has host access"
         examination = self._prepare(access.ssh, [cluster.name], name=cluster.name)
         if access.compose is not None:

@@ -14,9 +14,9 @@ from shardlift.model import Cluster
 from shardlift.model.values.names import format_name_suggestion
 from shardlift.service.tasks.moves import ZONE
 from shardlift.store.encryption import Encryption
-from shardlift.store.hooks import decrypt_access, encrypt_access
+from shardlift.store.hooks import decrypt_connection_settings, encrypt_connection_settings
 from shardlift.store.leases import LeaseAcquirer, retry_on_late_renewal
-from shardlift.store.store import Store, set_access
+from shardlift.store.store import Store, save_connection_settings
 from shardlift.text.formatting import format_names
 
 
@@ -36,7 +36,7 @@ class SpareHosts:
     @needs_permission(Permission.READ)
     def get_host_zones(self, cluster: Cluster) -> Mapping[str, str]:
         """Return the zone of each spare host."""
-        return decrypt_access(self._encryption, cluster).spare_hosts if cluster.access else {}
+        return decrypt_connection_settings(self._encryption, cluster).spare_hosts if cluster.access else {}
 
     @needs_permission(Permission.NAME_PROGRAMS)
     async def add(self, cluster: Cluster, host: str, zone: str) -> Mapping[str, str]:
@@ -96,6 +96,8 @@ class SpareHosts:
         async with self._held(cluster.id):
             current = await self._store.load_cluster(cluster.id)
             hosts = change(self.get_host_zones(current))
-            access = replace(decrypt_access(self._encryption, current), spare_hosts=dict(hosts))
-            await set_access(self._store.database, cluster.id, encrypt_access(self._encryption, current, access))
+            access = replace(decrypt_connection_settings(self._encryption, current), spare_hosts=dict(hosts))
+            await save_connection_settings(
+                self._store.database, cluster.id, encrypt_connection_settings(self._encryption, current, access)
+            )
         return hosts

@@ -38,7 +38,7 @@ from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade
 from shardlift.system.clock import SystemClock
 from shardlift.system.machine import is_local_address
 from shardlift.work.checks.check import as_full_cluster_restart, build_rule_input
-from shardlift.work.checks.observation import observe_for_check
+from shardlift.work.checks.observation import observe_cluster_for_check
 from shardlift.work.checks.path_check import check_hops, find_hops
 from shardlift.work.checks.reports import CheckReport, UpgradePathReport
 from shardlift.work.checks.threads import run_in_thread_if_large
@@ -85,7 +85,7 @@ async def check_cluster_by_url(backend: ClusterBackend, access: Access, request:
     validate_full_restart_options(request.policy, request.strategy, request.batch_size)
     engine, name = await connect_to_cluster(access)
     async with engine:
-        seen = await observe_for_check(engine, SystemClock(), readiness=True)
+        seen = await observe_cluster_for_check(engine, SystemClock(), readiness=True)
     upgrade = _resolve_upgrade(backend, name, seen, request)
     cluster = upgrade.cluster
     intent = build_upgrade_intent(upgrade.cluster, request)
@@ -99,7 +99,7 @@ async def check_cluster_by_url(backend: ClusterBackend, access: Access, request:
         )
     path = None
     if upgrade.needs_path:
-        first, rule_input = await _check_hop(seen, cluster, upgrade.require_hops()[0], intent)
+        first, rule_input = await _check_hop(seen, cluster, upgrade.require_upgrade_path()[0], intent)
         path = UpgradePathReport("", await check_hops(first, rule_input, upgrade.hops, None))
     is_local = await asyncio.to_thread(is_local_address, urlsplit(access.urls[0]).hostname or "")
     refused = tuple(sorted(engine.refused))

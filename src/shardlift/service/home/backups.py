@@ -48,7 +48,7 @@ class RestoredBackup:
 
 def copy_to_postgresql(settings: Settings) -> int:
     """Copy the SQLite database to PostgreSQL, rename the SQLite file, and return the number of rows."""
-    _require_url(settings)
+    _require_database_url(settings)
     prepare_state_dir(settings.home)
     _require_database(settings.database_path)
     with (
@@ -66,7 +66,7 @@ def copy_to_sqlite(settings: Settings) -> int:
 
     Afterwards, Shardlift refuses to use the PostgreSQL database.
     """
-    _require_url(settings)
+    _require_database_url(settings)
     prepare_state_dir(settings.home)
     with (
         hold_server_lock(settings.home),
@@ -213,7 +213,7 @@ def _require_database(path: Path) -> None:
         )
 
 
-def _require_url(settings: Settings) -> None:
+def _require_database_url(settings: Settings) -> None:
     if not settings.database_url:
         raise UsageError(
             "SHARDLIFT_DATABASE_URL is not set, so the PostgreSQL database is unknown",

@@ -34,7 +34,7 @@ class ImageFiles:
         self._pulls = asyncio.Semaphore(_PULLS_MAX)
 
     @needs_permission(Permission.READ)
-    async def list_pulled_ids(self, images: Iterable[Image]) -> frozenset[str]:
+    async def list_pulled_image_ids(self, images: Iterable[Image]) -> frozenset[str]:
         """Return the IDs of the images that are available locally, as a verified archive or an unpacked engine."""
 
         def read() -> frozenset[str]:
@@ -109,7 +109,7 @@ class ImageFiles:
         return image
 
     @needs_permission(Permission.READ)
-    async def list_extras(self, images: Iterable[Image]) -> Mapping[str, tuple[str, ...]]:
+    async def list_packages_and_plugins(self, images: Iterable[Image]) -> Mapping[str, tuple[str, ...]]:
         """Return the packages and plugins that Shardlift can send to hosts, by image ID."""
 
         def read() -> Mapping[str, tuple[str, ...]]:

@@ -73,7 +73,7 @@ def check_migration(
     source = _parse_zones(request.source, "source_az")
     target = _parse_zones(request.target, "target_az")
     if _get_migration_type(request, target) == AZ_MIGRATE:
-        _require_single_zones(source, target)
+        _require_one_source_and_target_zone(source, target)
     if not known_zones & {*source}:
         raise _make_empty_zone_error(request, known_zones)
     unknown = [zone for zone in target if zone not in known_zones]
@@ -268,7 +268,7 @@ def _get_migration_type(request: MigrateRequest, target: Sequence[str]) -> str:
     return request.migrate_type or (AZ_MIGRATE if len(target) == 1 else MULTI_AZ_CHANGE)
 
 
-def _require_single_zones(source: Sequence[str], target: Sequence[str]) -> None:
+def _require_one_source_and_target_zone(source: Sequence[str], target: Sequence[str]) -> None:
     """Raise UsageError unless there is exactly one source zone and one different target zone."""
     for field, zones in (("source_az", source), ("target_az", target)):
         if len(zones) != 1:

@@ -24,7 +24,7 @@ from shardlift.service.tasks.upgrade_types import validate_host_options
 from shardlift.store.store import Store, require_not_busy
 from shardlift.system.clock import Clock
 from shardlift.work.admission import Admission, RequestDeadline
-from shardlift.work.checks.check import check_intent
+from shardlift.work.checks.check import check_requested_operation
 from shardlift.work.checks.reports import CheckReport
 from shardlift.work.checks.task_history import add_node_duration_estimate
 
@@ -70,7 +70,7 @@ class NodeMaintenance:
         intent = moves.build_move_intent(cluster, request, self._get_spare_hosts(cluster))
         await self._validate_host_options(cluster, intent)
         intent = await add_node_duration_estimate(self._store, cluster, intent)
-        report = await check_intent(
+        report = await check_requested_operation(
             self._backend, self._clock, cluster, self._get_current_image(cluster, intent), intent
         )
         return replace(report, findings=(*new_zones, *intent.skipped, *report.findings))

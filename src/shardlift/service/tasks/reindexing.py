@@ -14,7 +14,7 @@ from shardlift.errors import EngineError, NotFoundError, RefusedError, Shardlift
 from shardlift.model import Cluster, ClusterStatus, Image, Rebuild, ReindexPlan
 from shardlift.model.job import Job, JobKind
 from shardlift.planning.paths.copy_evidence import CopyObstacle
-from shardlift.planning.paths.reindexing import exclude_rebuilds, get_rebuild_marker
+from shardlift.planning.paths.reindexing import exclude_blocked_rebuilds, get_rebuild_marker
 from shardlift.service.operations import Operation, build_job, convert_job_to_operation
 from shardlift.store.jobs import JobStore, make_job_conflict_error
 from shardlift.store.store import require_not_busy
@@ -107,7 +107,7 @@ class IndexRebuilder:
             # An index that has become eligible since then must not prevent the interrupted job from resuming.
             obstacle = CopyObstacle("an earlier rebuild must finish first", f"job {job.id}", "try again afterwards")
             others = sorted(rebuilds.keys() - {rebuild.index for rebuild in job.rebuilds})
-            plan = exclude_rebuilds(plan, dict.fromkeys(others, obstacle))
+            plan = exclude_blocked_rebuilds(plan, dict.fromkeys(others, obstacle))
         return plan
 
     async def _add_job(self, cluster: Cluster, image_id: str, rebuilds: tuple[Rebuild, ...]) -> Job:

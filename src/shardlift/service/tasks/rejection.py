@@ -32,7 +32,7 @@ class RejectionService:
         """
         if _is_rejected(task):
             return
-        canary = _require_waiting_canary(task)
+        canary = _require_canary_awaiting_approval(task)
         cluster = await self._store.load_cluster(task.cluster_id)
         old = self._get_previous_image(cluster, task, canary)
         await self._require_revertible(cluster, task, canary, old)
@@ -47,7 +47,7 @@ class RejectionService:
         if not await request_rejection(self._store.database, task.id):
             current = await self._store.load_task(task.id)
             if not _is_rejected(current):
-                _require_waiting_canary(current)
+                _require_canary_awaiting_approval(current)
                 raise _make_rejection_error(
                     canary, "its task changed after the request", "check the task status, then try again"
                 )
@@ -94,7 +94,7 @@ def _is_rejected(task: Task) -> bool:
     return task.rejected
 
 
-def _require_waiting_canary(task: Task) -> NodePlan:
+def _require_canary_awaiting_approval(task: Task) -> NodePlan:
     """Return the task's canary. Raises RefusedError unless it is waiting for approval."""
     canary = task.plan.canary
     if canary is None or task.kind is not TaskKind.UPGRADING:

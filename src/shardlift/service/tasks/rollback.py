@@ -82,7 +82,7 @@ class RollbackService:
         driver = require_capability(self._backend.get_cluster_driver(cluster), RollbackDriver, "roll back")
         deadline_s = self._clock.elapsed_s() + _CHECKS_TIMEOUT_S if rehearse else None
 
-        async def start_under_lease() -> Task:
+        async def start_rollback_with_lease() -> Task:
             """Start the rollback while holding the cluster lease.
 
             The rehearsal takes minutes, and no other request may finalize or clean up the hosts in that time.
@@ -92,7 +92,7 @@ class RollbackService:
 
         with self._activities.record(cluster.id):
             if rehearse and driver.inspects:
-                rollback = await retry_on_late_renewal(start_under_lease)
+                rollback = await retry_on_late_renewal(start_rollback_with_lease)
             else:
                 rollback = await self._start_rollback(driver, cluster, rollback_data, deadline_s)
         set_audit_action("rollback", task_id=rollback.id)
@@ -148,14 +148,14 @@ class RollbackService:
                 ),
             )
 
-        async def finalize_under_lease() -> tuple[str, ...]:
+        async def finalize_upgrade_with_lease() -> tuple[str, ...]:
             async with self._held(cluster.id) as lease:
                 await self._authorize_finalize(cluster, rollback_data)  # A rollback may have just released the lease.
                 journal = RecoveryJournal(self._store.database, lease)
                 await journal.release_rollback_data(idle=True)
                 return await delete_obsolete_rollback_data(journal, self._backend.get_cluster_driver(cluster), cluster)
 
-        leftovers = await retry_on_late_renewal(finalize_under_lease)
+        leftovers = await retry_on_late_renewal(finalize_upgrade_with_lease)
         jobs = JobStore(self._store.database)
         for path in await jobs.list_active(JobKind.UPGRADE, cluster.id):  # The next hop is waiting for this.
             await jobs.resume(path.id)

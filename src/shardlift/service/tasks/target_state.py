@@ -56,10 +56,10 @@ async def read_target_state(store: Store, backend: ClusterBackend, cluster: Clus
     upgrades = await list_upgrades(store.database, cluster.id)
     evaluator = _TargetEvaluator(backend, TargetState(cluster, target))
     if job := next(filter(_is_unfinished, jobs), None):
-        return evaluator.evaluate_path(job, upgrades)
+        return evaluator.evaluate_running_upgrade_path(job, upgrades)
     if upgrades and upgrades[0].is_unfinished:
         return await evaluator.evaluate_unfinished_upgrade(upgrades[0])
-    return await evaluator.evaluate_nodes() or evaluator.evaluate_history(jobs, upgrades)
+    return await evaluator.evaluate_node_versions() or evaluator.evaluate_history(jobs, upgrades)
 
 
 def _is_unfinished(job: Job) -> bool:
@@ -72,7 +72,7 @@ def _is_unfinished(job: Job) -> bool:
     return job.status is JobStatus.RUNNING and not job.aborting and not has_arrived
 
 
-def _describe_early_end(upgrade: UpgradeRecord) -> str:
+def _describe_unsuccessful_outcome(upgrade: UpgradeRecord) -> str:
     """Describe how an upgrade ended early, with a phrase such as "was aborted".
 
     Returns an empty string if the upgrade succeeded or is running normally.
@@ -91,33 +91,33 @@ class _TargetEvaluator:
     _backend: ClusterBackend
     _needed: TargetState
 
-    def evaluate_path(self, job: Job, upgrades: Sequence[UpgradeRecord]) -> TargetState:
+    def evaluate_running_upgrade_path(self, job: Job, upgrades: Sequence[UpgradeRecord]) -> TargetState:
         """Return the target state while an upgrade path is running.
 
         If the path has a different target, the state is NEEDED, and a start request will report that the cluster is
         busy.
         """
-        if not self._is_target(job.images[-1]):
+        if not self._is_target_image(job.images[-1]):
             return self._needed
         hop = next((task for task in upgrades if task.task_id == job.task_id), None)
-        if hop is not None and _describe_early_end(hop):
+        if hop is not None and _describe_unsuccessful_outcome(hop):
             return replace(self._refuse_repeated_upgrade(hop), route_id=job.id)
         return replace(self._needed, state=TargetStatus.RUNNING, task_id=job.task_id, route_id=job.id)
 
     async def evaluate_unfinished_upgrade(self, upgrade: UpgradeRecord) -> TargetState:
-        if self._is_target(upgrade.image_id):
-            if _describe_early_end(upgrade):
+        if self._is_target_image(upgrade.image_id):
+            if _describe_unsuccessful_outcome(upgrade):
                 return self._refuse_repeated_upgrade(upgrade)
             return replace(self._needed, state=TargetStatus.RUNNING, task_id=upgrade.task_id)
         cluster = self._needed.cluster
-        if cluster.busy_with is not None or await self.evaluate_nodes() is None:
+        if cluster.busy_with is not None or await self.evaluate_node_versions() is None:
             return self._needed
         remedy = advise("retry or abort it; `shardlift status {}` shows it", cluster.name)
         return self._make_refused_state(
             f"{cluster.name} has an unfinished upgrade to a different target", remedy, upgrade.task_id
         )
 
-    async def evaluate_nodes(self) -> TargetState | None:
+    async def evaluate_node_versions(self) -> TargetState | None:
         """Return the target state based on node versions, or None if any node needs the upgrade.
 
         The recorded image is used for nodes that do not respond.
@@ -139,7 +139,9 @@ class _TargetEvaluator:
             member = members.get(node.name)
             if member is not None and (member.engine, member.version) != (target.engine, target.version):
                 return None
-            if (member is None or get_cluster_type(cluster.driver).created) and not self._is_target(node.image_id):
+            if (member is None or get_cluster_type(cluster.driver).created) and not self._is_target_image(
+                node.image_id
+            ):
                 return None
         if not problem:
             return replace(
@@ -171,21 +173,25 @@ class _TargetEvaluator:
         Jobs are checked as well as tasks. If an upgrade path is aborted before its last hop starts, no task has this
         target, so only the job records the attempt.
         """
-        upgrade = next((task for task in upgrades if self._is_target(task.image_id)), None)
-        job = next((candidate for candidate in jobs if self._is_target(candidate.images[-1])), None)
+        upgrade = next((task for task in upgrades if self._is_target_image(task.image_id)), None)
+        job = next((candidate for candidate in jobs if self._is_target_image(candidate.images[-1])), None)
         if job and len(job.task_ids) < len(job.images) and (upgrade is None or upgrade.created_at < job.created_at):
             return replace(
                 self._make_refused_state(self._describe_last_upgrade("was aborted"), self._suggest_new_upgrade()),
                 route_id=job.id,
             )
-        return self._refuse_repeated_upgrade(upgrade) if upgrade and _describe_early_end(upgrade) else self._needed
+        return (
+            self._refuse_repeated_upgrade(upgrade)
+            if upgrade and _describe_unsuccessful_outcome(upgrade)
+            else self._needed
+        )
 
     def _refuse_repeated_upgrade(self, upgrade: UpgradeRecord) -> TargetState:
         can_retry = upgrade.is_unfinished and upgrade.status is TaskStatus.FAILED and upgrade.recovery is None
         retry = advise("fix the cause, then run `shardlift task retry {}`", upgrade.task_id)
         remedy = retry if can_retry else self._suggest_new_upgrade()
         return self._make_refused_state(
-            self._describe_last_upgrade(_describe_early_end(upgrade)), remedy, upgrade.task_id
+            self._describe_last_upgrade(_describe_unsuccessful_outcome(upgrade)), remedy, upgrade.task_id
         )
 
     def _describe_last_upgrade(self, end: str) -> str:
@@ -198,7 +204,7 @@ class _TargetEvaluator:
     def _make_refused_state(self, reason: str, remedy: Remedy, task_id: str | None = None) -> TargetState:
         return replace(self._needed, state=TargetStatus.REFUSED, task_id=task_id, reason=reason, remedy=remedy)
 
-    def _is_target(self, image_id: str) -> bool:
+    def _is_target_image(self, image_id: str) -> bool:
         """Return whether an image is the target. For an adopted cluster, any image of the same release matches."""
         cluster = self._needed.cluster
         target = self._needed.target

@@ -11,7 +11,7 @@ from shardlift.planning.advice.runbook import RunbookAction, build_runbook
 from shardlift.planning.rules.rule_input import blocks
 from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade
 from shardlift.work.admission import Admission, require_plan
-from shardlift.work.checks.check import check_intent, check_rules, require_checkable
+from shardlift.work.checks.check import check_requested_operation, check_rules, require_idle_for_check
 from shardlift.work.checks.path_check import check_hops
 from shardlift.work.checks.reports import CheckReport, HopReport
 from shardlift.work.checks.task_history import add_node_duration_estimate
@@ -38,8 +38,8 @@ class UpgradeChecker:
         cluster = upgrade.cluster
         request = upgrade.request
         admission = self._admission
-        images = upgrade.require_hops() if as_path else (upgrade.target,)
-        require_checkable(cluster)
+        images = upgrade.require_upgrade_path() if as_path else (upgrade.target,)
+        require_idle_for_check(cluster)
         hosts = admission.backend.get_cluster_driver(cluster)
         intent = build_upgrade_intent(cluster, request, snapshot_first=request.snapshot)
         intent = await add_node_duration_estimate(admission.store, cluster, replace(intent, rehearse=False))
@@ -59,7 +59,7 @@ class UpgradeChecker:
         if intent.rehearse:
             return await admission.check_with_rehearsal(cluster, image, intent)
         with admission.activities.record(cluster.id):
-            return await check_intent(admission.backend, admission.clock, cluster, image, intent)
+            return await check_requested_operation(admission.backend, admission.clock, cluster, image, intent)
 
     async def _add_snapshot_findings(self, upgrade: ResolvedUpgrade, check: CheckReport) -> CheckReport:
         findings = await self.find_snapshot_blockers(upgrade)

@@ -10,7 +10,7 @@ from shardlift.execution.backend import ClusterBackend
 from shardlift.model import Cluster, Image
 from shardlift.model.requests import UpgradeKind, UpgradeRequest, choose_upgrade_kind
 from shardlift.service.tasks.upgrade_types import choose_default_target, require_upgrade_type
-from shardlift.work.checks.path_check import find_hops, make_no_path_error
+from shardlift.work.checks.path_check import find_hops, make_no_upgrade_path_error
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,10 +44,10 @@ class ResolvedUpgrade:
         kind = choose_upgrade_kind(clusters=1, hops=len(self.hops), via=self.request.via, snapshot=False)
         return kind is UpgradeKind.PATH
 
-    def require_hops(self) -> tuple[Image, ...]:
+    def require_upgrade_path(self) -> tuple[Image, ...]:
         """Return the hops. Raises RefusedError if there are none."""
         if not self.hops:
-            raise make_no_path_error(self.cluster, self.target, self.request.via)
+            raise make_no_upgrade_path_error(self.cluster, self.target, self.request.via)
         return self.hops
 
 

@@ -121,9 +121,9 @@ class Upgrades:
         async def check_member(cluster: Cluster, request: UpgradeRequest) -> GroupMemberCheck:
             async with slots:
                 try:
-                    await self._require_no_active_path(cluster)
+                    await self._require_no_active_upgrade_path(cluster)
                     upgrade = await self._resolve(cluster, request)
-                    upgrade = await self._prepare_start_check(upgrade) if starting else upgrade
+                    upgrade = await self._prepare_for_preflight_checks(upgrade) if starting else upgrade
                     result = GroupMemberCheck(
                         upgrade.cluster, await self._checker.check(upgrade, as_path=upgrade.needs_path)
                     )
@@ -135,7 +135,7 @@ class Upgrades:
 
         return tuple(await asyncio.gather(*map(check_member, clusters, requests)))
 
-    async def _prepare_start_check(self, upgrade: ResolvedUpgrade) -> ResolvedUpgrade:
+    async def _prepare_for_preflight_checks(self, upgrade: ResolvedUpgrade) -> ResolvedUpgrade:
         """Prepare an upgrade for the checks that run before it starts.
 
         This verifies the snapshot repositories that the upgrade needs. It also disables the rehearsal for these checks,
@@ -148,7 +148,7 @@ class Upgrades:
     @needs_permission(Permission.RUN_TASKS)
     async def build_runbook(self, request: UpgradeRequest) -> tuple[RunbookAction, ...]:
         """Return the requests and commands for performing a single-hop upgrade manually. Changes nothing."""
-        _require_single_task(request)
+        _reject_snapshot_option(request)
         return await self._checker.build_runbook(await self.resolve(request))
 
     # Starting upgrades
@@ -168,7 +168,7 @@ class Upgrades:
         when `deadline` expires.
         """
         if kind is UpgradeKind.TASK:
-            _require_single_task(request)
+            _reject_snapshot_option(request)
         cluster = await self._admission.store.load_cluster(request.cluster_id, project_id)
         _audit_start(cluster, kind or UpgradeKind.TASK)
         _authorize_job(request)
@@ -181,7 +181,7 @@ class Upgrades:
         job = await self._plan_job(upgrade) if kind is UpgradeKind.PATH else None
         checks: dict[str, CheckReport] = {}
 
-        async def store_path(task: Task) -> None:
+        async def store_upgrade_path(task: Task) -> None:
             assert job is not None, "only an upgrade path is stored this way"
             await self._jobs.add(replace(job, task_ids=(task.id,)), first=task)
 
@@ -189,7 +189,7 @@ class Upgrades:
             upgrade.cluster,
             upgrade.target if job is None else upgrade.hops[0],
             build_upgrade_intent(upgrade.cluster, request),
-            keep=None if job is None else store_path,
+            keep=None if job is None else store_upgrade_path,
             deadline=deadline,
             on_check=lambda check: checks.update({cluster.name: check}),
         )
@@ -198,7 +198,7 @@ class Upgrades:
 
     async def _plan_job(self, upgrade: ResolvedUpgrade) -> Job:
         """Check all hops and build the job for the upgrade path. Raises RefusedError if a hop is blocked."""
-        hops = await self._checker.check(await self._prepare_start_check(upgrade), as_path=True)
+        hops = await self._checker.check(await self._prepare_for_preflight_checks(upgrade), as_path=True)
         if blocking := UpgradePathReport(upgrade.cluster.id, hops).blocking:
             raise RefusedError(
                 f"cluster {upgrade.cluster.name} cannot start the {len(hops)} hops to {upgrade.target.reference} now",
@@ -260,16 +260,16 @@ class Upgrades:
         request = upgrade.request
         hosts = self._admission.backend.get_cluster_driver(cluster)
         validate_host_options(cluster, hosts, request.policy, request.strategy or cluster.strategy)
-        await self._require_no_active_path(cluster)
+        await self._require_no_active_upgrade_path(cluster)
 
-    async def _require_no_active_path(self, cluster: Cluster) -> None:
+    async def _require_no_active_upgrade_path(self, cluster: Cluster) -> None:
         if await self._jobs.list_active(JobKind.UPGRADE, cluster.id):
             raise make_job_conflict_error(JobKind.UPGRADE, cluster.id, cluster.name)
 
     def _make_job(self, upgrade: ResolvedUpgrade) -> Job:
         cluster = upgrade.cluster
         now = self._admission.clock.now()
-        images = tuple(image.id for image in upgrade.require_hops())
+        images = tuple(image.id for image in upgrade.require_upgrade_path())
         return Job(
             str(uuid.uuid4()), cluster.id, cluster.project_id, JobKind.UPGRADE, upgrade.request, now, images=images
         )
@@ -300,7 +300,7 @@ def _authorize_job(request: UpgradeRequest) -> None:
         )
 
 
-def _require_single_task(request: UpgradeRequest) -> None:
+def _reject_snapshot_option(request: UpgradeRequest) -> None:
     if request.snapshot:
         remedy = "send the same body to `route` instead, which takes the snapshot and then starts the task"
         raise UsageError("this call does not take a snapshot", field="snapshot", value=True, remedy=remedy)

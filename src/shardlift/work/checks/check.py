@@ -34,14 +34,14 @@ from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.store.store import require_not_busy
 from shardlift.system.clock import Clock
 from shardlift.work.checks.move_check import inspect_new_hosts, preview_node_moves
-from shardlift.work.checks.observation import add_missing_privileges, observe_for_check
+from shardlift.work.checks.observation import add_missing_privileges, observe_cluster_for_check
 from shardlift.work.checks.reports import CheckReport, FileChange
 from shardlift.work.checks.threads import run_in_thread_if_large
 
 CLUSTER_FREE = "cluster_free"
 
 
-def require_checkable(cluster: Cluster) -> None:
+def require_idle_for_check(cluster: Cluster) -> None:
     """Raise BusyError, with a finding attached, if a task is running on the cluster.
 
     A check at that time would report the task's temporary settings as problems.
@@ -56,7 +56,7 @@ def require_checkable(cluster: Cluster) -> None:
         raise
 
 
-async def check_intent(
+async def check_requested_operation(
     backend: ClusterBackend, clock: Clock, cluster: Cluster, image: Image, intent: Intent
 ) -> CheckReport:
     """Check a requested operation without changing anything. Raises RefusedError if the cluster is unreachable."""
@@ -147,7 +147,7 @@ async def _observe_and_plan(
         if plan is not None:
             plan = replace(plan, zones=intent.zones)
         if plan is not None and forecast is not None:
-            findings += await _check_first_moves(engine, rule_input, forecast)
+            findings += await _dry_run_first_relocations(engine, rule_input, forecast)
     return rule_input, plan, forecast, findings
 
 
@@ -176,7 +176,7 @@ def _group_file_changes(diffs: Mapping[str, tuple[str, ...]]) -> tuple[FileChang
 
 async def _observe_cluster(engine: Engine, cluster: Cluster, clock: Clock, *, readiness: bool) -> Observation:
     try:
-        return await observe_for_check(
+        return await observe_cluster_for_check(
             engine, clock, readiness=readiness, abandoned=cluster.abandoned, verifications=cluster.verifications
         )
     except EngineError as error:
@@ -213,7 +213,7 @@ async def build_rule_input(
     )
 
 
-async def _check_first_moves(engine: Engine, rule_input: RuleInput, forecast: Forecast) -> tuple[Finding, ...]:
+async def _dry_run_first_relocations(engine: Engine, rule_input: RuleInput, forecast: Forecast) -> tuple[Finding, ...]:
     """Dry-run the planned relocations off the first drained node, and return findings for any the engine refuses.
 
     The engine cannot evaluate the moves off later nodes, because they start from a state that does not exist yet.

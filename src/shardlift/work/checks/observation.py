@@ -17,7 +17,7 @@ _RETRY_DELAY_S = 2.0  # the shards of a new index need half a second
 _SECURITY_PLUGINS = ("opensearch-security", "opendistro_security")
 
 
-async def observe_for_check(
+async def observe_cluster_for_check(
     engine: Engine,
     clock: Clock,
     *,

@@ -9,7 +9,7 @@ from shardlift.errors import RefusedError
 from shardlift.hosts.protocol import Hosts
 from shardlift.model import Cluster, Finding, Image
 from shardlift.planning.paths.later_hops import predict_rule_input
-from shardlift.planning.paths.reindexing import list_not_in_snapshot
+from shardlift.planning.paths.reindexing import list_indices_without_snapshot
 from shardlift.planning.paths.upgrade_path import find_upgrade_path, plan_hops
 from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.rule_input import RuleInput
@@ -30,7 +30,7 @@ def find_hops(cluster: Cluster, target: Image, via: Sequence[Image], catalog: Se
     return find_upgrade_path((cluster.engine, cluster.version), target, catalog, via)
 
 
-def make_no_path_error(cluster: Cluster, target: Image, via: Sequence[str]) -> RefusedError:
+def make_no_upgrade_path_error(cluster: Cluster, target: Image, via: Sequence[str]) -> RefusedError:
     """Build the error for a target version that no upgrade path leads to."""
     if target.id == cluster.image_id:
         return RefusedError(
@@ -93,4 +93,4 @@ async def _get_download_size(hosts: Hosts | None, image: Image) -> int:
 
 
 def _list_indices_without_backup(rebuild: Sequence[str], rule_input: RuleInput) -> tuple[str, ...] | None:
-    return () if rule_input.snapshot_first or not rebuild else list_not_in_snapshot(rebuild, rule_input.seen)
+    return () if rule_input.snapshot_first or not rebuild else list_indices_without_snapshot(rebuild, rule_input.seen)

@@ -89,10 +89,10 @@ class IndexLoader:
             else:
                 self.left_out[name] = f"the sandbox cannot search its copy: {describe_error_response(counted, {name})}"
         await self.bench.send_request("POST", "/_flush?expand_wildcards=all")
-        self._add_filter_notes([described[index.index] for index in copied if not index.snapshot])
+        self._add_read_filter_warnings([described[index.index] for index in copied if not index.snapshot])
         return copied
 
-    def _add_filter_notes(self, sampled: Sequence[IndexMetadata]) -> None:
+    def _add_read_filter_warnings(self, sampled: Sequence[IndexMetadata]) -> None:
         """Add a warning if the account's read filters may have hidden data from the samples.
 
         Indices that are restored from a snapshot are not affected by these filters.

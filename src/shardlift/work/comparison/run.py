@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from shardlift.comparison import index_selection
 from shardlift.comparison.accounting import ComparisonTracker
-from shardlift.comparison.application_queries import compute_shape_key
+from shardlift.comparison.application_queries import compute_query_shape_key
 from shardlift.comparison.differences import ComparisonCase
 from shardlift.comparison.findings import build_findings
 from shardlift.comparison.parsers.entries import HARMLESS
@@ -237,7 +237,7 @@ class ComparisonRun:
             start_s = clock.elapsed_s()
             with suppress(EngineError):  # the next poll may succeed
                 for query in await self.samples.fetch_running_searches():
-                    similar = captured[compute_shape_key(query)]
+                    similar = captured[compute_query_shape_key(query)]
                     if len(similar) < _PER_SHAPE_MAX:
                         similar[json.dumps(query.body)] = query
             count = sum(map(len, captured.values()))
@@ -252,7 +252,7 @@ class ComparisonRun:
         new = format_release(self.order.target)
         if (cause := await self._start_engine(self.order.target, keeps_data=True)) is not None:
             title = f"{new} did not start in the sandbox"
-            return [_add_plain_example(Difference(Change.START, title, "starts", cause, _REHEARSE))]
+            return [_pair_with_default_example(Difference(Change.START, title, "starts", cause, _REHEARSE))]
         self.bench.set_progress(f"{new} opens the indices")
         await self.bench.wait_for_indices()
         counts = await self.bench.send_all(
@@ -269,7 +269,7 @@ class ComparisonRun:
         if not lost:
             return findings
         remedy = f"Check whether the target lacks an analyzer, codec or plugin of these indices. {_REHEARSE}"
-        reason = await self._explain_unopened_index(lost[0])
+        reason = await self._explain_index_open_failure(lost[0])
         closed = Difference(
             Change.START,
             f"{new} did not open some indices in the sandbox",
@@ -278,9 +278,9 @@ class ComparisonRun:
             remedy,
             indices=(*lost,),
         )
-        return [_add_plain_example(closed), *findings]
+        return [_pair_with_default_example(closed), *findings]
 
-    async def _explain_unopened_index(self, index: str) -> str:
+    async def _explain_index_open_failure(self, index: str) -> str:
         """Return the engine's reason for not opening an index.
 
         The text needs no masking, because it mentions only settings and files, and no document data.
@@ -296,5 +296,5 @@ def _has_missing_shards(count: dict[str, dict[str, int]]) -> bool:
     return count["_shards"]["successful"] < count["_shards"]["total"]
 
 
-def _add_plain_example(difference: Difference) -> tuple[Difference, Example]:
+def _pair_with_default_example(difference: Difference) -> tuple[Difference, Example]:
     return difference, Example("", difference.old, difference.new)

@@ -13,7 +13,7 @@ from shardlift.model import Cluster, Finding, IndexBody, Node, Observation, Rebu
 from shardlift.model.system_indices import StartupSettings
 from shardlift.planning.advice.system_indices import is_plugin_index
 from shardlift.planning.paths.copy_evidence import CopyObstacle
-from shardlift.planning.paths.reindexing import build_rebuild_finding, exclude_rebuilds
+from shardlift.planning.paths.reindexing import build_rebuild_finding, exclude_blocked_rebuilds
 from shardlift.planning.paths.security_settings import is_protected_index
 from shardlift.planning.paths.system_requirements import (
     RebuildFacts,
@@ -53,14 +53,14 @@ class SystemIndexChecker:
             and (is_plugin_index(index) or is_protected_index(index.name, self._settings.values()))
         )
 
-    async def exclude_unready(self, plan: ReindexPlan, bodies: Mapping[str, IndexBody]) -> ReindexPlan:
+    async def exclude_unready_indices(self, plan: ReindexPlan, bodies: Mapping[str, IndexBody]) -> ReindexPlan:
         """Return the plan without the system indices that fail a requirement, adding a finding for each."""
         findings = await self._check_indices([bodies[rebuild.index] for rebuild in plan.rebuilds if rebuild.in_place])
         refused = {finding.subject for finding in findings}
         rebuilds = tuple(rebuild for rebuild in plan.rebuilds if rebuild.index not in refused)
         return replace(plan, rebuilds=rebuilds, findings=(*plan.findings, *findings))
 
-    async def exclude_protected(self, plan: ReindexPlan) -> ReindexPlan:
+    async def exclude_protected_indices(self, plan: ReindexPlan) -> ReindexPlan:
         """Return the plan without the indices that the security plugin protects, adding a finding for each.
 
         A copy under a new name would not be protected, so other users could read it.
@@ -73,7 +73,7 @@ class SystemIndexChecker:
         )
         copied = (rebuild.index for rebuild in plan.rebuilds if rebuild.new)
         protected = (name for name in copied if is_protected_index(name, self._settings.values()))
-        return exclude_rebuilds(plan, dict.fromkeys(protected, obstacle))
+        return exclude_blocked_rebuilds(plan, dict.fromkeys(protected, obstacle))
 
     async def require_ready(self, index: IndexBody) -> None:
         """Raise RefusedError unless the index may be deleted now."""
@@ -99,13 +99,13 @@ class SystemIndexChecker:
         )
 
     async def _read_settings(self) -> None:
-        async def read_node(node: Node) -> tuple[str, StartupSettings]:
+        async def read_node_settings(node: Node) -> tuple[str, StartupSettings]:
             try:
                 return node.name, await self._hosts.read_startup_settings(node)
             except DriverError as error:
                 return node.name, StartupSettings(unknown=error.explanation)
 
-        self._settings = self._settings or dict(await map_concurrently(self._cluster.nodes, read_node))
+        self._settings = self._settings or dict(await map_concurrently(self._cluster.nodes, read_node_settings))
 
 
 async def can_read_protected_indices(engine: Engine, seen: Observation) -> bool:

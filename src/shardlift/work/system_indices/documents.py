@@ -56,7 +56,7 @@ class DocumentTransfer:
                 )
         return DocumentSet(index.uuid, tuple(pages), count)
 
-    async def write_back(self, name: str, documents: DocumentSet) -> dict[str, str]:
+    async def restore_saved_documents(self, name: str, documents: DocumentSet) -> dict[str, str]:
         """Create the documents that the index lacks. Return the error types of rejected documents, by ID."""
         rejected = dict[str, str]()
         done = 0

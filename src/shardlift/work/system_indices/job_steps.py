@@ -17,7 +17,9 @@ from shardlift.work.system_indices.rebuilder import SystemIndexRebuilder
 _log = structlog.get_logger(__name__)
 
 
-async def create_system_rebuilder(ctx: JobContext, engine: Engine, report: ProgressCallback) -> SystemIndexRebuilder:
+async def create_system_index_rebuilder(
+    ctx: JobContext, engine: Engine, report: ProgressCallback
+) -> SystemIndexRebuilder:
     assert engine.system_indices is not None, "only such an engine has system indices in its plan"
     admission, cluster = ctx.admission, ctx.cluster
     hosts = admission.backend.get_cluster_driver(cluster)
@@ -38,7 +40,7 @@ async def create_system_rebuilder(ctx: JobContext, engine: Engine, report: Progr
     return SystemIndexRebuilder(engine, journal, clock, prepare_deletion, report)
 
 
-async def release_hosts(ctx: JobContext, engine: Engine) -> None:
+async def clean_up_hosts_after_rebuild(ctx: JobContext, engine: Engine) -> None:
     """Remove the host agent, and restart Dashboards unless an index is still incomplete."""
     await ctx.admission.clean_up_hosts(ctx.cluster, ctx.journal.lease)
     if await find_unfinished_rebuilds(ctx.admission.store.database, ctx.cluster, engine):

@@ -30,8 +30,8 @@ from shardlift.model.system_indices import DELETE_TIMEOUT_S, SavedIndex
 from shardlift.planning.paths.reindexing import has_complete_source, is_replacement_for
 from shardlift.planning.paths.system_definitions import (
     build_final_settings,
-    build_guarded_index,
-    build_trial_index,
+    build_ingest_blocked_index,
+    build_validation_index,
     demote_write_aliases,
     has_same_creation_version,
     is_guarded,
@@ -107,7 +107,7 @@ class SystemIndexRebuilder:
             raise
         except (ShardliftError, asyncio.CancelledError) as error:
             try:
-                await asyncio.shield(self._settle(plan.index))
+                await asyncio.shield(self._complete_or_undo_rebuild(plan.index))
             except ShardliftError as failure:  # the job's cleanup tries again
                 _log.warning("system index needs attention", index=plan.index, error=failure.message)
             if isinstance(error, asyncio.CancelledError) or await self._journal.load_state(plan.index) is None:
@@ -119,10 +119,10 @@ class SystemIndexRebuilder:
 
     async def cancel_rebuild(self, plan: Rebuild) -> None:
         """Make the index complete and writable if its rebuild is unfinished. Raises if that fails."""
-        await self._retry_while_unavailable(lambda: self._settle(plan.index))
+        await self._retry_while_unavailable(lambda: self._complete_or_undo_rebuild(plan.index))
 
     async def _advance(self, plan: Rebuild) -> None:
-        await self._require_unrestricted(plan.index)
+        await self._require_unrestricted_access(plan.index)
         saved = await self._journal.load_state(plan.index)
         current = await self._find_index(plan.index)
         if saved is None and current is not None and current.uuid == plan.uuid:
@@ -131,29 +131,29 @@ class SystemIndexRebuilder:
         if saved is None:
             return
         if current is not None and current.uuid == saved.definition.uuid:
-            saved = await self._save_original(saved, current)
+            saved = await self._save_original_documents(saved, current)
             await self._replace_index(current, saved)
         if saved.documents is None:  # another client has deleted the index
-            await self._settle(plan.index)
+            await self._complete_or_undo_rebuild(plan.index)
         else:
             await self._complete_rebuild(saved)
 
-    async def _settle(self, name: str) -> None:
+    async def _complete_or_undo_rebuild(self, name: str) -> None:
         """Undo the rebuild if the original index still exists. Otherwise complete it."""
         if (saved := await self._journal.load_state(name)) is None:
             return
-        await self._require_unrestricted(name)
+        await self._require_unrestricted_access(name)
         await self._delete_trial_index(saved.definition)
-        if saved.documents is not None and await self._has_original(saved):
+        if saved.documents is not None and await self._has_original_index(saved):
             await self._clock.sleep(DELETE_TIMEOUT_S)  # a delete request may still be waiting on the master
-        if not saved.blocked and await self._has_original(saved):
+        if not saved.blocked and await self._has_original_index(saved):
             await self._indices.put_settings(name, {WRITE_BLOCK: None})
-        if saved.documents is None or await self._has_original(saved):
+        if saved.documents is None or await self._has_original_index(saved):
             await self._journal.discard(name)
         else:
             await self._complete_rebuild(saved)
 
-    async def _require_unrestricted(self, name: str) -> None:
+    async def _require_unrestricted_access(self, name: str) -> None:
         if not await self._api.is_unrestricted():
             obstacle = build_certificate_obstacle()
             raise RefusedError(f"Shardlift cannot rebuild {name}: {obstacle.reason}", remedy=obstacle.remedy)
@@ -170,31 +170,31 @@ class SystemIndexRebuilder:
             raise EngineError(NOT_RECOVERED, remedy=GATEWAY_REMEDY)
         return await self._indices.fetch_index(name)
 
-    async def _has_original(self, saved: SavedIndex) -> bool:
+    async def _has_original_index(self, saved: SavedIndex) -> bool:
         current = await self._find_index(saved.name)
         return current is not None and current.uuid == saved.definition.uuid
 
-    async def _save_original(self, saved: SavedIndex, old: IndexBody) -> SavedIndex:
+    async def _save_original_documents(self, saved: SavedIndex, old: IndexBody) -> SavedIndex:
         """Block writes to the original index and save its documents.
 
         Documents saved by an earlier attempt are not reused, because the write block may have been removed in the
         meantime.
         """
-        await self._test_definition(old)
+        await self._test_index_definition(old)
         await self._indices.block_writes(old.name)
         _log_step(saved, RebuildStep.BLOCKED)
-        documents = await self._documents.save(await self._fetch_blocked_index(old), saved)
+        documents = await self._documents.save(await self._fetch_write_blocked_index(old), saved)
         await self._require_ready(old)
         replicated = await self._count_started_copies(old) > 1
         saved = replace(
-            saved, definition=await self._fetch_blocked_index(old), documents=documents, replicated=replicated
+            saved, definition=await self._fetch_write_blocked_index(old), documents=documents, replicated=replicated
         )
         await self._journal.save_state(saved)
         _log_step(saved, RebuildStep.SAVED)
         return saved
 
-    async def _test_definition(self, old: IndexBody) -> None:
-        trial = build_trial_index(old)
+    async def _test_index_definition(self, old: IndexBody) -> None:
+        trial = build_validation_index(old)
         await self._delete_trial_index(old)
         await self._api.create_with_aliases(trial)
         created = await self._find_index(trial.name)
@@ -208,11 +208,11 @@ class SystemIndexRebuilder:
         _require_complete_source(created)
 
     async def _delete_trial_index(self, old: IndexBody) -> None:
-        trial = await self._find_index(build_trial_index(old).name)
+        trial = await self._find_index(build_validation_index(old).name)
         if trial is not None and is_replacement_for(trial, old):
             await self._indices.delete(trial.name)
 
-    async def _fetch_blocked_index(self, index: IndexBody) -> IndexBody:
+    async def _fetch_write_blocked_index(self, index: IndexBody) -> IndexBody:
         current = await self._find_index(index.name)
         if current is None or current.uuid != index.uuid or not current.is_write_blocked:
             raise ShardliftError(
@@ -228,8 +228,8 @@ class SystemIndexRebuilder:
         that is queued behind the deletion runs before any that a plugin sends in reaction to the deletion. A create
         request that arrives before the deletion fails without effect.
         """
-        await self._fetch_blocked_index(obsolete)
-        new = build_guarded_index(saved.definition)
+        await self._fetch_write_blocked_index(obsolete)
+        new = build_ingest_blocked_index(saved.definition)
         deletion = asyncio.create_task(self._api.delete_once(obsolete.name))
         try:
             while not (await asyncio.wait({deletion}, timeout=_CREATE_INTERVAL_S))[0]:
@@ -259,7 +259,7 @@ class SystemIndexRebuilder:
                 saved = await self._save_interim_index(saved, interim)
                 await self._replace_index(interim, saved)
             else:
-                await self._create_index(build_guarded_index(saved.definition))
+                await self._create_index(build_ingest_blocked_index(saved.definition))
         raise ShardliftError(
             f"another client keeps creating {saved.name}, or an alias with that name",
             remedy="stop the plugin or application that writes to it",
@@ -278,7 +278,7 @@ class SystemIndexRebuilder:
         if is_security_index(saved.definition):  # never keep a default configuration
             return saved
         _require_complete_source(index)
-        documents = await self._documents.save(await self._fetch_blocked_index(index), saved)
+        documents = await self._documents.save(await self._fetch_write_blocked_index(index), saved)
         saved = replace(saved, interim=(documents, *(entry for entry in saved.interim if entry.uuid != index.uuid)))
         await self._journal.save_state(saved)
         return saved
@@ -296,7 +296,7 @@ class SystemIndexRebuilder:
     async def _finish_index(self, saved: SavedIndex, new: IndexBody) -> None:
         if not saved.verified:
             _log_step(saved, RebuildStep.CREATED)
-            saved = await self._fill_index(saved, new)
+            saved = await self._restore_and_verify_documents(saved, new)
             _log_step(saved, RebuildStep.VERIFIED)
         if is_security_index(saved.definition):
             await self._api.reload_security([node.name for node in await self._engine.fetch_nodes()])
@@ -317,7 +317,7 @@ class SystemIndexRebuilder:
                 remedy="check these documents, and restart the plugin's nodes if it caches them",
             )
 
-    async def _fill_index(self, saved: SavedIndex, new: IndexBody) -> SavedIndex:
+    async def _restore_and_verify_documents(self, saved: SavedIndex, new: IndexBody) -> SavedIndex:
         """Write all saved documents to the new index, and verify them.
 
         If a document that a plugin wrote during the rebuild conflicts with an original, the original is kept, because
@@ -327,10 +327,10 @@ class SystemIndexRebuilder:
         if is_guarded(new) and not has_complete_source(new):
             await self._api.delete_once(new.name)  # it is still empty
         _require_complete_source(new)
-        rejected = await self._documents.write_back(new.name, saved.documents)
+        rejected = await self._documents.restore_saved_documents(new.name, saved.documents)
         conflicts = list[str]()
         for documents in saved.interim:
-            await self._documents.write_back(new.name, documents)
+            await self._documents.restore_saved_documents(new.name, documents)
             conflicts += await self._documents.list_differences(new.name, documents)
         await self._api.flush(new.name)  # its translog may be asynchronous
         await self._indices.count(new.name)  # refreshes the index

@@ -118,7 +118,7 @@ async def sign_in(request: Request) -> Response:
         format_user_name(key_name, key.ak), Role.from_level(get_access_level(key)), project_id, key.token_sha256, key.ak
     )
     current = await _find_current_visitor(request)
-    if current is not None and _needs_switch_confirmation(current.user, user):
+    if current is not None and _needs_user_switch_confirmation(current.user, user):
         return RedirectResponse(
             f"/enter/{await service.sessions.create_link(user)}?{urlencode({'next': next_url})}", 303
         )
@@ -134,7 +134,7 @@ async def _find_current_visitor(request: Request) -> Visitor | None:
     return None if user is None else Visitor(request, get_app_service(request), user, derive_csrf_token(token), {})
 
 
-def _needs_switch_confirmation(current: SessionUser, incoming: SessionUser) -> bool:
+def _needs_user_switch_confirmation(current: SessionUser, incoming: SessionUser) -> bool:
     """Return whether signing in would switch to a different user or downgrade the user to a guest.
 
     This requires confirmation, because any site can send a browser to a sign-in link.
@@ -152,8 +152,8 @@ async def enter(request: Request, link: str, next: str = "/") -> Response:  # no
     """
     require_allowed_host(request)
     current = await _find_current_visitor(request)
-    incoming = await get_app_service(request).sessions.find_link_user(link)
-    if current is not None and incoming is not None and _needs_switch_confirmation(current.user, incoming):
+    incoming = await get_app_service(request).sessions.find_user_by_sign_in_link(link)
+    if current is not None and incoming is not None and _needs_user_switch_confirmation(current.user, incoming):
         change = f"/enter/{link}?{urlencode({'next': sanitize_redirect_path(next)})}"
         return render_full_page(
             current,

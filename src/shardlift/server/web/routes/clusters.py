@@ -146,7 +146,7 @@ async def act_on_path(visit: VisitorDep, name: str, action: str) -> Response:
         raise HTTPException(404)
     try:
         if action == "abort":
-            form.require_typed_name(cluster.name)
+            form.require_name_confirmation(cluster.name)
     except UsageError as error:
         form.add_error(visit, error, "confirm")
         return render_actions_page(
@@ -301,7 +301,7 @@ async def remove(visit: VisitorDep, name: str) -> Response:
     require_permission(get_removal_permission(cluster))
     created = get_cluster_type(cluster.driver).created
     try:
-        form.require_typed_name(cluster.name)
+        form.require_name_confirmation(cluster.name)
         if created:
             job = WebJob(f"Deleting {cluster.name}", f"/clusters/{cluster.id}", lambda _: "/")
             return await track_job(visit, await visit.service.start_cluster_deletion(cluster), job)

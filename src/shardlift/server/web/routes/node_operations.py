@@ -57,17 +57,17 @@ def _build_request(visit: Visitor, cluster: Cluster, kind: NodeOperation, form: 
     return ReplaceRequest(cluster.id, form["node"], form["dead"] != "yes", host=form["host"], policy=policy)
 
 
-def _serialize_choices(form: Form) -> str:
+def _serialize_form_values(form: Form) -> str:
     """Join the form's values into one string, used to verify that a task matches the plan that the user saw."""
     return "|".join(form[name] for name in _FIELDS)
 
 
-def _sign_choices(visit: Visitor, form: Form) -> str:
+def _sign_form_values(visit: Visitor, form: Form) -> str:
     """Return an HMAC that proves that this session submitted the form's values.
 
     This prevents cross-site request forgery: otherwise, a link on another site could make the server contact a host.
     """
-    return hmac.digest(visit.csrf.encode(), _serialize_choices(form).encode(), "sha256")[:16].hex()
+    return hmac.digest(visit.csrf.encode(), _serialize_form_values(form).encode(), "sha256")[:16].hex()
 
 
 async def _render_form(
@@ -93,7 +93,7 @@ async def _render_form(
     except ShardliftError as error:
         form.add_error(visit, error, *_FIELDS, **_FIELD_ALIASES)
     return render_content(
-        "node_work.html", **values, cluster_state=state, kind=kind, form=form, planned=_serialize_choices(form),
+        "node_work.html", **values, cluster_state=state, kind=kind, form=form, planned=_serialize_form_values(form),
         reboots=isinstance(hosts, MachineDriver) or not isinstance(hosts, Driver),
         has_hosts=not isinstance(hosts, Provisioner), project=await visit.load_project_name(cluster),
     )  # fmt: skip
@@ -108,7 +108,7 @@ async def ask_for_work(visit: VisitorDep, name: str, kind: NodeOperation, seal: 
     """
     cluster = await visit.load_cluster(name)
     form = Form(visit.request.query_params)
-    check = hmac.compare_digest(seal.encode(), _sign_choices(visit, form).encode())
+    check = hmac.compare_digest(seal.encode(), _sign_form_values(visit, form).encode())
     title = f"Plan for {cluster.name}" if check else cluster.name
     return await serve_check_page(
         visit, cluster, title, form, lambda: _render_form(visit, cluster, kind, form, check=check)
@@ -120,7 +120,7 @@ async def ask_for_work(visit: VisitorDep, name: str, kind: NodeOperation, seal: 
 async def check_work(visit: VisitorDep, name: str, kind: NodeOperation) -> Response:
     cluster = await visit.load_cluster(name)
     form = Form(visit.form)
-    chosen = {**{name: form[name] for name in _FIELDS if form[name]}, "seal": _sign_choices(visit, form)}
+    chosen = {**{name: form[name] for name in _FIELDS if form[name]}, "seal": _sign_form_values(visit, form)}
     url = f"/clusters/{cluster.id}/nodes/{kind}?{urlencode(chosen)}"
     try:
         authorize_request_values(visit.service.spare_hosts, cluster, _build_request(visit, cluster, kind, form))
@@ -141,7 +141,7 @@ async def begin_work(visit: VisitorDep, name: str, kind: NodeOperation) -> Respo
     try:
         request = _build_request(visit, cluster, kind, form)
         authorize_request_values(visit.service.spare_hosts, cluster, request)  # the task may start after the response
-        if form.values.get("planned") != _serialize_choices(form):
+        if form.values.get("planned") != _serialize_form_values(form):
             raise UsageError("your choices no longer match the plan", remedy="review the new plan, then start")
         back_url = f"/clusters/{cluster.id}/nodes/{kind}"
         return await start_task(

@@ -53,7 +53,7 @@ _TRIAL_IMAGE = "opensearch:2.19.4"
 _TRIAL_NODES = 6
 
 
-def render_add_page(visit: Visitor, form: Form | None = None, **more: Any) -> HTMLResponse:
+def render_add_cluster_page(visit: Visitor, form: Form | None = None, **more: Any) -> HTMLResponse:
     form = form or Form({})
     roles = {engine: json.dumps(build_role(engine, upgrades=True), indent=1) for engine in EngineKind}
     permissions = {
@@ -73,17 +73,17 @@ async def ask_for_cluster(visit: VisitorDep, cluster: str = "") -> HTMLResponse:
     user enter new credentials for an existing cluster.
     """
     if not cluster or not visit.has_permission(Permission.ADOPT):
-        return render_add_page(visit)
+        return render_add_cluster_page(visit)
     existing = await visit.load_cluster(cluster)
     values = {"name": existing.name, "project": existing.project_id}
     with suppress(ShardliftError):  # the user may be here because the credentials are lost
-        access = visit.service.adoption.get_access_without_secrets(existing)
+        access = visit.service.adoption.get_connection_without_secrets(existing)
         values |= {"url": access.urls[0], "ca": access.ca_pem or "", "fingerprint": access.fingerprint or ""}
         if access.compose is not None:
             values |= {"url": "", "compose": access.compose.directory, "docker_host": access.compose.host}
         if access.ssh is not None:
             values |= {"here" if access.ssh.machine else "ssh": "yes", "ssh_user": access.ssh.user or ""}
-    return render_add_page(visit, Form(values))
+    return render_add_cluster_page(visit, Form(values))
 
 
 def _merge_form_with_draft(visit: Visitor) -> Form:
@@ -103,7 +103,7 @@ def _merge_form_with_draft(visit: Visitor) -> Form:
     return Form(values)
 
 
-def _parse_access(form: Form) -> Access:
+def _parse_connection_settings(form: Form) -> Access:
     """Build the cluster's connection settings from the form. Raises UsageError with the invalid field."""
     if "@" in form["url"]:
         raise UsageError(
@@ -154,9 +154,9 @@ async def check_by_url(visit: VisitorDep) -> HTMLResponse:
     service = visit.service
     if form["compose"]:  # only an adopted project can be checked
         form.values = {**form.values, "name": form["name"] or PurePosixPath(form["compose"]).name or "compose"}
-        return render_add_page(visit, form)
+        return render_add_cluster_page(visit, form)
     try:
-        access = replace(_parse_access(form), ssh=None)
+        access = replace(_parse_connection_settings(form), ssh=None)
         engine, name = await connect_to_cluster(access)
         async with engine:
             members = await engine.fetch_nodes()
@@ -178,14 +178,14 @@ async def check_by_url(visit: VisitorDep) -> HTMLResponse:
             newest = text(
                 "{} runs {}, the latest known release", name, format_engine_version(cluster.engine, cluster.version)
             )
-            return render_add_page(visit, form, summary=Summary(SummaryState.OK, newest), to_know=())
+            return render_add_cluster_page(visit, form, summary=Summary(SummaryState.OK, newest), to_know=())
         report = await check_cluster_by_url(service.backend, access, UpgradeRequest("", target.id))
     except ShardliftError as error:
         form.add_error(visit, error, *_FIELDS)
-        return render_add_page(visit, form)
+        return render_add_cluster_page(visit, form)
     summary = check_summary.build_url_check_verdict(report)
     summary = replace(summary, detail=join_text((summary.detail, "Nothing was stored. To continue, add the cluster.")))
-    return render_add_page(
+    return render_add_cluster_page(
         visit, form, summary=summary, to_know=check_summary.list_other_warnings(cluster, report.check.findings)
     )
 
@@ -196,7 +196,7 @@ async def adopt(visit: VisitorDep) -> Response:
     form = _merge_form_with_draft(visit)
     service = visit.service
     try:
-        access = _parse_access(form)
+        access = _parse_connection_settings(form)
         if not form["name"]:
             raise UsageError("the name is missing", field="name", remedy="enter a name for the cluster")
         confirmed = form["replace"] == "yes" and form["known"] == form["name"]
@@ -208,7 +208,7 @@ async def adopt(visit: VisitorDep) -> Response:
             error.remedy = f"choose a different name, such as {error.free}"
             form.values = {**form.values, "known": form["name"], "replace": ""}
         form.add_error(visit, error, *_FIELDS)
-        return render_add_page(visit, form)
+        return render_add_cluster_page(visit, form)
     (visit.request.app.state.drafts.get(visit.csrf) or {}).clear()
     return redirect_after_change(visit, f"/clusters/{adopted.cluster.id}")
 

@@ -11,7 +11,7 @@ from shardlift.access.permissions import Permission, authorize_as
 from shardlift.model import Task
 from shardlift.server.web.live import register_live_route, serve_live_page
 from shardlift.server.web.rendering import PageContent, render_content
-from shardlift.server.web.routes.onboarding import render_add_page
+from shardlift.server.web.routes.onboarding import render_add_cluster_page
 from shardlift.server.web.views.nodes import build_task_chart
 from shardlift.server.web.views.overview import FILTERS, build_overview
 from shardlift.server.web.visitors import Visitor, VisitorDep
@@ -32,7 +32,7 @@ async def show_overview(visit: VisitorDep) -> Response:
         visit.request.scope["path"] == "/"
         and not (await visit.service.list_clusters(visit.user.project_id, limit=1)).total
     ):
-        return render_add_page(visit)
+        return render_add_cluster_page(visit)
     query = {name: value for name in _LIST_PARAMS if (value := visit.request.query_params.get(name, ""))}
 
     def build_link(**changed: object) -> str:
@@ -59,19 +59,19 @@ async def show_overview(visit: VisitorDep) -> Response:
 @register_live_route(router, "/wall")
 @authorize_as(Permission.SEE)
 async def show_wall(visit: VisitorDep) -> Response:
-    return await serve_live_page(visit, lambda: _render_wall(visit, None))
+    return await serve_live_page(visit, lambda: _render_wall_display(visit, None))
 
 
 @register_live_route(router, "/tasks/{task_id}/wall")
 @authorize_as(Permission.SEE)
 async def show_wall_of_task(visit: VisitorDep, task_id: str) -> Response:
     async def render() -> PageContent:
-        return await _render_wall(visit, await visit.load_task(task_id))
+        return await _render_wall_display(visit, await visit.load_task(task_id))
 
     return await serve_live_page(visit, render)
 
 
-async def _render_wall(visit: Visitor, task: Task | None) -> PageContent:
+async def _render_wall_display(visit: Visitor, task: Task | None) -> PageContent:
     """Render the wall display for a task.
 
     If `task` is None, the most urgent task is shown. The cluster overview is shown instead if the most urgent problem
@@ -91,7 +91,7 @@ async def _render_wall(visit: Visitor, task: Task | None) -> PageContent:
     state = await state_loader.load_cluster_state(service, await service.load_cluster(task.cluster_id), task)
     assert state.task is not None, "it has got one"
     others = [row.cluster_state.cluster.name for row in troubled if row.cluster_state.cluster.id != task.cluster_id]
-    summary = await summaries.summarize_task_or_path(service, state, may_act=False)
+    summary = await summaries.summarize_task_or_upgrade_path(service, state, may_act=False)
     return render_content(
         "wall.html", cluster_state=state, now=state.now, summary=summary,
         users=describe_client_impact(state), picture=build_task_chart(state, state.task, squares=True), others=others,

@@ -37,7 +37,7 @@ async def roll_back(visit: VisitorDep, task_id: str) -> Response:
     set_audit_action("rollback", project_id=task.project_id, cluster_id=task.cluster_id)
     try:
         cluster = await visit.service.load_cluster(task.cluster_id)
-        form.require_typed_name(cluster.name)
+        form.require_name_confirmation(cluster.name)
         start = partial(visit.service.rollbacks.rollback, task, rehearse=form["unrehearsed"] != "yes")
         return await start_task(visit, cluster, f"/tasks/{task.id}/rollback", start)
     except ShardliftError as error:

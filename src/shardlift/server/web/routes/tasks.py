@@ -35,7 +35,7 @@ from shardlift.summary import state_loader, summaries
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.overview import needs_no_attention
 from shardlift.summary.phase import Phase
-from shardlift.summary.recovery_options import describe_point_of_no_return, describe_snapshot_gap
+from shardlift.summary.recovery_options import describe_insufficient_snapshots, describe_point_of_no_return
 from shardlift.summary.wording import NOUNS, format_time_phrase
 from shardlift.text.quoting import command
 
@@ -241,7 +241,7 @@ async def approve(visit: VisitorDep, task_id: str) -> Response:
 
 def _needs_confirmation(state: ClusterState) -> bool:
     is_upgrade = state.task is not None and state.task.kind is TaskKind.UPGRADING
-    return is_upgrade and state.phase is Phase.APPROVAL and bool(describe_snapshot_gap(state.snapshots))
+    return is_upgrade and state.phase is Phase.APPROVAL and bool(describe_insufficient_snapshots(state.snapshots))
 
 
 def _render_confirmation(visit: Visitor, state: ClusterState, task: Task, form: Form) -> HTMLResponse:
@@ -274,7 +274,7 @@ async def act(visit: VisitorDep, task_id: str, action: str) -> Response:
     )
     try:
         if action == "abort":
-            form.require_typed_name((await service.load_cluster(task.cluster_id)).name)
+            form.require_name_confirmation((await service.load_cluster(task.cluster_id)).name)
         if action in _POLICY_CHANGES:
             form.require_confirmation()
     except UsageError as error:

@@ -104,7 +104,8 @@ def build_task_chart(
     expected = _estimate_node_spans(state, task, estimates_s)
     done = set(state.finished_nodes)
     lanes = tuple(
-        _build_lane(state, task, node, expected.get(node.name), done=node.name in done) for node in task.plan.nodes
+        _build_timeline_lane(state, task, node, expected.get(node.name), done=node.name in done)
+        for node in task.plan.nodes
     )
     zones, shades = _build_zone_grids(state, lanes) if squares or len(lanes) > BARS_MAX else ((), ())
     if over:
@@ -158,7 +159,7 @@ def _schedule_batches(plan: Plan, batches_s: Sequence[float], begin: float) -> d
     return spans
 
 
-def _build_lane(state: ClusterState, task: Task, node: NodePlan, plan: Span | None, *, done: bool) -> Lane:
+def _build_timeline_lane(state: ClusterState, task: Task, node: NodePlan, plan: Span | None, *, done: bool) -> Lane:
     rows = list_started_steps(task, node)
     parts = build_node_timeline(task, node, state.now)
     if done:
