@@ -116,7 +116,7 @@ def _prepend_save_files_advice(drift: Finding) -> Finding:
 
 
 def _copy_with_root_group(node: ComposeNode) -> ComposeNode:
-    """Return a copy of the node whose user has primary group 0.
+    """Return a copy of the node, with the container user's primary group set to 0.
 
     The engine runs with this group after an upgrade to Elasticsearch 7.10 or later.
     """

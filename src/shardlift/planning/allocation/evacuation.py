@@ -186,7 +186,7 @@ def simulate_disk_wipe(state: AllocationState, node: AllocationNode) -> None:
 
 
 def simulate_node_rejoin(state: AllocationState, selector: NodeSelector, node: AllocationNode) -> list[AllocationCopy]:
-    """Rejoin the node with the target version, and return the copies that the engine then rebuilds.
+    """Simulate the node rejoining with the target version, and return the shard copies that are then rebuilt.
 
     Rebalancing is disabled, so only unassigned copies are allocated.
     """

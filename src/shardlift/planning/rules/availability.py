@@ -243,7 +243,7 @@ def last_started_copy(rule_input: RuleInput) -> Iterator[Finding]:
 
     An initializing copy does not count. With `in_place`, this must hold for the whole plan, where a replica counts if
     it is waiting for a node under repair. With every strategy, it is checked again before each stop. Add a replica, or
-    use `auto` or `drain`. Like `auto`, a restart relocates such copies first.
+    use `auto` or `drain`. Like `auto`, a restart first relocates each shard's only started copy.
     """
     if not rule_input.should_skip_evacuation and rule_input.node is None:
         return

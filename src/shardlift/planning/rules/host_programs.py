@@ -20,8 +20,8 @@ def _has_host_installations(rule_input: RuleInput) -> bool:
 def host_programs_installed(rule_input: RuleInput) -> Iterator[Finding]:
     """With `--ssh` or `--here`: each host has the programs that the task needs.
 
-    Minimal installations often lack `tar`, `cpio` or `cmp`. The rule only warns about programs that nothing but the
-    rehearsal needs. See `shardlift docs hosts#required-programs`.
+    Minimal installations often lack `tar`, `cpio` or `cmp`. The rule only warns if a missing program is needed just
+    for the rehearsal. See `shardlift docs hosts#required-programs`.
     """
     nodes = defaultdict[tuple[MissingPrograms, Purpose], list[str]](list)
     for node in rule_input.nodes_to_stop:

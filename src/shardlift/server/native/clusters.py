@@ -147,7 +147,8 @@ async def set_hook(caller: ClusterDep) -> HookAnswer:
 async def remove_hook(caller: ClusterDep) -> HookAnswer:
     """Remove a cluster's traffic hook.
 
-    Only for the owner of the state directory. Nodes are no longer removed from the load balancer.
+    Tasks then stop nodes without first removing them from the load balancer. Only the owner of the state directory can
+    make this request.
     """
     return HookAnswer.model_validate(await caller.service.set_hook(caller.cluster.id, None))
 

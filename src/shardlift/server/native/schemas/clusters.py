@@ -98,7 +98,7 @@ class ClusterDocument(Document):
     def from_cluster(
         cls, cluster: Cluster, states: Mapping[str, NodeState] | None = None, spares: Sequence[Node] | None = None
     ) -> Self:
-        """Build the document for a cluster.
+        """Build the API response for a cluster.
 
         Without `states`, each node's `version`, `pid` and `answers` are null. `spares` is also null unless given.
         """
