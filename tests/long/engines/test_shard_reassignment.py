@@ -178,7 +178,10 @@ async def verify_changed_address_remedy(cluster: ManuallyOperatedCluster) -> Non
         RestartRequest(cluster.cluster_id, "node", first.name, Policy(by_hand=True))
     )
     await managed.real.stop_node(moved)
-    await start_at_new_address(cluster, moved)
+    address = await start_at_new_address(cluster, moved)
+    await managed.poll_until(
+        lambda: managed.request_engine("GET", "/_cat/nodes?format=json&h=ip"), lambda nodes: {"ip": address} in nodes
+    )
     await managed.wait_until_green()
     async with asyncio.timeout(_WAIT_TIMEOUT_S):
         await managed.run_tasks()
