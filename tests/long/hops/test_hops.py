@@ -93,10 +93,9 @@ async def test_old_indices_are_rebuilt_on_intermediate_version() -> None:
         before = {index: await count_documents(real, index) for index in INDICES}
         assert sum(before.values()) == real.stage.documents
         args = ("upgrade", name, "--to", ES_9, "--via", ES_819, "--strategy", "in_place", "--reindex")
-        code, output, errors = await run_cli(home, *args)
-        assert (code, "This version cannot open" in output.partition("\n  2  ")[2]) == (REFUSED, True), (
-            f"{output}\n{errors}"
-        )
+        code, output, errors = await run_cli(home, *args, "--json")
+        assert code == REFUSED, f"{output}\n{errors}"
+        assert [{*hop["rebuild_first"]} for hop in json.loads(output)["route"]["hops"]] == [set(), {*INDICES}]
         code, output, errors = await run_cli(home, *args, "--yes", "--watch")
         log_progress(f"{output}\n{errors}")
         assert code == 0, "the command itself does the work, because no server runs"
@@ -145,7 +144,7 @@ async def follow_upgrade_path(real: LoadedCluster) -> UpgradePath:
     code, output, errors = await run_cli(home, "upgrade", name, "--to", UPGRADE_PATH[-1], *via)
     log_progress(f"{output}\n{errors}")
     assert code == REFUSED
-    assert "this requires an upgrade path of 4 hops; nothing was started" in errors
+    assert "--yes" in errors, "only the confirmation is missing"
     assert all(format_release(image) in output for image in UPGRADE_PATH), "every hop is shown"
     for hop, source, target in ((3, OS_1, OS_2), (4, OS_2, OS_3)):
         named = output.partition(f"\n  {hop}  {format_release(source)} to {format_release(target)}")[2].splitlines()[1]
