@@ -19,7 +19,8 @@
         {{ get }} --download-only {{ engine }}={{ version }}
         systemctl stop {{ engine }}
       # Prevent the package from starting the node, and preserve any package hold. OpenSearch does not start with the
-      # jvm.options of an older major version, so take the lines that match `different` from the packaged file.
+      # jvm.options of an older major version, so take the lines that match `different` from the packaged file. Verify
+      # its checksum, because an earlier upgrade may have left that file.
       install: |
         held=$(apt-mark showhold {{ engine }})
         trap 'systemctl unmask --runtime {{ engine }}' EXIT
@@ -27,7 +28,8 @@
         {{ get }} --option Dpkg::Options::=--force-confold {{ engine }}={{ version }}
         file=/etc/opensearch/jvm.options
         different='opensearch-agent\|arrow.memory\|java.security.manager\|SecuredForkJoin\|-XX:.*CMS\|-XX:.*ConcMark'
-        if test {{ engine }} = opensearch && test -e $file.dpkg-dist; then
+        if test {{ engine }} = opensearch && test -e $file.dpkg-dist &&
+            dpkg-query --status opensearch | grep -q "$(md5sum <$file.dpkg-dist | cut -c-32)"; then
             test -e $file.before-{{ version }} || cp -p $file $file.before-{{ version }}
             grep "$different" $file.dpkg-dist | sed -i -e '$r /dev/stdin' -e "/$different/d" $file
         fi

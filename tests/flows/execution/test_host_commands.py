@@ -15,7 +15,13 @@ from shardlift.planning.advice.manual_upgrade import build_upgrade_command, desc
 from shardlift.text.quoting import command, to_printable
 from tests.support.clusters.observations import make_observed_node
 from tests.support.clusters.samples import make_image
-from tests.support.fake_hosts.fake_host import NEW_OPTIONS, OLD_OPTIONS, FakePackageHost
+from tests.support.fake_hosts.fake_host import (
+    NEW_OPTIONS,
+    NEW_PACKAGED_OPTIONS,
+    OLD_OPTIONS,
+    OLD_PACKAGED_OPTIONS,
+    FakePackageHost,
+)
 
 PLAYBOOK = Path(__file__).parents[3] / "docs" / "examples" / "upgrade.yml"
 NEW = make_image("3.4.0")
@@ -32,6 +38,12 @@ def build_command_line(*plugins: str, installed_as: str = "deb") -> str:
     line = build_upgrade_command(node("opensearch-security", *plugins, installed_as=installed_as), NEW)
     assert line is not None
     return line
+
+
+def build_playbook_command(action: str) -> str:
+    variables = YAML(typ="safe").load(PLAYBOOK.read_text())[0]["vars"]
+    values = {"engine": "opensearch", "version": "3.4.0", "get": variables["get"]}
+    return command("bash -ec {}", Template(variables["usual"][action]).render(values))
 
 
 @pytest.fixture
@@ -57,6 +69,16 @@ def test_engine_starts_once_with_new_plugins_and_jvm_options(
         assert host.read("etc/opensearch/jvm.options.before-3.4.0") == OLD_OPTIONS
 
 
+@pytest.mark.parametrize("method", ["deb", "rpm", "playbook"])
+def test_jvm_options_left_by_earlier_upgrade_are_ignored(host: FakePackageHost, method: str) -> None:
+    """After the previous upgrade, the operator copied the package's file over the edited one, and kept both."""
+    for suffix in ("", ".dpkg-dist", ".rpmnew"):
+        (host.directory / f"etc/opensearch/jvm.options{suffix}").write_text(OLD_PACKAGED_OPTIONS)
+    line = build_playbook_command("install") if method == "playbook" else build_command_line(installed_as=method)
+    assert host.run(line) == 0, host.read("log")
+    assert host.read("etc/opensearch/jvm.options") == NEW_PACKAGED_OPTIONS
+
+
 @pytest.mark.parametrize("missing", ["opensearch=3.4.0", ICU])
 def test_engine_keeps_running_if_download_fails(host: FakePackageHost, missing: str) -> None:
     sources = host.directory / "sources"
@@ -74,12 +96,10 @@ def test_old_version_can_start_after_failed_installation(host: FakePackageHost) 
 
 
 def test_example_playbook_upgrades_host_idempotently(host: FakePackageHost) -> None:
-    """Shardlift may run each action twice. `old` is the version that is installed when the action starts."""
-    variables = YAML(typ="safe").load(PLAYBOOK.read_text())[0]["vars"]
-    values = {"engine": "opensearch", "version": "3.4.0", "get": variables["get"]}
+    """Shardlift may run each action twice."""
 
     def run_action(name: str) -> int:
-        return host.run(command("bash -ec {}", Template(variables["usual"][name]).render(values)))
+        return host.run(build_playbook_command(name))
 
     sources = host.read("sources")
     (host.directory / "sources").write_text("")

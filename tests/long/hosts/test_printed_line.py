@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from pathlib import Path
+
+import pytest
 
 from shardlift.model import ObservedPlugin, Version
 from shardlift.planning.advice.manual_rejection import describe_manual_rejection
 from shardlift.planning.advice.manual_upgrade import build_download_and_stop_commands, build_upgrade_command
 from tests.support.clusters.observations import make_observed_node
 from tests.support.clusters.samples import make_image
+from tests.support.real_hosts.fake_cluster import create_fake_cluster
 from tests.support.real_hosts.packages import build_fake_releases
 from tests.support.real_hosts.rack import Rack
 
@@ -45,6 +49,25 @@ def test_printed_command_upgrades_host_and_starts_engine_once(rack: Rack) -> Non
     ]
     files = rack.run("h1", "sudo grep -rl Xmx300m /etc/opensearch").split()
     assert sorted(files) == [f"/etc/opensearch/jvm.options{end}" for end in ("", ".before-3.4.0")]
+
+
+@pytest.mark.parametrize("is_edited", [False, True], ids=["unedited", "edited"])
+@pytest.mark.parametrize(("kind", "suffix"), [("deb", "dpkg-dist"), ("rpm", "rpmnew")])
+def test_printed_command_takes_jvm_options_only_from_new_package(
+    rack: Rack, tmp_path: Path, kind: str, suffix: str, *, is_edited: bool
+) -> None:
+    """The package manager overwrites a file from an earlier upgrade only if jvm.options is edited."""
+    file = "/etc/opensearch/jvm.options"
+    obsolete = "18-:-Djava.security.manager=allow"
+    create_fake_cluster(rack, tmp_path, kind, count=1)
+    rack.run("h1", f"sudo sed -i /^-Xmx/q {file}")  # removes the lines that the package's script has appended
+    rack.run("h1", f"echo {obsolete} | sudo tee {file}.{suffix}")
+    if is_edited:
+        rack.run("h1", f"echo {obsolete} | sudo tee -a {file}")
+    line = build_upgrade_command(make_observed_node("h1", installed_as=kind), make_image("3.4.0"))
+    rack.run("h1", f"yes | {line}")  # dnf prompts before the download
+    assert (obsolete in rack.run("h1", f"sudo cat {file}.{suffix}")) is not is_edited
+    assert obsolete not in rack.run("h1", f"sudo cat {file}")
 
 
 def test_printed_downtime_commands_download_stop_and_start_in_order(rack: Rack) -> None:

@@ -1,7 +1,8 @@
 """A directory with stub programs, in which the commands that Shardlift prints can run safely.
 
 The stub package behaves like the vendors' packages: it starts the engine during installation unless the unit is masked,
-removes a hold, and preserves edited files.
+removes a hold, and preserves edited files. It replaces an unedited file, and then leaves any old .dpkg-dist or .rpmnew
+file in place.
 """
 
 from __future__ import annotations
@@ -13,15 +14,21 @@ from pathlib import Path
 # An edited file without a trailing newline.
 OLD_OPTIONS = "-Xms31g\n-Xmx31g\n-Dmine=1\n18-:-Djava.security.manager=allow"
 NEW_OPTIONS = "-Xms31g\n-Xmx31g\n-Dmine=1\n21-:-javaagent:agent/opensearch-agent.jar\n"
-_REAL = ("bash", "cat", "cp", "ls", "mkdir", "mv", "rm", "sed", "touch")
+OLD_PACKAGED_OPTIONS = "-Xms1g\n-Xmx1g\n18-:-Djava.security.manager=allow\n"
+NEW_PACKAGED_OPTIONS = "-Xms1g\n-Xmx1g\n21-:-javaagent:agent/opensearch-agent.jar\n"
+_STUBS = ("sudo", "apt-get", "apt-mark", "dnf", "dpkg-query", "rpm", "systemctl", "curl", "shardlift")
+_REAL = ("bash", "cat", "cp", "cut", "grep", "ls", "md5sum", "mkdir", "mv", "rm", "sed", "sha256sum", "touch")
 # $HOST is the directory that holds the host's state. The file `log` records each call, and the file `sources` lists
-# what can be downloaded.
+# what can be downloaded. `packaged` is the installed package's original jvm.options, and `next` is the new package's.
 _STUB_SCRIPT = r"""#!/bin/bash
 name=${0##*/}
 test "$name" != sudo || exec "$@"
 echo "$name $*" >>"$HOST/log"
 last=${!#}
+options=/etc/opensearch/jvm.options
 case "$name $*" in
+"dpkg-query --status "*) printf 'Conffiles:\n %s %s\n' $options "$(md5sum <"$HOST/packaged" | cut -c-32)" ;;
+"rpm -q --dump "*) echo "$options 56 1700000000 $(sha256sum <"$HOST/packaged" | cut -c-64) 0100660 root root 1 0 0 X" ;;
 "dpkg-query "*) sed 's/.*=//' "$HOST/version" ;;
 "apt-mark showhold"*) test ! -e "$HOST/held" || echo opensearch ;;
 "apt-mark hold"*) touch "$HOST/held" ;;
@@ -34,8 +41,10 @@ case "$name $*" in
     test ! -e "$HOST/breaks" || exit 100
     echo "$last" >"$HOST/version"
     rm -f "$HOST/held"
-    new=dpkg-dist && test $name = apt-get || new=rpmnew
-    printf -- '-Xms1g\n-Xmx1g\n21-:-javaagent:agent/opensearch-agent.jar\n' >"$HOST/etc/opensearch/jvm.options.$new"
+    suffix=.dpkg-dist && test $name = apt-get || suffix=.rpmnew
+    test "$(cat "$HOST$options")" != "$(cat "$HOST/packaged")" || suffix=
+    cp "$HOST/next" "$HOST$options$suffix"
+    cp "$HOST/next" "$HOST/packaged"
     test -e "$HOST/masked" || touch "$HOST/started-halfway"
     ;;
 *"-plugin remove"*) rm "$HOST/plugins/$last" ;;
@@ -51,16 +60,18 @@ class FakePackageHost:
         self.directory, self._programs = directory, directory / "bin"
         for part in ("bin", "plugins", "etc/opensearch/jvm.options.d", "usr/share/opensearch/bin"):
             (directory / part).mkdir(parents=True)
-        for name in ("sudo", "apt-get", "apt-mark", "dnf", "dpkg-query", "systemctl", "curl", "shardlift"):
+        for name in _STUBS:
             self._write_stub(self._programs / name)
         for engine in ("opensearch", "elasticsearch"):
             self._write_stub(directory / f"usr/share/{engine}/bin/{engine}-plugin")
-        for name in (*_REAL, "grep"):
+        for name in _REAL:
             (self._programs / name).symlink_to(str(shutil.which(name)))
         (directory / "sources").write_text("".join(f"{source}\n" for source in sources))
         (directory / "runs").write_text("old\n")
         (directory / "version").write_text("opensearch=2.19.4\n")
         (directory / "etc/opensearch/jvm.options").write_text(OLD_OPTIONS)
+        (directory / "packaged").write_text(OLD_PACKAGED_OPTIONS)
+        (directory / "next").write_text(NEW_PACKAGED_OPTIONS)
 
     def _write_stub(self, file: Path) -> None:
         file.parent.mkdir(parents=True, exist_ok=True)

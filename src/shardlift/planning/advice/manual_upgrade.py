@@ -336,11 +336,20 @@ def _iter_jvm_options_commands(kind: str, version: str) -> Iterator[str]:
     """Yield commands that adapt a jvm.options file left over from an older major version of OpenSearch.
 
     Lines that match `_VERSIONED_JVM_OPTIONS` are replaced with those from the new package's file. All others are
-    preserved.
+    preserved. The package manager writes that file only if jvm.options was edited, so an existing one can be from an
+    earlier upgrade. It is used only if the installed package lists its checksum.
     """
     now = "/etc/opensearch/jvm.options"
     old = f"{now}.before-{version}"
-    new = f"{now}.{'dpkg-dist' if kind == 'deb' else 'rpmnew'}"
+    md5 = '-e "$(md5sum <$new | cut -c-32)"'
+    sha256 = '-e "$(sha256sum <$new | cut -c-64)"'
+    if kind == "deb":
+        yield f"new={now}.dpkg-dist"
+        is_current = f"dpkg-query --status opensearch | grep -q {md5}"
+    else:
+        yield f"new={now}.rpmnew"
+        is_current = f"rpm -q --dump opensearch | grep -q {sha256} {md5}"  # the package chooses the algorithm
     yield command("test -e {} || cp -p {} {}", old, now, old)
-    fit = f'grep "$lines" {new} | sed -i -e "\\$r /dev/stdin" -e "/$lines/d" {now}'
-    yield f'lines="{_VERSIONED_JVM_OPTIONS}"; test ! -e {new} || {fit}'
+    fit = f'grep "$lines" $new | sed -i -e "\\$r /dev/stdin" -e "/$lines/d" {now}'
+    yield f'lines="{_VERSIONED_JVM_OPTIONS}"'
+    yield f"if test -e $new && {is_current}; then {fit}; fi"
