@@ -55,12 +55,17 @@ def can_create_index(node: httpx.Client) -> bool:
     return created
 
 
+def has_create_index_block(node: httpx.Client) -> bool:
+    return "cluster.blocks.create_index" in node.get("/_cluster/settings?flat_settings=true").json()["persistent"]
+
+
 def test_remedies_unblock_writes_after_flood_stage(shardlift, node: httpx.Client) -> None:
     # Until its next reroute, the engine treats the node as full, and would block new indices again.
     intervals = {"cluster.info.update.interval": "10s", "cluster.routing.allocation.disk.reroute_interval": "0s"}
     put_settings(node, {**intervals, **dict.fromkeys(WATERMARKS, "1pb")})
     deadline_s = time.monotonic() + 120
-    while node.put(WRITE, json={}).status_code != 429:
+    # The disk monitor sets the two blocks in separate requests. A check between them would report only one.
+    while node.put(WRITE, json={}).status_code != 429 or not has_create_index_block(node):
         assert time.monotonic() < deadline_s, "the engine did not block writes"
         time.sleep(1)
     findings = check_existing_problems(shardlift, node)
