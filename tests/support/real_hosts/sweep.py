@@ -56,7 +56,7 @@ class FailureSweep(ABC):
     def __init__(self, operator: Any, agent: Any, host: str) -> None:
         """Set up a sweep of the cluster that is adopted as `name`.
 
-        `operator` must behave like `Operator`, and `agent` like `InstalledAgent`.
+        `operator` must behave like `CliOperator`, and `agent` like `InstalledAgent`.
         """
         self.operator, self.agent, self.home, self.host = operator, agent, operator.home, host
         self._foreign = self.list_foreign_files()

@@ -70,7 +70,7 @@ async def test_every_service_method_declares_permission(api: ApiClient) -> None:
     requests = collect_service_methods(api.service)
     assert {"Service.upgrade", "KeyService.create", "SnapshotService.delete"} <= requests.keys()
     assert [name for name, method in requests.items() if get_required_permission(method) is Permission.UNNAMED] == [], (
-        "add `@needs`"
+        "add `@needs_permission`"
     )
 
 
@@ -89,7 +89,7 @@ async def test_every_route_declares_service_method_or_permission(api: ApiClient)
         route.path
         for route in routes
         if get_required_permission(route.endpoint) in {Permission.UNNAMED, Permission.INTERNAL}
-    ] == [], "add `@serves`"
+    ] == [], "add `@authorize_as`"
 
 
 async def test_service_restricts_scripts_and_target_hosts_to_owner(world: ApiProject, wording) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fnmatch
 import re
 import tomllib
 from collections.abc import Iterator
@@ -123,6 +124,27 @@ def test_linked_files_exist():
     links = [(path, to) for path in DOCUMENTS for to in re.findall(r"\]\(([^)#:]+)\)", path.read_text("utf-8"))]
     assert len(links) > 100
     assert [(str(path.relative_to(ROOT)), to) for path, to in links if not (path.parent / to).exists()] == []
+
+
+def list_documented_names(pattern: str) -> set[str]:
+    """Return the code spans in all documents that match a regular expression."""
+    snippets = (code for path in DOCUMENTS for code in iter_code_snippets(path.read_text("utf-8")))
+    return {code for code in snippets if re.fullmatch(pattern, code)}
+
+
+def test_documented_python_files_exist():
+    directories = ("src", "tests", "tools", "trials", "benchmarks", "docs")
+    files = [str(path) for directory in directories for path in (ROOT / directory).rglob("*.py")]
+    patterns = list_documented_names(r"[\w*/]+\.py") - {"utils.py"}  # CONTRIBUTING.md forbids this name
+    assert len(patterns) > 100
+    assert {pattern for pattern in patterns if not fnmatch.filter(files, f"*/{pattern}")} == set()
+
+
+def test_documented_decorators_exist():
+    source = "\n".join(path.read_text("utf-8") for path in (ROOT / "src").rglob("*.py"))
+    decorators = list_documented_names(r"@[a-z_]+") - {"@variables"}  # the syntax of .http files
+    assert "@rule" in decorators
+    assert decorators - set(re.findall(r"@\w+", source)) == set()
 
 
 def test_linked_sections_exist():
