@@ -41,9 +41,9 @@ def test_snapshots_after_rollback_are_restorable_once_repository_is_rotated(regi
                 write_documents(client, range(5), "first")
                 if registered == "before":
                     run("snapshot create small --name before")
-                assert "all settings restored" in capture_cli_output(
-                    home, f"upgrade small --to {NEW} --downtime --watch"
-                )
+                run(f"upgrade small --to {NEW} --downtime --watch")
+                task = json.loads(run("task show small --json"))
+                assert (task["status"], task["fail_message"]) == ("SUCCESS", None)
                 assert "recover_after_time" in client.get("/_nodes/settings").text
                 assert client.get("/_cluster/health").json()["status"] == "green"
                 assert not any(client.get("/_cluster/settings").json().values())
@@ -56,7 +56,7 @@ def test_snapshots_after_rollback_are_restorable_once_repository_is_rotated(regi
                     home, f"check small --to {NEW} --downtime --snapshot"
                 )
                 write_documents(client, range(5, 10), "second")
-                assert "does not count" in run_failing_command(home, "snapshot create small --name reused")
+                assert "snapshot rotate small" in run_failing_command(home, "snapshot create small --name reused")
                 client.delete("/_snapshot/shardlift/abandoned").raise_for_status()
                 assert "codec" in run_failing_command(home, "snapshot restore small reused --rename broken-*")
                 client.delete("/broken-books").raise_for_status()

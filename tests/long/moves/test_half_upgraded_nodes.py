@@ -140,8 +140,7 @@ async def assert_upgraded_again(
     rows = task.get_node_steps(node.name)
     twice = {*range(SHUTDOWN + 1), order}
     assert [row.attempts for row in rows] == [2 if at_order in twice else 1 for at_order in range(13)]
-    assert "All checks passed" in rows[1].desc
-    assert rows[SHUTDOWN].desc.startswith("The engine process exited "), rows[SHUTDOWN].desc
+    assert rows[1].evidence["ephemeral_id"], "the safety check passed, and found the node in the cluster"
     assert rows[SHUTDOWN].evidence["killed"] is False
     assert await launcher.started[node.name].wait() == 128 + signal.SIGTERM, "the JVM ended on SIGTERM"
     assert read_host_effects(real, node).count("stop") == 2
@@ -152,7 +151,7 @@ async def assert_upgraded_again(
     assert health["status"] == "green"
 
 
-async def test_retry_succeeds_after_operator_starts_old_version() -> None:
+async def test_retry_succeeds_after_operator_starts_old_version(wording) -> None:
     """A leftover directory makes the engine replacement fail.
 
     The operator adds a setting, starts the old engine and removes the directory. The node becomes the elected master.
@@ -180,7 +179,7 @@ async def test_retry_succeeds_after_operator_starts_old_version() -> None:
 
         task = await real.run_under_load(fail_and_retry_upgrade)
         await assert_upgraded_again(real, task, node[0], REPLACEMENT, launcher)
-        assert task.get_node_steps(node[0].name)[HANDOVER].desc.startswith("The node was the elected master")
+        assert task.get_node_steps(node[0].name)[HANDOVER].desc.partition(";")[0] == wording
         assert (await real.fetch_nodes())[node[0].name]["attributes"].get("rack") == "r7", (
             "the operator's setting stays"
         )

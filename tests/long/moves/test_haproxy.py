@@ -190,7 +190,7 @@ class StubBackend:
             writer.close()
 
 
-async def test_traffic_hook_drains_and_restores_haproxy_servers() -> None:
+async def test_traffic_hook_drains_and_restores_haproxy_servers(wording) -> None:
     stubs = [StubBackend() for _ in CLUSTER.nodes]
     async with AsyncExitStack() as stack:
         home = stack.enter_context(create_engine_state_dir())
@@ -224,7 +224,7 @@ async def test_traffic_hook_drains_and_restores_haproxy_servers() -> None:
         assert [stub.received.is_set() for stub in stubs] == [False, True, True]
 
         await hook.remove_node(nodes[1], None)
-        with pytest.raises(HookError, match="last working server"):
+        with pytest.raises(HookError) as last_server:
             await hook.remove_node(nodes[2], None)
         await hook.restore_node(nodes[0], None)
         await hook.restore_node(nodes[1], None)
@@ -235,10 +235,12 @@ async def test_traffic_hook_drains_and_restores_haproxy_servers() -> None:
         async with asyncio.timeout(20):
             while (await load_balancer.fetch_server_states())["s1"][0] == "2":  # noqa: ASYNC110  (another process)
                 await asyncio.sleep(0.05)
-        with pytest.raises(HookError, match="health check fails"):
+        with pytest.raises(HookError) as unhealthy:
             await Haproxy(str(load_balancer.socket), (_BACKEND,), 2).restore_node(nodes[0], None)
-        with pytest.raises(HookError, match="did not list the servers of other"):
+        with pytest.raises(HookError) as unknown_backend:
             await Haproxy(str(load_balancer.socket), ("other",), 2).list_pools(nodes[0])
+        without_haproxy_text = unknown_backend.value.message.partition(":")[0]
+        assert [last_server.value.message, unhealthy.value.message, without_haproxy_text] == wording
 
 
 @pytest.mark.parametrize("strategy", [Strategy.IN_PLACE, Strategy.DRAIN])
