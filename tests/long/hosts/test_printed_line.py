@@ -64,7 +64,7 @@ def test_printed_command_takes_jvm_options_only_from_new_package(
     rack.run("h1", f"echo {obsolete} | sudo tee {file}.{suffix}")
     if is_edited:
         rack.run("h1", f"echo {obsolete} | sudo tee -a {file}")
-    line = build_upgrade_command(make_observed_node("h1", installed_as=kind), make_image("3.4.0"))
+    line = build_upgrade_command(make_observed_node("data-1", installed_as=kind), make_image("3.4.0"))
     rack.run("h1", f"yes | {line}")  # dnf prompts before the download
     assert (obsolete in rack.run("h1", f"sudo cat {file}.{suffix}")) is not is_edited
     assert obsolete not in rack.run("h1", f"sudo cat {file}")
