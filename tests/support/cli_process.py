@@ -102,11 +102,12 @@ def start_cli_process(*words: str) -> Iterator[ShardliftProcess]:
             process.wait(30)
 
 
-def run_cli_command(home: Path, *words: str) -> str:
-    """Run `shardlift` with the given state directory and return its stdout."""
+def run_cli_command(home: Path, *words: str, code: int = 0) -> str:
+    """Run `shardlift` with the given state directory, assert its exit code, and return its stdout."""
     with tempfile.TemporaryDirectory() as directory:
         output, errors = Path(directory) / "output", Path(directory) / "errors"
-        assert ShardliftProcess(home, *words, output=output, errors=errors).wait(_TIMEOUT_S) == 0, errors.read_text()
+        process = ShardliftProcess(home, *words, output=output, errors=errors)
+        assert process.wait(_TIMEOUT_S) == code, errors.read_text()
         return output.read_text()
 
 

@@ -15,6 +15,7 @@ from tests.support.compose import images
 from tests.support.compose.docker_engine import SSH_HOST
 from tests.support.compose.examples import NEW, OLD, THREE, start_elasticsearch, start_opensearch, start_three_nodes
 from tests.support.compose.projects import NAME, SampleProject, has_ended
+from tests.support.compose.refusals import describe_warnings
 from tests.support.compose.round_trip import upgrade_and_roll_back
 from tests.support.engine.application import SampleApplication
 from tests.support.engine.secured import ADMIN, UPGRADE_ACCOUNT
@@ -117,7 +118,9 @@ def write_continuously(project: SampleProject) -> Iterator[None]:
         assert project.request("POST", f"/books/_count?preference={copy}", query).json()["count"] == len(acknowledged)
 
 
-def test_no_writes_are_lost_if_canary_is_rejected_or_server_crashes_mid_upgrade(project: SampleProject) -> None:
+def test_no_writes_are_lost_if_canary_is_rejected_or_server_crashes_mid_upgrade(
+    project: SampleProject, wording
+) -> None:
     """Only one node publishes its port. The server is killed with `kill -9` after each sub-step takes effect."""
     start_three_nodes(project, fake=False)
     project.request(
@@ -125,7 +128,7 @@ def test_no_writes_are_lost_if_canary_is_rejected_or_server_crashes_mid_upgrade(
     ).raise_for_status()
     project.adopt()
     text = project.read()
-    assert "no other node publishes its HTTP port" in project.run("check", NAME, "--to", NEW)
+    assert describe_warnings(project, "check", NAME, "--to", NEW) == wording
 
     with project.run_server(), write_continuously(project):
         canary = project.upgrade_canary(NEW, "--no-rehearse")

@@ -153,7 +153,7 @@ async def test_remedy_preserves_kibana_enrollment(project: SampleProject) -> Non
     assert run_in_container(project, "web", "cat config/kibana.* data/*.crt").count("own") == 3
 
 
-async def test_dashboards_check_ignores_settings_rewritten_by_entrypoint(project: SampleProject) -> None:
+async def test_dashboards_check_ignores_settings_rewritten_by_entrypoint(project: SampleProject, wording) -> None:
     start_dashboards(
         project, "opensearch-dashboards", FAKE_OLD, "    environment: [DISABLE_SECURITY_DASHBOARDS_PLUGIN=true]\n"
     )
@@ -163,7 +163,7 @@ async def test_dashboards_check_ignores_settings_rewritten_by_entrypoint(project
 
     finding = await check_web_files(project)
     assert finding is not None
-    assert re.fullmatch(r"the plugin maps\W.*opensearch_dashboards.yml", finding.evidence)
+    assert finding.evidence == wording
 
 
 @pytest.mark.parametrize(

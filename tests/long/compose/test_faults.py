@@ -135,7 +135,7 @@ def test_upgrade_completes_after_cli_is_killed_while_node_is_stopped(
 
 
 def test_file_edit_during_task_is_detected_and_preserved(
-    project: SampleProject, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    project: SampleProject, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, wording
 ) -> None:
     start_fake_node(project)
     text, docker = project.read(), WrappedDocker(project)
@@ -150,7 +150,7 @@ def test_file_edit_during_task_is_detected_and_preserved(
 
     assert process.wait(300) == 1
     print(printed := (tmp_path / "output").read_text())
-    assert "was edited after Shardlift planned its change" in printed
+    assert project.fetch_failure_cause() == wording
     project.replace("${VERSION:-latest}", "${VERSION}")
     project.run(*(("task", "retry", NAME) if "task retry" in printed else UPGRADE), "--watch")
     assert_running_version(project, FAKE_NEW)
@@ -205,7 +205,7 @@ def test_upgrade_is_rolled_back_if_new_version_fails_to_start(project: SamplePro
 
 
 def test_dashboards_startup_failure_leaves_nodes_upgraded(
-    project: SampleProject, monkeypatch: pytest.MonkeyPatch
+    project: SampleProject, monkeypatch: pytest.MonkeyPatch, wording
 ) -> None:
     start_fake_node(project, f"{DASHBOARDS_SERVICE}      STUCK_VERSION: {FAKE_NEW}\n")
     monkeypatch.setenv("SHARDLIFT_BOOT_TIMEOUT_S", "20")
@@ -213,7 +213,7 @@ def test_dashboards_startup_failure_leaves_nodes_upgraded(
 
     printed = project.run(*UPGRADE, "--watch", code=1)
 
-    assert "the nodes are running, but dashboards is not ready" in printed
+    assert project.fetch_failure_cause() == wording
     assert project.list_versions() == [FAKE_NEW]
     assert "api/status" in project.docker.run(*printed.split("`docker ")[1].split("`")[0].split())
     project.replace(f"      STUCK_VERSION: {FAKE_NEW}\n", "")

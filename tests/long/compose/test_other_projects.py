@@ -7,10 +7,16 @@ import shutil
 from tests.support.compose.examples import FAKE, FAKE_NEW, FAKE_OLD, start_fake_node
 from tests.support.compose.images import HELPER
 from tests.support.compose.projects import NAME, SampleProject
-from tests.support.compose.refusals import CHECK, UPGRADE, assert_command_refused
+from tests.support.compose.refusals import (
+    CHECK,
+    UPGRADE,
+    assert_command_refused,
+    describe_blockers,
+    fetch_adoption_error,
+)
 
 
-def test_upgrade_is_refused_while_another_project_shares_files(project: SampleProject) -> None:
+def test_upgrade_is_refused_while_another_project_shares_files(project: SampleProject, wording) -> None:
     start_fake_node(project)
     project.adopt()
     project.run_compose("-p", "staging", "up", "-d")
@@ -19,10 +25,12 @@ def test_upgrade_is_refused_while_another_project_shares_files(project: SamplePr
     project.docker.run("exec", "staging-search-1", "touch", "data/own")
     adopt = ("cluster", "adopt", NAME, "--compose", str(project.directory))
 
-    assert_command_refused(project, "the project staging uses", *CHECK, code=3)
-    assert_command_refused(project, "share the files that Shardlift edits", *adopt, code=2)
+    assert_command_refused(project, "staging", *CHECK)
+    assert describe_blockers(project) == wording
+    assert_command_refused(project, "staging", *adopt, code=2)
+    assert fetch_adoption_error(project) == wording
     project.run_compose("-p", "staging", "stop")
-    assert_command_refused(project, "the project staging uses")
+    assert_command_refused(project, "staging")
 
     copy = shutil.copytree(project.directory, project.directory.with_name("copy"))
     (copy / "compose.yaml").write_text(project.read().replace("./audit", f"{project.directory}/audit"))
@@ -33,7 +41,7 @@ def test_upgrade_is_refused_while_another_project_shares_files(project: SamplePr
     project.docker.run("exec", "staging-search-1", "ls", "data/own", f"lib/opensearch-{FAKE_OLD}.jar")
 
 
-def test_shared_env_file_blocks_only_if_version_variable_is_shared(project: SampleProject) -> None:
+def test_shared_env_file_blocks_only_if_version_variable_is_shared(project: SampleProject, wording) -> None:
     start_fake_node(project)
     project.adopt()
     link = project.directory.with_name("link")
@@ -46,4 +54,5 @@ def test_shared_env_file_blocks_only_if_version_variable_is_shared(project: Samp
 
     project.replace(HELPER, f"{FAKE}:${{VERSION}}", "tools.yaml")
     project.run_compose(*create)
-    assert ".env" in assert_command_refused(project, "the project tools uses", *CHECK)
+    assert ".env" in assert_command_refused(project, "tools", *CHECK)
+    assert describe_blockers(project) == wording

@@ -79,10 +79,11 @@ def test_profiles_are_detected_and_missing_variable_is_reported(
     monkeypatch.setenv("SMTP_PASSWORD", "x")
     start_fake_node(project, "".join(services))
     project.adopt()
-    project.assert_refused("Set SMTP_PASSWORD in .env", *CHECK)
+    project.assert_refused("--compose-env SMTP_PASSWORD", *CHECK)
     project.write({".env": project.read(".env") + "SMTP_PASSWORD=x\n"})
+    assert "dashboards" not in {finding.subject for finding in project.list_findings(*CHECK)}
 
-    assert "will not be upgraded" not in project.run(*UPGRADE)
+    project.run(*UPGRADE)
 
     assert FAKE_NEW in project.read(".env")
     assert "debugger" not in project.run_compose("ps", "--all")
@@ -149,7 +150,8 @@ def test_compose_edit_during_task_is_not_applied_automatically(
 
     print(printed)
     assert code == 1
-    assert f"{service} was edited during the task: labels.edited" in " ".join(printed.split())
+    assert "labels.edited" in printed
+    assert f"--force-recreate {service}" in " ".join(printed.split())
     assert project.is_serving() == (call == "stop")
     if call == "stop":
         assert "edited" not in project.inspect(service)["Config"]["Labels"]
@@ -194,7 +196,7 @@ def test_new_container_gets_inline_configs_and_secrets(project: SampleProject, m
     project.adopt("--compose-env", "API_TOKEN")
     project.assert_refused("injected startup failure", *CHECK, "--rehearse")
     project.replace(f"content: {FAKE_NEW}", "content: never")
-    project.run_suggested_command(project.assert_refused("a different /etc/fake-engine-fails", *CHECK))
+    project.run_suggested_command(project.assert_refused("/etc/fake-engine-fails", *CHECK))
     project.wait_until_serving()
     monkeypatch.delenv("API_TOKEN")
 

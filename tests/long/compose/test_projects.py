@@ -23,6 +23,7 @@ from tests.support.compose.examples import (
 )
 from tests.support.compose.images import HELPER, build_dashboards
 from tests.support.compose.projects import NAME, SampleProject, has_ended
+from tests.support.compose.refusals import describe_warnings
 
 UPGRADE = ("upgrade", NAME, "--to", FAKE_NEW, "--downtime", "--watch")
 
@@ -149,7 +150,7 @@ def test_dashboards_stays_stopped_until_upgrade_or_rejection_ends(project: Sampl
     project.assert_no_leftovers()
 
 
-def test_git_tree_auto_updater_and_client_service_cause_warnings(project: SampleProject) -> None:
+def test_git_tree_auto_updater_and_client_service_cause_warnings(project: SampleProject, wording) -> None:
     write_fake_node(
         project, "  updater:\n    image: watchtower\n    command: sleep infinity\n    depends_on: [search]\n"
     )
@@ -157,7 +158,4 @@ def test_git_tree_auto_updater_and_client_service_cause_warnings(project: Sample
     project.write({".git/HEAD": ""})
     project.start_services()
     project.adopt()
-    printed = project.run("check", NAME, "--to", FAKE_NEW, "--downtime")
-    assert [
-        text for text in ("Git work tree", "automatic updater", "services use the engine") if text not in printed
-    ] == []
+    assert describe_warnings(project) == wording

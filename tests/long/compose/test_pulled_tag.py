@@ -6,12 +6,13 @@ from pathlib import Path
 
 from tests.support.compose.examples import FAKE, FAKE_NEW, FAKE_OLD, write_fake_node
 from tests.support.compose.projects import NAME, SampleProject
+from tests.support.compose.refusals import describe_blockers
 
 _RESTART = ("restart", NAME, "--downtime", "--watch")
 _UPGRADE = ("upgrade", NAME, "--to", FAKE_NEW, "--downtime", "--no-rehearse", "--watch")
 
 
-def test_newly_pulled_image_is_not_started_accidentally(project: SampleProject, tmp_path: Path) -> None:
+def test_newly_pulled_image_is_not_started_accidentally(project: SampleProject, tmp_path: Path, wording) -> None:
     write_fake_node(project)
     project.docker.run("tag", f"{FAKE}:{FAKE_OLD}", f"{FAKE}:latest")
     project.write({".env": "VERSION=latest\n"})
@@ -21,9 +22,8 @@ def test_newly_pulled_image_is_not_started_accidentally(project: SampleProject, 
 
     project.run(*_RESTART)  # a restart reuses the container
     assert project.list_versions() == [FAKE_OLD]
-    starts, refusal = project.list_start_times(), project.run(*_UPGRADE, code=3)
-    assert f"runs {FAKE_OLD}, and {FAKE}:latest now contains {FAKE_NEW}" in refusal
-    assert project.list_start_times() == starts
+    project.assert_refused(f"{FAKE}:latest", *_UPGRADE)
+    assert describe_blockers(project) == wording
 
     remove = f"docker --host unix://{project.docker.home}/docker.sock rm {project.inspect('search')['Id']}"
     (script := tmp_path / "remove.sh").write_text(f"#!/bin/sh\n{remove}\n")

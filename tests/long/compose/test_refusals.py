@@ -18,7 +18,13 @@ from tests.support.compose.examples import (
     write_fake_node,
 )
 from tests.support.compose.projects import NAME, SampleProject
-from tests.support.compose.refusals import CHECK, UPGRADE, assert_command_refused
+from tests.support.compose.refusals import (
+    CHECK,
+    UPGRADE,
+    assert_command_refused,
+    describe_blockers,
+    fetch_adoption_error,
+)
 
 _DATA = "      - data:/usr/share/opensearch/data\n"
 
@@ -43,11 +49,10 @@ def test_data_inside_container_blocks_upgrade(project: SampleProject, *, compose
         url = ("check", "http://127.0.0.1:9200", *CHECK[2:])
         if compose:
             project.adopt()
-        follow_copy_remedy(
-            project, assert_command_refused(project, "data is inside its container", *(UPGRADE if compose else url))
-        )
+        rule = "compose_project_ready" if compose else "data_outlives_container"
+        follow_copy_remedy(project, assert_command_refused(project, rule, *(UPGRADE if compose else url)))
+        assert project.list_findings(*(CHECK if compose else url), rule=rule, code=0 if compose else 3) == []
         printed = project.run(*UPGRADE) if compose else project.run(*url, code=3)  # a URL check needs a snapshot
-    assert "inside its container" not in printed
     assert project.request("HEAD", "/books").is_success
     assert compose or "shardlift cluster adopt docker-cluster --compose DIRECTORY" in printed
 
@@ -66,16 +71,17 @@ def test_one_remedy_copies_both_data_and_config_out_of_container(project: Sample
     project.run_compose("exec", "-T", "search", "test", "-e", "config/synonyms.txt")
 
 
-def test_data_on_tmpfs_blocks_upgrade_and_restart(project: SampleProject) -> None:
+def test_data_on_tmpfs_blocks_upgrade_and_restart(project: SampleProject, wording) -> None:
     write_fake_node(project, "    tmpfs: [/usr/share/opensearch/data:uid=1000]\n")
     project.replace(_DATA, "")
     project.start_services()
     project.adopt()
-    assert_command_refused(project, "data is in memory")
-    assert_command_refused(project, "data is in memory", "restart", NAME, "--downtime", "--watch")
+    assert describe_blockers(project) == wording
+    assert_command_refused(project, "tmpfs")
+    assert_command_refused(project, "tmpfs", "restart", NAME, "--downtime", "--watch")
 
 
-def test_container_only_files_block_upgrade(project: SampleProject) -> None:
+def test_container_only_files_block_upgrade(project: SampleProject, wording) -> None:
     start_fake_node(project)
     project.adopt()
     project.run_compose("exec", "-T", "search", "sh", "-c", "echo tv, television >config/synonyms.txt")
@@ -88,14 +94,16 @@ def test_container_only_files_block_upgrade(project: SampleProject) -> None:
     project.run("task", "rollback", NAME, "--yes", "--watch")
     assert FAKE_OLD in project.read("search-config/jvm.options")
     project.run_compose("exec", "-T", "search", "sh", "-c", "mkdir plugins/extra && touch plugins/extra/extra.jar")
-    assert_command_refused(project, "the plugin extra")
+    assert_command_refused(project, "extra")
+    assert describe_blockers(project) == wording
 
 
-def test_compose_file_drift_blocks_upgrade(project: SampleProject) -> None:
+def test_compose_file_drift_blocks_upgrade(project: SampleProject, wording) -> None:
     start_fake_node(project)
     project.adopt()
     project.replace("discovery.type:", "cluster.routing.allocation.enable: all\n      discovery.type:")
-    assert_command_refused(project, "differ from the running container")
+    assert_command_refused(project, "--force-recreate search")
+    assert describe_blockers(project) == wording
     project.start_services()
     project.run(*CHECK)
 
@@ -107,18 +115,19 @@ def test_compose_file_drift_blocks_upgrade(project: SampleProject) -> None:
     project.run(*CHECK)
 
 
-def test_unwritable_env_file_blocks_upgrade(project: SampleProject) -> None:
+def test_unwritable_env_file_blocks_upgrade(project: SampleProject, wording) -> None:
     start_fake_node(project)
     os.chown(project.directory / ".env", 0, 0)
     with project.docker.join_container_network():
         project.adopt("--ssh", f"ops@{SSH_HOST}")
-        assert ".env" in assert_command_refused(project, "is not writable")
+        assert_command_refused(project, ".env")
+        assert describe_blockers(project) == wording
         (project.directory / ".env").chmod(0o666)
         project.run(*UPGRADE)
     assert (project.read(".env"), (project.directory / ".env").stat().st_uid) == (f"VERSION={FAKE_NEW}\n", 0)
 
 
-def test_third_party_image_requires_explicit_target_image(project: SampleProject) -> None:
+def test_third_party_image_requires_explicit_target_image(project: SampleProject, wording) -> None:
     write_fake_node(project)
     for version, tag in ((FAKE_OLD, "blue"), (FAKE_OLD, "wrong"), (FAKE_NEW, "green")):
         project.docker.run("tag", f"{FAKE}:{version}", f"maker/search:{tag}")
@@ -128,7 +137,8 @@ def test_third_party_image_requires_explicit_target_image(project: SampleProject
     assert_command_refused(project, "x-shardlift-image: IMAGE:TAG")
 
     project.replace("restart: always", "restart: always\n    x-shardlift-image: maker/search:wrong")
-    assert_command_refused(project, f"contains opensearch:{FAKE_OLD}")
+    assert_command_refused(project, "maker/search:wrong")
+    assert describe_blockers(project) == wording
 
     project.replace(":wrong", ":green")
     project.run(*UPGRADE)
@@ -136,12 +146,12 @@ def test_third_party_image_requires_explicit_target_image(project: SampleProject
     project.assert_compose_up_is_noop()
 
 
-def test_stopped_or_scaled_project_cannot_be_adopted(project: SampleProject) -> None:
+def test_stopped_or_scaled_project_cannot_be_adopted(project: SampleProject, wording) -> None:
     write_fake_node(project, "    scale: 2\n")
     project.replace(_DATA, "      - /usr/share/opensearch/data\n")
-    assert "no Compose project" in project.adopt(code=2)
+    assert fetch_adoption_error(project) == wording
     project.start_services()
-    assert "several replicas" in project.adopt(code=2)
+    assert fetch_adoption_error(project) == wording
 
     project.replace("    scale: 2\n", "")
     project.start_services()
@@ -151,12 +161,14 @@ def test_stopped_or_scaled_project_cannot_be_adopted(project: SampleProject) -> 
     project.assert_no_leftovers()
 
 
-def test_engine_change_reboot_and_spare_host_are_refused(project: SampleProject) -> None:
+def test_engine_change_reboot_and_spare_host_are_refused(project: SampleProject, wording) -> None:
     start_fake_node(project)
     project.adopt()
     assert_command_refused(project, "elasticsearch", "upgrade", NAME, "--to", "elasticsearch:8.19.21", "--downtime")
     assert_command_refused(project, "reboot", "restart", NAME, "--downtime", "--reboot", code=2)
-    assert_command_refused(project, "one Docker engine", "host", "add", NAME, "other", "--zone", "b", code=1)
+    add_host = ("host", "add", NAME, "other", "--zone", "b")
+    assert_command_refused(project, "Docker", *add_host, code=1)
+    assert project.run_json(*add_host, code=1)["message"] == wording
     starts = project.list_start_times()
     project.run("restart", NAME, "--downtime", "--watch")
     assert [line.split()[0] for line in project.list_start_times()] == [line.split()[0] for line in starts]
@@ -164,18 +176,18 @@ def test_engine_change_reboot_and_spare_host_are_refused(project: SampleProject)
     project.assert_no_leftovers()
 
 
-def test_node_outside_project_blocks_compose_adoption(project: SampleProject) -> None:
+def test_node_outside_project_blocks_compose_adoption(project: SampleProject, wording) -> None:
     start_three_nodes(project, fake=True)
     settings = ("node.name=four", "network.host=four", 'discovery.seed_hosts=["one", "two", "three"]')
     options = ("--name=four", f"--network={NAME}_default", *(f"--env={setting}" for setting in settings))
     project.docker.run("run", "--detach", *options, f"{FAKE}:{FAKE_OLD}")
     project.wait_for(lambda: len(project.list_versions()) == 4)
-    assert "outside this Compose project: four" in project.adopt(code=2)
+    assert fetch_adoption_error(project) == wording
     with project.docker.join_container_network():
         project.run("cluster", "adopt", NAME, "http://127.0.0.1:9200")
 
 
-def test_compose_v1_and_wazuh_projects_are_refused(project: SampleProject) -> None:
+def test_compose_v1_and_wazuh_projects_are_refused(project: SampleProject, wording) -> None:
     write_fake_node(project)
     labels = {
         "project": NAME, "service": "search", "oneoff": "False", "version": "1.29.2", "container-number": "1",
@@ -186,7 +198,7 @@ def test_compose_v1_and_wazuh_projects_are_refused(project: SampleProject) -> No
         "run", "-d", f"--name={NAME}-search-1", *options, "-ediscovery.type=single-node", f"{FAKE}:{FAKE_OLD}"
     )
     project.wait_until_serving()
-    assert "Compose 1" in project.adopt(code=2)
+    assert fetch_adoption_error(project) == wording
     project.start_services()
     project.adopt()
 
@@ -194,4 +206,4 @@ def test_compose_v1_and_wazuh_projects_are_refused(project: SampleProject) -> No
     project.replace("restart: always", f"command: [sh, -c, {command}]")
     project.replace(_DATA, "")
     project.start_services()
-    assert "part of Wazuh or Graylog" in project.adopt(code=2)
+    assert fetch_adoption_error(project) == wording

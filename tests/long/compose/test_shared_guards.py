@@ -22,7 +22,8 @@ def test_remote_store_makes_rollback_unavailable(project: SampleProject) -> None
     write_fake_node(project)
     start_with_variables(project, "node.attr.remote_store.segment.repository: remote")
     project.request("PUT", "/books", {"settings": {"number_of_replicas": 0}}).raise_for_status()
-    assert "uses a remote store" in project.run(*_CHECK, code=3)
+    findings = project.list_findings(*_CHECK, rule="way_back_exists", code=3)
+    assert any("remote_store.segment.repository" in finding.evidence for finding in findings)
 
 
 def test_rehearsal_uses_small_snapshot_cache(project: SampleProject) -> None:

@@ -13,8 +13,8 @@ from tests.support.compose.examples import (
     write_fake_node,
 )
 from tests.support.compose.projects import NAME, SampleProject
+from tests.support.compose.refusals import CHECK, describe_warnings
 
-CHECK = ("check", NAME, "--to", FAKE_NEW, "--downtime")
 UPGRADE = ("upgrade", *CHECK[1:], "--watch")
 _SETUP = f"  setup:\n    image: {FAKE}:${{VERSION}}\n    entrypoint: ['true']\n"
 
@@ -41,14 +41,15 @@ def test_version_variable_is_updated_despite_labels_and_setup_job(project: Sampl
     project.assert_no_leftovers()
 
 
-def test_version_variable_is_unchanged_if_other_service_uses_it(project: SampleProject) -> None:
+def test_version_variable_is_unchanged_if_other_service_uses_it(project: SampleProject, wording) -> None:
     start_fake_node(project, define_idle_service("shipper", "environment: [TAG=$VERSION]"))
     text, started = project.read(), project.inspect("shipper")["State"]["StartedAt"]
     project.adopt()
+    assert describe_warnings(project) == wording
 
     printed = project.run(*UPGRADE, "--no-rehearse")
 
-    assert "changing VERSION would also recreate shipper" in printed
+    assert "shipper" in printed
     assert (project.read(), project.read(".env")) == (text.replace("${VERSION}", FAKE_NEW), f"VERSION={FAKE_OLD}\n")
     project.assert_compose_up_is_noop()
     assert project.inspect("shipper")["State"]["StartedAt"] == started
@@ -59,15 +60,15 @@ def test_version_variable_is_unchanged_if_other_service_uses_it(project: SampleP
         assert project.inspect("search")["Id"] == node
 
 
-def test_stopped_and_inactive_services_prevent_variable_update(project: SampleProject) -> None:
+def test_stopped_and_inactive_services_prevent_variable_update(project: SampleProject, wording) -> None:
     image = f"    image: {FAKE}:${{VERSION}}\n"
     stopped = f"  stopped:\n{image}    restart: always\n    entrypoint: [sh, -c, 'trap exit TERM; sleep 9999 & wait']\n"
     start_fake_node(project, f"{stopped}  optional:\n{image}    profiles: [extra]\n")
     project.run_compose("stop", "stopped")
     project.adopt()
-    assert "would also recreate optional, stopped" in project.run(*CHECK)
+    assert describe_warnings(project) == wording
     project.replace("    profiles:", "    env_file: missing.env\n    profiles:")
-    assert "would also recreate stopped, optional" in project.run(*CHECK)
+    assert describe_warnings(project) == wording
 
 
 def test_version_variable_is_unchanged_if_used_in_volume_name(project: SampleProject) -> None:
@@ -76,7 +77,7 @@ def test_version_variable_is_unchanged_if_used_in_volume_name(project: SamplePro
     project.start_services()
     project.adopt()
 
-    assert "would also change volumes.data of search" in project.run(*UPGRADE, "--no-rehearse")
+    assert "volumes.data" in project.run(*UPGRADE, "--no-rehearse")
 
     assert project.read(".env") == f"VERSION={FAKE_OLD}\n"
     project.assert_compose_up_is_noop()

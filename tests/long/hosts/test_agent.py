@@ -179,7 +179,7 @@ async def fetch_jvm_options(agent: HostAgent, version: str) -> dict[str, bytes]:
     return {"jvm.options": packaged}
 
 
-async def test_agent_finds_running_engine_and_inspects_host(agent, host):
+async def test_agent_finds_running_engine_and_inspects_host(agent, host, wording):
     await agent.start(UNIT)
     await wait_for_unit_state(agent, UnitState.RUNNING)
     host.run("h1", ARRANGE)
@@ -220,8 +220,9 @@ async def test_agent_finds_running_engine_and_inspects_host(agent, host):
     assert dict(report.free)["/"] > 0
 
     assert any("started" in line for line in await agent.read_log_tail(UNIT, 30))
-    with pytest.raises(DriverError, match="is still running"):
+    with pytest.raises(DriverError) as error:
         await start_installation(agent, "task-0", NEW)
+    assert error.value.message == wording
     await agent.clean_up("task-0")
     await agent.stop(UNIT)
     await wait_for_unit_state(agent, UnitState.STOPPED)
@@ -293,7 +294,7 @@ async def test_rehearsal_uses_systemd_sandbox_of_new_package(agent, host):
     host.run("h1", move.format("/usr/local/data"))
     await agent.stage_package(PACKAGE, NEW)
     failed = await agent.rehearse_start(UNIT, PACKAGE, NEW, await fetch_jvm_options(agent, NEW))
-    assert (failed.starts, "has read-only access to /usr/local/data" in failed.cause) == (False, True), failed.cause
+    assert (failed.starts, "ReadWritePaths=/usr/local/data" in failed.cause) == (False, True), failed.cause
     assert get_failure_cause(await agent.rehearse_start(UNIT, PACKAGE, OLD, {})) is None
     edit, _, lines = failed.cause.partition("; run ")[2].partition(", and add ")
     host.run_with_editor("h1", f"sudo {edit}", *lines.split(maxsplit=1))
@@ -345,7 +346,7 @@ async def test_installation_survives_lost_connection_and_cleans_up(agent, host):
     )
 
 
-async def test_engine_stays_stopped_after_power_loss_until_reinstalled(agent, host):
+async def test_engine_stays_stopped_after_power_loss_until_reinstalled(agent, host, wording):
     version = OLD if (await agent.fetch_installed_package(UNIT)).version == NEW else NEW
     await start_installation(agent, "task-2", version)
     host.run("h1", "until ls /usr/share/opensearch/lib/*.dpkg-new >/dev/null 2>&1; do sleep 0.02; done")
@@ -357,8 +358,9 @@ async def test_engine_stays_stopped_after_power_loss_until_reinstalled(agent, ho
     assert (await agent.fetch_process(UNIT)).state is UnitState.STOPPED, "it is enabled, but its files are incomplete"
     assert (await agent.poll_installation("task-2")).state is JobState.INTERRUPTED
     for refused in (agent.start(UNIT), agent.clean_up("task-2")):
-        with pytest.raises(DriverError, match="not completely installed") as error:
+        with pytest.raises(DriverError) as error:
             await refused
+        assert error.value.message == wording
         assert "repeat it" in str(error.value.remedy)
     await install_version(agent, "task-2", version)
     assert (await agent.fetch_installed_package(UNIT)).state == "installed"
@@ -425,11 +427,12 @@ echo 'deb [trusted=yes] file:/tmp/other ./' | sudo tee {SOURCE}
 """
 
 
-async def test_staging_prints_command_to_resolve_package_dependencies(agent, host):
+async def test_staging_prints_command_to_resolve_package_dependencies(agent, host, wording):
     host.run("h1", OTHER_PACKAGES)
     try:
-        with pytest.raises(DriverError, match="would also install") as error:
+        with pytest.raises(DriverError) as error:
             await agent.stage_package(PACKAGE, "9.9.8")
+        assert error.value.message == wording
         host.run("h1", f"sudo {error.value.remedy.removeprefix('run: ')}", b"y\n")
         await agent.stage_package(PACKAGE, "9.9.8")
     finally:
@@ -481,14 +484,16 @@ async def test_full_disk_is_reported_before_installation(agent, host):
         host.run("h1", f"sudo umount {directory}")
 
 
-async def test_masked_and_missing_units_are_reported(agent, host):
+async def test_masked_and_missing_units_are_reported(agent, host, wording):
     host.run("h1", "sudo systemctl mask -q --runtime opensearch")
-    with pytest.raises(DriverError, match=r"opensearch.* is masked") as caught:
+    with pytest.raises(DriverError) as caught:
         await agent.start(UNIT)
+    assert caught.value.message == wording
     host.run("h1", "sudo sh -e", caught.value.remedy.removeprefix("run: ").encode())
     assert host.run("h1", "systemctl show -p LoadState opensearch").strip() == "LoadState=loaded"
-    with pytest.raises(DriverError, match="has no unit elasticsearch"):
+    with pytest.raises(DriverError) as error:
         await agent.fetch_process("elasticsearch.service")
+    assert error.value.message == wording
 
 
 async def test_agent_does_not_follow_symlinks_of_engine_user(agent, host):
@@ -505,10 +510,11 @@ async def test_agent_does_not_follow_symlinks_of_engine_user(agent, host):
     await agent.clean_up("task-3")
 
 
-async def test_remedy_disables_sudo_requiretty(agent, host):
+async def test_remedy_disables_sudo_requiretty(agent, host, wording):
     host.run("h1", "sudo sed -i '1i Defaults requiretty' /etc/sudoers")
-    with pytest.raises(DriverError, match="requires a terminal") as error:
+    with pytest.raises(DriverError) as error:
         await agent.host.run_as_root(["id"], timeout_s=30)
+    assert error.value.message == wording
     command, line = extract_shell_commands(error.value.remedy)
     editor = f"#!/bin/sh\nfor file; do :; done\necho '{line}' >$file\n"
     host.run("h1", "install -m 755 /dev/stdin /tmp/editor", editor.encode())
@@ -516,16 +522,17 @@ async def test_remedy_disables_sudo_requiretty(agent, host):
     assert (await agent.host.run_as_root(["id"], timeout_s=30)).code == 0
 
 
-async def test_agent_works_with_single_sudoers_rule(agent, host):
+async def test_agent_works_with_single_sudoers_rule(agent, host, wording):
     """Must be the last test on h1, because it revokes unrestricted sudo access from `ops`."""
     host.run("h1", f"sudo sh -c 'cat >{AGENT} && chmod 755 {AGENT}'", build_agent_script())
     host.run("h1", f"echo 'ops ALL=(root) NOPASSWD: {AGENT}' | sudo tee /etc/sudoers.d/ops")
     assert (await agent.fetch_installed_package(UNIT)).package == PACKAGE
-    with pytest.raises(DriverError, match="sudo on h1 wants a password for this command"):
+    with pytest.raises(DriverError) as error:
         await agent.host.run_as_root(["id"], timeout_s=30)
+    assert error.value.message == wording
 
 
-async def test_rpm_package_and_plugin_are_upgraded_and_reverted(rack):
+async def test_rpm_package_and_plugin_are_upgraded_and_reverted(rack, wording):
     build_opensearch_rpms()
     rack.reset_disk("h2")
     rack.boot("h2")
@@ -538,8 +545,9 @@ async def test_rpm_package_and_plugin_are_upgraded_and_reverted(rack):
         assert report.offered == (OLD, NEW)
         assert report.edited == ("/etc/opensearch/jvm.options", "/etc/opensearch/opensearch.yml")
         assert report.extra_plugins == (ObservedPlugin(PLUGIN, f"{OLD}.0"),)
-        with pytest.raises(DriverError, match=f"does not include the plugin {PLUGIN}"):
+        with pytest.raises(DriverError) as error:
             await start_installation(agent, "task-4", NEW)
+        assert error.value.message == wording
 
         extras = Extras(rack.home / "images")
         extras.store_file(Extra(f"opensearch:{NEW}", PLUGIN), rack.home / "share" / "plugins" / f"{PLUGIN}-{NEW}.0.zip")

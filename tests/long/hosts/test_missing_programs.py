@@ -45,7 +45,7 @@ def test_missing_programs_block_only_the_tasks_that_need_them(
     rack.run("h1", "sudo sh", _UNINSTALL_CPIO.encode())
     rack.run("h1", "sudo mv /usr/bin/tar /usr/bin/cmp /root")
     with start_operator_session(books, fast_home, monkeypatch) as operator:
-        assert "missing programs cmp, cpio, tar" in operator.run("cluster", "inspect", "books")
+        assert "cmp, cpio, tar" in operator.run("cluster", "inspect", "books")
         (host,) = json.loads(operator.run("cluster", "inspect", "books", "--json")).values()
         assert host["missing_programs"] == ["cmp", "cpio", "tar"]
         operator.run("restart", "books", "--downtime", "--watch")

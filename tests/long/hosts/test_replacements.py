@@ -25,6 +25,7 @@ from tests.support.real_hosts.upgrades import (
     export_credentials,
     fetch_node_versions,
     fetch_task_from_server,
+    run_blocked_command,
     wait_for_host_cleanup,
 )
 
@@ -69,6 +70,11 @@ def has_node_moved(home: Path, task_id: str) -> bool:
     return task is not None and task["steps"][SubStep.CONFIGURATION_RESTORATION]["status"] != "WAITING"
 
 
+def list_blocking_reasons(home: Path, *words: str) -> list[str]:
+    findings = json.loads(run_blocked_command(home, *words, "--json"))["findings"]
+    return [finding["reason"] for finding in findings if finding["severity"] == "block"]
+
+
 def start_task(home: Path, *words: str) -> str:
     return str(json.loads(run_cli_command(home, *words, "--json"))["task_id"])
 
@@ -79,7 +85,7 @@ def fetch_node_addresses(home: Path) -> dict[str, Any]:
 
 
 async def test_node_move_survives_server_crash_after_each_sub_step(
-    spare: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+    spare: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch, wording
 ) -> None:
     books, rack, points = spare, spare.rack, fast_home / "crashes.json"
     await asyncio.to_thread(points.write_text, json.dumps([["acted", "h2", step] for step in SubStep]))
@@ -90,10 +96,7 @@ async def test_node_move_survives_server_crash_after_each_sub_step(
         server.start()
         adopt_over_ssh(books, fast_home)
         before = fetch_node_addresses(fast_home)
-        with pytest.raises(
-            AssertionError, match=f"is valid for {get_host_address('h2')}, but not for {get_host_address(SPARE)}"
-        ):
-            start_task(fast_home, "replace", "books", "h2", "--with", SPARE)
+        assert list_blocking_reasons(fast_home, "replace", "books", "h2", "--with", SPARE) == wording
         install_host_certificate(books)
         task = await approve_and_wait(
             fast_home, server, start_task(fast_home, "replace", "books", "h2", "--with", SPARE)
@@ -227,7 +230,7 @@ async def test_replacement_on_same_host_clears_node_data(
 
 
 async def test_nodes_change_zones_and_unsuitable_hosts_are_refused(
-    spare: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+    spare: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch, wording
 ) -> None:
     books, rack, server = spare, spare.rack, KillableServer(fast_home)
     for name, zone in zip(HOSTS, "abc", strict=True):
@@ -249,8 +252,8 @@ async def test_nodes_change_zones_and_unsuitable_hosts_are_refused(
         # The package's own file in the data directory does not make the host unsuitable.
         rack.run(SPARE, f"sudo apt-get -qq update && sudo apt-get -qqy install opensearch={books.version}")
         run_cli_command(fast_home, "host", "add", "books", SPARE, "--zone", "d")
-        with pytest.raises(AssertionError, match=f"{SPARE} is in zone d, but h1 is in a"):
-            start_task(fast_home, "replace", "books", "h1", "--with", SPARE)
+        error = json.loads(run_cli_command(fast_home, "replace", "books", "h1", "--with", SPARE, "--json", code=2))
+        assert error["message"] == wording
         install_host_certificate(books)
         task = await approve_and_wait(
             fast_home, server, start_task(fast_home, "migrate", "books", "--from", "c", "--to", "d")

@@ -66,7 +66,7 @@ async def test_each_host_is_patched_and_rebooted_once_despite_server_crashes(
 
 
 async def test_script_or_reboot_timeout_fails_task_at_first_node(
-    fake_books: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+    fake_books: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch, wording
 ) -> None:
     books, rack, script = fake_books, fake_books.rack, fast_home / "patch.sh"
     await asyncio.to_thread(script.write_text, "sleep 1000")
@@ -80,15 +80,14 @@ async def test_script_or_reboot_timeout_fails_task_at_first_node(
         task_id = start_rolling_restart(fast_home, "--run", str(script), "--reboot")
         task = await approve_and_wait(fast_home, server, task_id)
         first = task["steps"][0]["node"]
-        assert f"timed out on the host of {first}" in task["fail_message"]
-        assert f"{first} is running again" in task["fail_message"]
+        assert task["fail_message"].replace(first, "<node>") == wording
         assert fetch_node_versions(books) == [books.version] * len(HOSTS)
         await asyncio.to_thread(script.write_text, "true")
         run_cli_command(fast_home, "task", "retry", task_id)
         await wait_until_rebooting(fast_home, task_id)
         rack.kill(first)
         task = await approve_and_wait(fast_home, server, task_id)
-        assert f"the host of {first} did not come back within 30 s" in task["fail_message"]
+        assert task["fail_message"].partition("; ")[0].replace(first, "<node>") == wording
         rack.boot(first)
         run_cli_command(fast_home, "task", "retry", task_id)
         task = await approve_and_wait(fast_home, server, task_id)
@@ -123,7 +122,7 @@ sudo systemctl daemon-reload && sudo systemctl restart opensearch-performance-an
 
 
 def test_restart_is_blocked_only_if_node_is_certain_to_fail(
-    fake_books: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+    fake_books: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch, wording
 ) -> None:
     books, rack = fake_books, fake_books.rack
     export_credentials(books, monkeypatch)
@@ -146,13 +145,12 @@ def test_restart_is_blocked_only_if_node_is_certain_to_fail(
     rack.run("h3", _ANALYZER)
     before = fetch_start_findings()
     assert all(severity == "warn" for _, severity, _ in before), before
-    variable = "OPENSEARCH_KEYSTORE_PASSPHRASE_FILE"
-    assert fetch_start_findings("--reboot") - before == {
-        ("h1", "block", f"{variable} is only set with `systemctl set-environment`")
-    }
+    ((host, severity, evidence),) = fetch_start_findings("--reboot") - before
+    assert (host, severity) == ("h1", "block")
+    assert evidence == wording
     rack.run("h1", "sudo rm /etc/opensearch.secret")
     rack.run("h2", "echo -Xmx1t | sudo tee -a /etc/opensearch/jvm.options")
-    assert fetch_start_findings() - before == {
-        ("h1", "block", f"{variable} points to /etc/opensearch.secret"),
-        ("h2", "warn", "/etc/opensearch/jvm.options"),
-    }
+    keystore, heap = sorted(fetch_start_findings() - before)
+    assert keystore[:2] == ("h1", "block")
+    assert keystore[2] == wording
+    assert heap == ("h2", "warn", "/etc/opensearch/jvm.options")

@@ -17,7 +17,8 @@ from typing import Any
 
 import httpx
 
-from tests.support.cli_process import ShardliftProcess
+from shardlift.model import Finding
+from tests.support.cli_process import ShardliftProcess, run_cli_command
 from tests.support.compose.docker_engine import DockerEngine
 from tests.support.engine.secured import ADMIN
 from tests.support.real_hosts.operators import Task
@@ -108,6 +109,20 @@ class SampleProject:
     def adopt(self, *options: str, code: int = 0) -> str:
         return self.run("cluster", "adopt", NAME, "--compose", str(self.directory), *options, code=code)
 
+    def run_json(self, *words: str, code: int = 0) -> dict[str, Any]:
+        """Run a command with `--json`. In the result, `<project>` replaces the project's temporary directory."""
+        output = run_cli_command(self.home, *words, "--json", code=code)
+        return dict(json.loads(output.replace(str(self.directory), "<project>")))
+
+    def list_findings(self, *check: str, rule: str = "compose_project_ready", code: int = 0) -> list[Finding]:
+        """Run the command `check`, and return the findings of one rule."""
+        findings = self.run_json(*check, code=code)["findings"]
+        return [Finding.from_dict(finding) for finding in findings if finding["rule"] == rule]
+
+    def fetch_failure_cause(self) -> str:
+        """Return the latest task's failure message, without the recovery status that follows the cause."""
+        return str(self.run_json("task", "list", NAME)["tasks"][0]["fail_message"]).partition("; ")[0]
+
     def wait_for_task(self, condition: Callable[[Task], object]) -> Task:
         """Wait until the latest task meets the condition, and return it. Requires a running server."""
         deadline_s = time.monotonic() + _TIMEOUT_S
@@ -184,11 +199,11 @@ class SampleProject:
             assert time.monotonic() < deadline_s, self.run_compose("logs", "--tail=40")
             time.sleep(0.2)
 
-    def assert_refused(self, reason: str, *arguments: str, code: int = 3) -> str:
-        """Assert that the command fails for the given reason, without restarting a container or changing a file."""
+    def assert_refused(self, value: str, *arguments: str, code: int = 3) -> str:
+        """Assert that the command fails and names `value`, without restarting a container or changing a file."""
         starts, files = self.list_start_times(), self.record_files()
         output = self.run(*arguments, code=code)
-        assert reason.lower() in output.lower()
+        assert value.lower() in output.lower()
         assert (self.list_start_times(), self.record_files()) == (starts, files)
         return output
 
