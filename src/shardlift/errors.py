@@ -17,11 +17,12 @@ Value = TypeVar("Value")
 
 
 class ShardliftError(Exception):
-    """The work has failed, for a reason that the message names.
+    """The operation failed. The message gives the cause.
 
     This is the base class of all expected errors.
-    `message` says what happened, `field` and `value` name the input that caused it, `remedy` says what to do.
-    `exit_code` is the exit code of the command line (0 done, 1 failed, 2 usage, 3 refused, 4 not found, 5 busy).
+    `field`, `value`: the input that caused the error.
+    `remedy`: what the user should do next.
+    `exit_code`: the CLI's exit code (1 failed, 2 usage, 3 refused, 4 not found, 5 busy).
     """
 
     code = "failed"
@@ -72,7 +73,7 @@ class ShardliftError(Exception):
 
 
 class UsageError(ShardliftError):
-    """The request itself is wrong, for example because a value is out of range."""
+    """The request is invalid, for example because a value is out of range."""
 
     code = "usage"
     exit_code = 2
@@ -94,7 +95,7 @@ def make_usage_error(error: InvalidValueError, field: str, value: object) -> Usa
 
 
 class RefusedError(ShardliftError):
-    """The request is valid, but a rule or the state of the task forbids it now. `findings` has those of rules."""
+    """The request is valid, but a rule or the task's state blocks it. `findings` lists the rules' results."""
 
     code = "refused"
     exit_code = 3
@@ -108,7 +109,7 @@ class RefusedError(ShardliftError):
 
 
 class NotPermittedError(ShardliftError):
-    """The caller lacks the right for this."""
+    """The caller does not have the required permission."""
 
     code = "not_permitted"
 
@@ -121,7 +122,7 @@ class NotFoundError(ShardliftError):
 
 
 class BusyError(ShardliftError):
-    """Another operation uses what this one needs. The message names that operation."""
+    """A conflicting operation is in progress. The message identifies it."""
 
     code = "busy"
     exit_code = 5
@@ -132,15 +133,15 @@ class BusyError(ShardliftError):
 
 
 class FencedError(ShardliftError):
-    """This process has lost its cluster lease. Another one may act on the cluster, so this one stops at once."""
+    """This process lost its cluster lease. It stops immediately, because another process may have taken over."""
 
     code = "fenced"
 
 
 class EngineError(ShardliftError):
-    """The cluster's REST API did not answer or refused a call.
+    """The cluster's REST API did not respond, or rejected a request.
 
-    `status` is the HTTP status, None without an answer.
+    `status` is the HTTP status, or None if there was no response.
     """
 
     code = "engine"
@@ -161,7 +162,7 @@ def is_retryable(status: int | None) -> bool:
 
 
 class SameNameError(EngineError):
-    """Several nodes have one name. Shardlift knows nodes by their names, so it can do nothing there."""
+    """Several nodes have the same name. Shardlift identifies nodes by name, so it cannot manage this cluster."""
 
     def __init__(self, name: str, addresses: Sequence[str]) -> None:
         super().__init__(
@@ -171,13 +172,13 @@ class SameNameError(EngineError):
 
 
 class DriverError(ShardliftError):
-    """An operation on a host failed: with a file, a process, a JVM or an archive."""
+    """A host operation failed, such as writing a file, starting a process or unpacking an archive."""
 
     code = "driver"
 
 
 class HookError(ShardliftError):
-    """A cluster's load balancer did not do what Shardlift asked. A node may still get requests from clients."""
+    """A call to the cluster's load balancer failed. The node may still be receiving client requests."""
 
     code = "hook"
 

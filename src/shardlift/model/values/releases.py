@@ -12,7 +12,7 @@ LATEST = "latest"
 _LENGTH_MAX = 256
 _RELEASE = re.compile(
     r"""
-    (?:\S{0,200}/)?                                            # a registry, or a folder
+    (?:\S{0,200}/)?                                            # a registry, or a directory
     (?:(?P<engine>elastic(?:[\ _-]?search)?|open[\ _-]?search|es|os)[\ :@=_-]{0,3})?
     (?:(?:version|ver\.?|v)\ ?)?
     (?:
