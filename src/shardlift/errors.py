@@ -151,7 +151,7 @@ class EngineError(ShardliftError):
         self.status = status
 
     @property
-    def may_pass(self) -> bool:
+    def is_retryable(self) -> bool:
         """Whether a retry may succeed, because there was no response or the node was failing or busy."""
         return is_retryable(self.status)
 

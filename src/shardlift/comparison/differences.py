@@ -48,7 +48,7 @@ class QueryDifference:
 
     `old` and `new` describe the two results without revealing user data.
     `values` holds both descriptions with user data included, if that adds information.
-    `said` is the new version's unmasked message.
+    `message` is the new version's unmasked message.
     `kind` distinguishes different causes of the same type of change.
     `reordered` is true if hits changed position, even if only among tied scores.
     """
@@ -57,7 +57,7 @@ class QueryDifference:
     old: str
     new: str
     values: tuple[str, str] | None = None
-    said: str = ""
+    message: str = ""
     kind: str = ""
     reordered: bool = False
 
@@ -106,7 +106,7 @@ def compare_results(query: Query, old: VersionResults, new: VersionResults) -> l
     warnings = {text for run in known if run.is_successful for text in run.warnings}.difference(
         *(x.warnings for x in old.runs)
     )
-    warned = [QueryDifference(Change.WARNING, "no such warning", "", said=warning) for warning in sorted(warnings)]
+    warned = [QueryDifference(Change.WARNING, "no such warning", "", message=warning) for warning in sorted(warnings)]
     return [*worst, *warned]
 
 
@@ -118,7 +118,7 @@ def _compare_pipeline_output(old: Sequence[QueryResult], new: QueryResult) -> It
     ]
     if errors := [output for _, _, output in usable if isinstance(output, str)]:
         yield QueryDifference(
-            Change.WRITE, f"accepts {pluralize(len(usable), 'document')}", f"rejects {len(errors)}", said=errors[0]
+            Change.WRITE, f"accepts {pluralize(len(usable), 'document')}", f"rejects {len(errors)}", message=errors[0]
         )
     noise = {name for first, rerun, _ in usable for name in first | rerun if first.get(name) != rerun.get(name)}
     for first, _, new_output in usable:
@@ -160,7 +160,7 @@ def _compare_runs(query: Query, old: QueryResult, new: QueryResult) -> Iterator[
     if new.error:
         old_outcome = "succeeds" if old.total is None else _format_total(old)
         yield QueryDifference(
-            Change.WRITE if query.is_write else Change.FAILS, old_outcome, f"status {new.status}", said=new.error
+            Change.WRITE if query.is_write else Change.FAILS, old_outcome, f"status {new.status}", message=new.error
         )
         return
     if (old.total, old.exact) != (new.total, new.exact):

@@ -80,12 +80,12 @@ def build_findings(
 def _identify_cause(query: Query, seen: QueryDifference, names: Collection[str]) -> _Cause:
     change = seen.change
     text = json.dumps([query.body, query.params]) + query.scripts
-    if seen.said:
-        of_date = change is Change.WRITE and "could not be parsed at index" in seen.said
+    if seen.message:
+        of_date = change is Change.WRITE and "could not be parsed at index" in seen.message
         remedy = (_DATE_PROCESSOR_REMEDY if query.is_pipeline_simulation else _DATE_REMEDY) * bool(
-            of_date or _MONTH_NAME.search(seen.said)
+            of_date or _MONTH_NAME.search(seen.message)
         )
-        return _Cause((change, privacy.normalize_error(seen.said, query, names)), remedy=remedy)
+        return _Cause((change, privacy.normalize_error(seen.message, query, names)), remedy=remedy)
     if change in {Change.TOTAL, Change.MATCHES, Change.BUCKETS} and (known := _find_match_change_cause(text)):
         return known
     if change is Change.FORMAT and seen.kind == "text":
@@ -101,7 +101,7 @@ def _get_rejection_key(query: Query, seen: QueryDifference, names: Collection[st
     """
     if seen.change is not Change.FAILS or not query.label or query.objects:
         return ()
-    words = set(_BRACKETED_WORD.findall(privacy.normalize_error(seen.said, query, names)))
+    words = set(_BRACKETED_WORD.findall(privacy.normalize_error(seen.message, query, names)))
     return (query.label, *sorted(words)) if words else ()
 
 
@@ -159,7 +159,7 @@ def _list_affected_fields(query: Query, seen: QueryDifference, names: Collection
     if query.field:
         return [query.field]
     candidates = (
-        re.findall(r"field \[([^\[\]]{1,200})\]", seen.said)
+        re.findall(r"field \[([^\[\]]{1,200})\]", seen.message)
         if query.is_write
         else privacy.iter_json_keys(extract_query_shape(query))
     )
@@ -181,7 +181,7 @@ def _build_finding(
         min((diff.change for _, diff in group), key=lambda change: change.rank),
         cause.title or f"{subject if named else subject[0].upper() + subject[1:]} {message}",
         seen.old,
-        ": ".join(filter(None, (seen.new, privacy.mask_values(seen.said, query, names)))),
+        ": ".join(filter(None, (seen.new, privacy.mask_values(seen.message, query, names)))),
         cause.remedy or remedy,
         format_query_shape(query),
         dict(Counter(member.origin for member, _ in group)),
@@ -194,6 +194,6 @@ def _build_finding(
         dict(Counter(member.source for member, _ in group)),
         seen.is_score_change,
     )
-    old, new = seen.values or (seen.old, ": ".join(filter(None, (seen.new, seen.said))))
+    old, new = seen.values or (seen.old, ": ".join(filter(None, (seen.new, seen.message))))
     body = json.dumps(query.body, ensure_ascii=False)[:_REQUEST_MAX]
     return difference, Example(" ".join((build_query_request(query).method, build_query_path(query), body)), old, new)

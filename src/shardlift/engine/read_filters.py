@@ -56,7 +56,7 @@ async def detect_read_filters(transport: Transport) -> ReadFilters:
     try:
         return await _detect_filters(transport)
     except EngineError as error:
-        if error.may_pass:
+        if error.is_retryable:
             raise
         return ReadFilters(unknown=error.message)
     except (LookupError, TypeError, ValueError, AttributeError) as error:

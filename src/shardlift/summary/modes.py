@@ -92,13 +92,13 @@ class RollbackWording(FullRestartWording):
             else "It has the data from before the upgrade."
         )
 
-    def describe_undone_upgrade(self, target: str, old: str, began: str, _who: str) -> tuple[str, str]:
+    def describe_undone_upgrade(self, target: str, old: str, started_at: str, _who: str) -> tuple[str, str]:
         """Return the headline and the detail text for the upgrade that this task undoes."""
         state = {TaskStatus.RUNNING: "is being", TaskStatus.SUCCESS: "was"}.get(self._task.status)
         if self._task.plan.automatic:
             rollback = f", and {state} rolled back to {old} automatically" if state else ""
             return f"the upgrade to {target} failed{rollback}", NOTHING_LOST
-        detail = text("The rollback to {} started {}.", old, began)
+        detail = text("The rollback to {} started {}.", old, started_at)
         return f"the upgrade to {target} {state or 'is not yet'} rolled back", detail
 
 
@@ -121,11 +121,11 @@ class RejectionWording(RollingWording):
     def describe_duration(self, took: str) -> str:
         return f" in {took}"
 
-    def describe_undone_upgrade(self, _target: str, old: str, began: str, who: str) -> tuple[str, str]:
+    def describe_undone_upgrade(self, _target: str, old: str, started_at: str, who: str) -> tuple[str, str]:
         state = {TaskStatus.RUNNING: "is being", TaskStatus.SUCCESS: "was"}.get(self._task.status)
         revert = f", and {state} reverted to {old}" if state else ""
         return text("the canary {} was rejected{}", format_node_list(self._task.total), revert), text(
-            "{} rejected it {}.", who, began
+            "{} rejected it {}.", who, started_at
         )
 
 

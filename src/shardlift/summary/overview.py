@@ -10,13 +10,13 @@ from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import SummaryState
 
 
-def format_overview_headline(standings: Sequence[ClusterState], *, may_act: bool) -> str:
+def format_overview_headline(clusters: Sequence[ClusterState], *, may_act: bool) -> str:
     """Return the headline of the cluster overview.
 
     It counts the clusters that need attention. If there are none, it counts the clusters with running tasks.
     """
-    states = Counter(cluster_state.state for cluster_state in standings if not cluster_state.is_interrupted)
-    total = len(standings)
+    states = Counter(cluster_state.state for cluster_state in clusters if not cluster_state.is_interrupted)
+    total = len(clusters)
     audience = "you" if may_act else "an operator"
     urgent = (
         (total - states.total(), "has a task that no process is running", "have tasks that no process is running"),
@@ -27,11 +27,11 @@ def format_overview_headline(standings: Sequence[ClusterState], *, may_act: bool
         (states[SummaryState.RUNNING] + states[SummaryState.WAITING], "has a running task", "have running tasks"),
         (states[SummaryState.UNKNOWN], "has not responded yet", "have not responded yet"),
     )
-    rolled_back = sum(cluster_state.has_recent_auto_rollback for cluster_state in standings)
-    keeping = sum(bool(cluster_state.cluster.kept) for cluster_state in standings)
+    rolled_back = sum(cluster_state.has_recent_auto_rollback for cluster_state in clusters)
+    with_rollback_data = sum(bool(cluster_state.cluster.kept) for cluster_state in clusters)
     notable = (
         (rolled_back, "was rolled back after a failed upgrade", "were rolled back after a failed upgrade"),
-        (keeping, "has rollback data", "have rollback data"),
+        (with_rollback_data, "has rollback data", "have rollback data"),
     )
     for kinds in (urgent, in_progress, notable):
         if parts := [(number, singular if number == 1 else many) for number, singular, many in kinds if number]:

@@ -374,7 +374,7 @@ class Reindexer:
             try:
                 return await call()
             except EngineError as error:
-                if not error.may_pass or overdue:
+                if not error.is_retryable or overdue:
                     raise
             await self._clock.sleep(_POLL_INTERVAL_S)
 

@@ -169,7 +169,7 @@ class OverwriteGuard:
             closed.append(index)
             await self.engine.restores.set_closed(index, closed=True)
         except EngineError as error:
-            if not error.may_pass and index in closed:
+            if not error.is_retryable and index in closed:
                 closed.remove(index)
             raise self._translate_engine_error(f"close {quote_name(index)}", error) from None
 
@@ -222,7 +222,7 @@ class OverwriteGuard:
         return not self.plan.replaced and all(name.startswith((*SYSTEM_PREFIXES, AUDIT_LOG)) for name in names)
 
     def _translate_engine_error(self, action: str, error: EngineError) -> ShardliftError:
-        if error.may_pass:
+        if error.is_retryable:
             return error
         return RefusedError(
             f"cannot {action}, so nothing was replaced: {error.message}",

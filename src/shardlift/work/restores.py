@@ -244,7 +244,7 @@ class RestoreService:
                         snapshot = next((entry for entry in marked if entry.name == snapshot.name), snapshot)
                     (snapshot,) = current.verifications.mark_snapshots(repository, location, [snapshot])
         except EngineError as error:
-            if error.may_pass and target.id != source.id:
+            if error.is_retryable and target.id != source.id:
                 error.remedy = advise(
                     "if {} is lost, `shardlift snapshot restore {} {}` searches the repositories of {}",
                     source.name,

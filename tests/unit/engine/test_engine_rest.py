@@ -431,6 +431,6 @@ async def test_retried_rollover_does_not_create_second_index() -> None:
     ):
         with pytest.raises(EngineError) as lost:
             await engine.indices.rollover("logs", "logs-1")
-        assert lost.value.may_pass
+        assert lost.value.is_retryable
         await engine.indices.rollover("logs", "logs-1")
     assert rollovers == ["/logs/_rollover"]

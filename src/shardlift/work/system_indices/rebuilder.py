@@ -362,7 +362,7 @@ class SystemIndexRebuilder:
             except EngineError as error:
                 if "snapshot_in_progress" in error.message:
                     pause_s, timeout_s = _SNAPSHOT_POLL_INTERVAL_S, _SNAPSHOT_TIMEOUT_S
-                elif error.may_pass or error.status == HTTPStatus.NOT_FOUND:  # a scroll ends with its node
+                elif error.is_retryable or error.status == HTTPStatus.NOT_FOUND:  # a scroll ends with its node
                     pause_s, timeout_s = _POLL_INTERVAL_S, _RETRY_TIMEOUT_S
                 else:
                     raise
