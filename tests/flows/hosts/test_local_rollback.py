@@ -45,7 +45,7 @@ async def test_local_node_is_restored_from_rollback_data(wording) -> None:
         # An interrupted rollback remembers whether the data was unmodified before it started.
         marker = next(host.root.rglob("returned"))
         marker.with_name("returned.new").mkdir()
-        with pytest.raises(DriverError, match="cannot finish the rollback"):
+        with pytest.raises(DriverError, match=r"returned\.new"):
             await driver.restore_rollback_data(node, key=KEY, attempt="rollback-2")
         (data / "nodes/0/indices/a/0/translog/translog.ckp").unlink()
         assert await driver.is_data_untouched(node, key=KEY)

@@ -25,12 +25,12 @@ async def test_policy_with_invalid_json_value_is_rejected(world: ApiProject) -> 
         assert assert_error(response, 400, "CSS.0001")["field"] == "heap_percent", value
 
 
-async def test_css_upgrade_with_invalid_json_value_is_rejected(world: ApiProject) -> None:
+async def test_css_upgrade_with_invalid_json_value_is_rejected(world: ApiProject, wording) -> None:
     body = json.dumps({"target_image_id": world.target.id, "upgrade_type": "cross", "note": "HERE"})
     path = world.get_cluster_path("/inst-type/all/image/upgrade")
     for value in VALUES:
         response = await world.call("POST", path, raw=body.replace('"HERE"', value).encode())
-        assert "note: JSON cannot represent" in assert_error(response, 400, "CSS.0001")["error_msg"], value
+        assert assert_error(response, 400, "CSS.0001")["error_msg"] == wording, value
 
 
 async def test_nan_and_infinity_strings_are_rejected(world: ApiProject) -> None:
