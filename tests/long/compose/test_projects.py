@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Iterator
 from pathlib import Path
 
 import httpx
@@ -28,6 +29,17 @@ from tests.support.compose.refusals import describe_warnings
 UPGRADE = ("upgrade", NAME, "--to", FAKE_NEW, "--downtime", "--watch")
 
 
+@pytest.fixture
+def image_cleanup(project: SampleProject) -> Iterator[None]:
+    """Remove the images that the project builds. Other tests delete the base image, which fails if it has children."""
+    yield
+    project.run_compose("down")
+    built = project.docker.run("images", "--quiet", "--filter=reference=own/*", f"--filter=reference={NAME}-*")
+    project.docker.run("rmi", "--force", *set(built.split()))
+    project.docker.run("image", "prune", "--force")
+
+
+@pytest.mark.usefixtures("image_cleanup")
 @pytest.mark.parametrize("image", ["", "    image: own/search:${VERSION}\n"], ids=["default name", "own name"])
 def test_image_is_rebuilt_with_new_version_build_argument(project: SampleProject, image: str) -> None:
     write_fake_node(project)
