@@ -518,7 +518,7 @@ async def test_remedy_disables_sudo_requiretty(agent, host, wording):
     command, line = extract_shell_commands(error.value.remedy)
     editor = f"#!/bin/sh\nfor file; do :; done\necho '{line}' >$file\n"
     host.run("h1", "install -m 755 /dev/stdin /tmp/editor", editor.encode())
-    assert host.ssh("h1", "-tt", f"sudo EDITOR=/tmp/editor {command}", stdin=subprocess.DEVNULL).returncode == 0
+    assert host.run_ssh("h1", "-tt", f"sudo EDITOR=/tmp/editor {command}", stdin=subprocess.DEVNULL).returncode == 0
     assert (await agent.host.run_as_root(["id"], timeout_s=30)).code == 0
 
 
