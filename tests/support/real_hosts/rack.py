@@ -50,6 +50,9 @@ _KILL_TIMEOUT_S = 60
 _COMMAND_TIMEOUT_S = 600
 _CLONE_NEWNET = 0x40000000
 _HOST_KEY = "ssh_host_ed25519_key"
+# OpenSSH's default, sntrup761, costs more CPU time than most commands. This option is not in `ssh_config`, because
+# Shardlift reads that file and must negotiate as it does for users.
+_FAST_KEY_EXCHANGE = "-oKexAlgorithms=curve25519-sha256"
 
 
 def _get_cgroup_root() -> Path:
@@ -257,7 +260,7 @@ class Rack:
     ) -> subprocess.CompletedProcess[bytes]:
         """Run a command on a host as `ops`. Keyword arguments are passed to `subprocess.run`."""
         arguments = self._build_nsenter_command(
-            "ssh", "-F", self.home / "ssh_config", name, *command, namespaces=("--net",)
+            "ssh", _FAST_KEY_EXCHANGE, "-F", self.home / "ssh_config", name, *command, namespaces=("--net",)
         )
         return subprocess.run(arguments, check=False, timeout=timeout, **options)
 
