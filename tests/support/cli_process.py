@@ -102,12 +102,12 @@ def start_cli_process(*words: str) -> Iterator[ShardliftProcess]:
             process.wait(30)
 
 
-def run_cli_command(home: Path, *words: str, code: int = 0) -> str:
+def run_cli_command(home: Path, *words: str, code: int = 0, timeout_s: float = _TIMEOUT_S) -> str:
     """Run `shardlift` with the given state directory, assert its exit code, and return its stdout."""
     with tempfile.TemporaryDirectory() as directory:
         output, errors = Path(directory) / "output", Path(directory) / "errors"
         process = ShardliftProcess(home, *words, output=output, errors=errors)
-        assert process.wait(_TIMEOUT_S) == code, errors.read_text()
+        assert process.wait(timeout_s) == code, errors.read_text()
         return output.read_text()
 
 

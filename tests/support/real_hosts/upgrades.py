@@ -19,7 +19,7 @@ from shardlift.cli.connection.client import NativeApiClient
 from shardlift.cli.connection.local_server import find_local_server
 from shardlift.errors import ShardliftError
 from shardlift.model import SubStep
-from tests.support.cli_process import ShardliftProcess, run_cli_command
+from tests.support.cli_process import run_cli_command
 from tests.support.engine.secured import UPGRADE_ACCOUNT
 from tests.support.engine.server import KillableServer, generate_traffic
 from tests.support.real_hosts.books import HOSTS, BooksCluster
@@ -90,13 +90,8 @@ async def approve_and_wait(home: Path, server: KillableServer, task_id: str) -> 
 
 
 def run_blocked_command(home: Path, *arguments: str) -> str:
-    """Run a command, assert that a rule blocks it, and return its stdout."""
-    with tempfile.TemporaryDirectory() as directory:
-        output, errors = Path(directory) / "output", Path(directory) / "errors"
-        assert ShardliftProcess(home, *arguments, output=output, errors=errors).wait(UPGRADE_TIMEOUT_S) == 3, (
-            errors.read_text()
-        )
-        return output.read_text()
+    """Run a command, assert that a rule blocks it, and return its stdout. The timeout allows for a rehearsal."""
+    return run_cli_command(home, *arguments, code=3, timeout_s=UPGRADE_TIMEOUT_S)
 
 
 async def wait_for_host_cleanup(rack: Rack, hosts: Sequence[str] = HOSTS, *, recovered: bool = False) -> None:
