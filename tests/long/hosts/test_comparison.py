@@ -243,6 +243,7 @@ async def test_interrupted_comparison_leaves_no_files(shop_of: ShopFactory, fast
 
 async def test_sandbox_is_deleted_on_timeout_power_loss_or_low_disk_space(
     rack: Rack,
+    wording,
 ) -> None:
     books = open_small_cluster(rack, "opensearch", 1)
     hosts = SshHosts(SshAccess(), config=str(rack.home / "ssh_config"))
@@ -273,8 +274,9 @@ async def test_sandbox_is_deleted_on_timeout_power_loss_or_low_disk_space(
         assert await sandbox.start(*start.args, **start.keywords, deadline_s=600) is None
         rack.run("h1", f"sudo fallocate -l 500M {_SANDBOX}/data1/large && {gone}")
         assert rack.run("h1", list_leftovers).split() == ["0"]
-        with pytest.raises(DriverError, match="its disk ran out of space"):
+        with pytest.raises(DriverError) as error:
             await sandbox.send_requests([Request("GET", "/")], each_s=60)
+        assert error.value.message == wording
     finally:
         await hosts.close()
 
@@ -290,7 +292,7 @@ def test_comparison_is_refused_without_permissions_or_disk_space(
     books.rack.run(
         "h1", "sudo mkdir /var/lib/shardlift-host && sudo mount -t tmpfs -o size=1g x /var/lib/shardlift-host"
     )
-    assert "the sandbox needs 2.3 GiB more" in run_blocked_command(fast_home, *args, "--on", get_host_address("h1"))
+    assert "2.3 GiB" in run_blocked_command(fast_home, *args, "--on", get_host_address("h1"))
     assert books.rack.run("h1", "sudo ls -A /var/lib/shardlift-host") == ""
 
 

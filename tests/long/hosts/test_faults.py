@@ -90,7 +90,7 @@ async def test_node_that_fails_to_start_is_reverted_to_old_version(
 
 
 async def test_upgrade_survives_power_loss_network_loss_and_clock_skew(
-    fake_books: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+    fake_books: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch, wording
 ) -> None:
     books, rack = fake_books, fake_books.rack
     rack.set_clock_offset("h2", _HOUR_S)
@@ -123,9 +123,9 @@ async def test_upgrade_survives_power_loss_network_loss_and_clock_skew(
         findings = json.loads(run_cli_command(fast_home, "check", "books", "--to", "opensearch:3.4.0", "--json"))[
             "findings"
         ]
-        assert [(finding["subject"], finding["evidence"]) for finding in findings if "clock" in finding["reason"]] == [
-            ("h2", "they differ by 60 minutes; the host is ahead")
-        ]
+        assert [
+            (finding["subject"], finding["evidence"]) for finding in findings if "clock" in finding["reason"]
+        ] == wording
         args = ("upgrade", "books", "--to", "opensearch:3.4.0", "--no-canary", "--json")
         task_id = json.loads(run_cli_command(fast_home, *args))["task_id"]
         async with asyncio.timeout(UPGRADE_TIMEOUT_S):

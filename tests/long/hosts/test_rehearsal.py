@@ -91,7 +91,7 @@ def fetch_engine_pids(books: BooksCluster) -> list[str]:
 
 @pytest.mark.parametrize("engine", INCOMPATIBLE_FIELDS)
 def test_rehearsal_detects_incompatible_metadata_without_side_effects(
-    small_books: SmallBooks, fast_home: Path, engine: str
+    small_books: SmallBooks, fast_home: Path, engine: str, wording
 ) -> None:
     books = small_books(engine, 1)
     books.request("PUT", "/books", {"settings": {"number_of_replicas": 0}}).raise_for_status()
@@ -101,7 +101,8 @@ def test_rehearsal_detects_incompatible_metadata_without_side_effects(
     files, running = _FILES.format(engine, BACKUPS), fetch_engine_pids(books)
     before = books.rack.run("h1", files)
     (finding,) = run_rehearsal(books, fast_home)
-    assert (finding["severity"], "rejects the node's metadata" in finding["reason"]) == ("block", True), finding
+    assert finding["severity"] == "block", finding
+    assert finding["reason"] == wording
     assert all(phrase in finding["evidence"] for phrase in INCOMPATIBLE_FIELDS[engine][1]), finding
     assert books.rack.run("h1", files) == before
 
