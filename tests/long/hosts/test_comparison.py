@@ -292,7 +292,7 @@ def test_comparison_is_refused_without_permissions_or_disk_space(
     books.rack.run(
         "h1", "sudo mkdir /var/lib/shardlift-host && sudo mount -t tmpfs -o size=1g x /var/lib/shardlift-host"
     )
-    assert "2.3 GiB" in run_blocked_command(fast_home, *args, "--on", get_host_address("h1"))
+    assert "the sandbox needs 2.3 GiB more" in run_blocked_command(fast_home, *args, "--on", get_host_address("h1"))
     assert books.rack.run("h1", "sudo ls -A /var/lib/shardlift-host") == ""
 
 
