@@ -138,7 +138,7 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
         if key in simulated.taken_over:
             return False
         if simulated.disk and key not in simulated.set_aside:
-            raise DriverError(f"the data folder of {target.name} is not empty")
+            raise DriverError(f"the data directory of {target.name} is not empty")
         async with self._simulate_host_change("hand over", target):
             if simulated.disk:
                 simulated.set_aside[make_data_transfer_key(key)] = simulated.disk
