@@ -263,7 +263,7 @@ async def test_backup_check_skips_only_the_broken_repository(prod: BackupCluster
 
 
 async def test_backup_check_skips_unresponsive_repository(prod: BackupCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(RestEngine, "repository_s", 10, raising=False)
+    monkeypatch.setattr(RestEngine, "repository_s", 10)
     await prod.register_repository("slow")
     await prod.take_engine_snapshot("main", "first")
     file = prod.directory / "slow" / f"snap-{(await prod.take_engine_snapshot('slow', 'stuck'))['uuid']}.dat"
