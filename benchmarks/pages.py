@@ -41,7 +41,7 @@ def run_json_command(state_dir: Path, *argv: str) -> dict[str, object]:
 
 def require_server(state_dir: Path) -> ServerConnection:
     server = find_local_server(state_dir)
-    assert server is not None, "it listens"
+    assert server is not None, "the server must be running"
     return server
 
 

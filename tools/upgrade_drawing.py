@@ -58,7 +58,9 @@ async def draw_diagram(state_dir: Path) -> str:
         await lab.clock.sleep(60)
         order = (await lab.submit_upgrade(Strategy.AUTO)).total
         first, second, third = order
-        assert any(copy.index == "single" for copy in lab.world.list_node_copies(third)), "as the captions say"
+        assert any(copy.index == "single" for copy in lab.world.list_node_copies(third)), (
+            "the drawing must match its captions"
+        )
         moments = {
             StepEvent("begun", first, SubStep(0)): (
                 f"Before: {OLD.version}",

@@ -106,7 +106,7 @@ def test_state_is_copied_to_postgresql_and_back(
 
     monkeypatch.delenv(URL)
     code, _, err = used("cluster", "list")
-    assert (code, URL in err) == (2, True), "nobody continues with the old database"
+    assert (code, URL in err) == (2, True), "the old database can no longer be used"
     assert err == wording
     monkeypatch.setenv(URL, url)
     before = collect_visible_state(used)
@@ -329,4 +329,4 @@ def test_restore_rejects_invalid_backup_files(
     assert (code, words in err) == (2, True), err
     assert json.dumps(document)
     assert {path.name for path in tmp_path.glob("new/*")} <= {"serve.lock"}
-    assert books("restore", str(tmp_path / "good"))[0] == 0, "nothing is half done"
+    assert books("restore", str(tmp_path / "good"))[0] == 0, "the failed restore left no partial state"

@@ -61,7 +61,7 @@ def _parse_custom_image(text: str, images: Sequence[Image], priority: int) -> Im
     base = next((image for image in images if image.reference == reference), None)
     if base is None:
         plain = parse_release_reference(reference)
-        assert plain is not None, "it has a whole version"
+        assert plain is not None, "the reference has a full version"
         base = replace(plain, path="simulated", sha256=hashlib.sha256(name.encode()).hexdigest())
     existing_id = next((image.id for image in images if image.display_name == name), None)
     image_id = match["id"] or existing_id or str(uuid.uuid5(uuid.NAMESPACE_OID, name))

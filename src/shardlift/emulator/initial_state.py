@@ -23,7 +23,7 @@ class InitialState:
     @classmethod
     async def from_service(cls, service: Service) -> InitialState:
         simulated = get_simulated_clusters(service.backend)
-        assert simulated is not None, "an emulator has them"
+        assert simulated is not None, "an emulator always has simulated clusters"
         clusters = (await service.list_clusters()).items
         images = back_up_added_images(service.settings.images_path)
         worlds = {
@@ -34,7 +34,7 @@ class InitialState:
     async def restore(self, service: Service) -> None:
         """Restore the saved state. The caller must ensure that no task runs in the meantime."""
         simulated = get_simulated_clusters(service.backend)
-        assert simulated is not None, "an emulator has them"
+        assert simulated is not None, "an emulator always has simulated clusters"
         for cluster in (await service.list_clusters()).items:
             simulated.delete(cluster.id)
         for text in self.worlds.values():

@@ -253,7 +253,7 @@ class _ServerThread:
         return self._ready
 
     def empty_audit_log(self) -> None:
-        assert self._loop is not None, "it has begun"
+        assert self._loop is not None, "the emulator has started"
         asyncio.run_coroutine_threadsafe(restore_rows(*self._initial_audit_log), self._loop).result(_REQUEST_TIMEOUT_S)
 
     def end(self) -> None:

@@ -81,7 +81,7 @@ class CommandHook(WriteOnlyLoadBalancer):
 
 async def _read_output_tail(process: asyncio.subprocess.Process, tail: bytearray) -> None:
     """Read all output, and keep only the last bytes."""
-    assert process.stdout is not None, "we opened a pipe for it"
+    assert process.stdout is not None, "stdout is a pipe"
     while chunk := await process.stdout.read(_CHUNK_BYTES):
         tail += chunk
         del tail[:-_KEPT_BYTES]

@@ -97,7 +97,7 @@ class TimeSeriesRecorder:
             else LoadCounters.from_samples(last.nodes, seen.nodes, last.at)
         )
         if not series.points:
-            assert task.begun_at is not None, "only such tasks have a series"
+            assert task.begun_at is not None, "only started tasks have a time series"
             in_time = now - task.begun_at <= _START_TOLERANCE
             series, load = (
                 TimeSeries(self._get_baseline_load(task, seen if in_time else None)),

@@ -137,7 +137,7 @@ class HttpServer(uvicorn.Server):
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
         del sockets
-        assert self._limiter is not None, "uvicorn ends only what has started"
+        assert self._limiter is not None, "uvicorn calls shutdown only after startup"
         self._limiter.close()
         try:
             await super().shutdown(sockets=[self._listener])

@@ -92,7 +92,7 @@ class RealBackend(ClusterBackend):
         return access
 
     def _get_compose_connection(self, access: Access) -> ComposeConnection:
-        assert access.ssh is not None and access.compose is not None, "it is a Compose project"  # noqa: PT018
+        assert access.ssh is not None and access.compose is not None, "the cluster is a Compose project"  # noqa: PT018
         key = access.ssh.user, access.ssh.sudo_password, repr((access.compose, access.compose.variables))
         if key not in self._projects:
             self._projects[key] = ComposeConnection(access.ssh, access.compose, self._settings)

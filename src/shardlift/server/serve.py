@@ -100,7 +100,7 @@ class _Server(connections.HttpServer):
     def _reload_certificate(self) -> None:
         """Reload the TLS certificate for new connections, keeping the old one if the new one is unusable."""
         assert self._files is not None
-        assert self.config.ssl is not None, "uvicorn makes it before it listens"
+        assert self.config.ssl is not None, "uvicorn creates the SSL context before it listens"
         try:
             warnings = tls.reload_certificate(self.config.ssl, self._files, self._settings.host, datetime.now(UTC))
         except (UsageError, OSError) as error:

@@ -369,7 +369,7 @@ class Service:
     ) -> Task:
         """Start an upgrade that must be a single task (see `Upgrades.start`)."""
         started = await self.upgrades.start(request, project_id, kind=UpgradeKind.TASK, deadline=deadline)
-        assert started.task is not None, "only a group has none"
+        assert started.task is not None, "only a group upgrade has no task"
         return started.task
 
     @needs_permission(Permission.RUN_TASKS)

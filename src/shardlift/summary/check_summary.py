@@ -155,7 +155,7 @@ def build_url_check_verdict(report: UrlCheckReport, *, named: bool = True) -> Su
 
 def build_url_upgrade_path_verdict(report: UrlCheckReport) -> Summary:
     """Build the verdict for the upgrade path of a cluster that was checked by URL."""
-    assert report.path is not None, "the caller has checked that"
+    assert report.path is not None, "checked by the caller"
     checks = [hop.check for hop in report.path.hops]
     return build_upgrade_verdict(
         report.cluster, report.image, checks, report.seen.at, estimate_plan_costs(report.cluster, checks, None)

@@ -323,7 +323,7 @@ def summarize_upgrade_path(
     """Summarize an upgrade path that has no running task. `goal` is the target of its next hop."""
     cluster = cluster_state.cluster
     path = cluster_state.path
-    assert path is not None, "the caller has looked"
+    assert path is not None, "checked by the caller"
     waits = path.waits
     audience = "you" if may_act else "an operator"
     target = "its next version" if goal is None else format_engine_version(goal.engine, goal.version)
@@ -345,7 +345,7 @@ def summarize_upgrade_path(
     resume = command("shardlift route resume {}", cluster.name)
     retry = SummaryAction(ActionKind.RESUME_PATH, "Try again", resume, main=True, cluster_id=cluster.id)
     summary = Summary(SummaryState.NEEDS_OPERATOR, "", actions=(retry,), facts=facts)
-    assert waits is not None, "it is blocked"
+    assert waits is not None, "a blocked path has a wait reason"
     if path.begun and cluster.kept is not None:
         headline = text("{} is waiting for {}: finalize this hop to continue to {}", cluster.name, audience, target)
         return replace(

@@ -50,7 +50,7 @@ def summarize_comparison_job(job: Job, operation: Operation) -> Summary:
     order = job.comparison
     name = operation.subject
     error = operation.error
-    assert order is not None, "each job of this kind has one"
+    assert order is not None, "a comparison job has a comparison"
     if order.outcome is not None:
         return summarize_comparison_result(name, order, order.outcome)
     if error is not None:

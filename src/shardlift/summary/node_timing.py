@@ -62,7 +62,7 @@ def build_node_timeline(task: Task, node: NodePlan, now: datetime) -> tuple[Time
     """
     parts: list[TimelineSegment] = []
     for row in list_started_steps(task, node):
-        assert row.begin is not None, "only such rows"
+        assert row.begin is not None, "a started sub-step has a start time"
         end = (row.done_at or task.ended_at or now).timestamp()
         for phase, to in _iter_step_phases(row, task, node, end):
             begin = parts[-1].end if parts else row.begin.timestamp()

@@ -120,7 +120,7 @@ def describe_point_of_no_return(snapshots: SnapshotCoverage | None, now: datetim
     final = "Approval cannot be undone: afterwards, only a snapshot restores the old version."
     if gap := describe_insufficient_snapshots(snapshots):
         return text("{} {}.", final, gap)
-    assert snapshots is not None, "that is a gap"
+    assert snapshots is not None, "missing snapshot coverage is handled above"
     if snapshots.oldest_at is None:
         return text("{} {}.", final, "Every index is in a snapshot" if snapshots.indices else "There are no indices")
     age = format_rounded_duration((now - snapshots.oldest_at).total_seconds())

@@ -121,7 +121,7 @@ async def _select_summary(
         return summarize_upgrade_path(
             cluster_state, goal, may_act=may_act, may_rebuild=may_rebuild, old_indices=indices
         )
-    assert task is not None, "all other phases have one"
+    assert task is not None, "all other phases have a task"
     summary = summarize_task(
         cluster_state, await load_task_audit_records(service, task) if records is None else records, may_act=may_act
     )

@@ -69,7 +69,7 @@ _LATE_S = 60
 
 def summarize_task(cluster_state: ClusterState, records: Sequence[AuditRecord], *, may_act: bool) -> Summary:
     """Summarize a task. `records` are its audit records, newest first."""
-    assert cluster_state.task is not None, "the caller has looked"
+    assert cluster_state.task is not None, "checked by the caller"
     summarizer = _TaskSummarizer(cluster_state, cluster_state.task, records, may_act)
     return (
         _SUMMARIES[cluster_state.phase](summarizer)
@@ -185,7 +185,7 @@ class _TaskSummarizer:
 
     def summarize_preparation(self) -> Summary:
         waits = self.task.waits
-        assert waits is not None, "that is this phase"
+        assert waits is not None, "a task in this phase has a wait reason"
         hosts = raw_hosts if isinstance(raw_hosts := waits.evidence.get("hosts"), dict) else {}
         busy = [text("{}: {}", as_node_name(node), activity) for node, activity in list(hosts.items())[:_HOSTS_MAX]]
         suffix = format_count(len(hosts) - len(busy), "more host") if len(hosts) > len(busy) else ""
@@ -355,7 +355,7 @@ class _TaskSummarizer:
         )
 
     def summarize_unreachable_cluster(self) -> Summary:
-        assert self.task.between_nodes is not None, "that is this phase"
+        assert self.task.between_nodes is not None, "a task in this phase is between nodes"
         reason = as_message(f"Waiting for {self.task.between_nodes.reason}.")
         headline = text("{} is waiting, because the cluster or one of its hosts is unreachable", self._cluster_name)
         act = "If this persists"
@@ -409,7 +409,7 @@ class _TaskSummarizer:
 
     def summarize_manual_step(self) -> Summary:
         waits = self.task.waits
-        assert waits is not None, "that is this phase"
+        assert waits is not None, "a task in this phase has a wait reason"
         node = str(waits.evidence.get("node", ""))
         todo = read_remedy(waits.evidence, "todo")
         name = as_node_name(node)

@@ -27,12 +27,12 @@ def summarize_undone_upgrade(
     task = cluster_state.task
     undo_task = cluster_state.undone_by
     row = cluster_state.failure
-    assert task is not None, "the caller has looked"
-    assert undo_task is not None, "the caller has looked"
+    assert task is not None, "checked by the caller"
+    assert undo_task is not None, "checked by the caller"
     old = next((node.from_version for node in task.plan.nodes if node.from_version), "the old version")
     wording = choose_task_wording(cluster_state, undo_task)
     started = format_time_phrase(undo_task.created_at, cluster_state.now)
-    assert isinstance(wording, RollbackWording | RejectionWording), "only these undo an upgrade"
+    assert isinstance(wording, RollbackWording | RejectionWording), "only rollbacks and rejections undo an upgrade"
     headline, detail = wording.describe_undone_upgrade(
         target, old, started, rejected.who if rejected else "An operator"
     )

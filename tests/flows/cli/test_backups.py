@@ -81,7 +81,7 @@ async def test_restoring_outdated_backup_does_not_damage_cluster(lab: Simulation
         restored_into(lab, BytesIO(file), fast_home / decision)
         async with lab.use_state_dir(fast_home / decision) as restored_lab:
             assert await restored_lab.service.leases.list_claimable() == ()
-            assert (lab.settings, lab.world.effects) == (settings, effects), "until someone decides"
+            assert (lab.settings, lab.world.effects) == (settings, effects), "nothing changes until an operator decides"
             await getattr(restored_lab.service, decision)(task.id)
             ended = await restored_lab.run_tasks()
         assert ended.status is end, ended.fail_message

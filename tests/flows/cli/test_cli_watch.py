@@ -190,7 +190,7 @@ def test_keypress_approves_canary(books: Call, fast_home: Path, monkeypatch: pyt
         session.send_keys("y")
         assert (session.wait_for_exit(), session.is_in_cooked_mode) == (0, True)
     assert session.screen.rpartition("✓")[2].startswith(" books was upgraded to OpenSearch 3.4.0: 3 nodes in ")
-    assert "upgrading node" not in session.screen, "nothing of the view stays"
+    assert "upgrading node" not in session.screen, "the live view is erased"
     assert [find_overlong_lines(frame.plain, 80) for frame in session.frames] == [[]] * len(session.frames)
 
 

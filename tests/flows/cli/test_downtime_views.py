@@ -39,11 +39,13 @@ async def test_planned_downtime_is_reported_without_querying_cluster(views: Clus
     task = await submit_full_restart_upgrade(lab)
     await lab.crash_at_event("begun", MASTER, SubStep.NODE_REPLACEMENT)
     status, css = await views.fetch_status(), await views.fetch_css_cluster()
-    assert lab.service.monitor.get_cached_reading(lab.cluster.id).since is None, "nobody has asked it"
+    assert lab.service.monitor.get_cached_reading(lab.cluster.id).since is None, "the cluster was not queried"
     assert status["summary"]["state"] == "running"
     headline = status["summary"]["sentence"].partition(",")[0]  # an estimate follows the comma
     assert headline == wording
-    assert [fact["answer"] for fact in status["summary"]["facts"][:2]] == ["No", "Yes"], "no action, but users notice"
+    assert [fact["answer"] for fact in status["summary"]["facts"][:2]] == ["No", "Yes"], (
+        "no action is required, but users are affected"
+    )
     assert list_offered_actions(status["summary"]) == []
     assert (await views.get("status"))["clusters"][0]["now"]["text"].partition(",")[0] == wording
     assert (css["status"], css["actions"], css["failedReason"]) == ("200", ["UPGRADING"], None)
@@ -140,7 +142,7 @@ async def test_rollback_after_late_failure_works_with_unreachable_cluster(views:
     assert (summary["state"], list_offered_actions(summary)) == ("trouble", ["retry", "rollback"])
     await lab.service.abort(task.id)
     assert list_offered_actions((await views.fetch_status())["summary"]) == ["rollback"], (
-        "neither a start nor another upgrade"
+        "starting the nodes or another upgrade is not offered"
     )
     response = await views.call("POST", "/api/v1/tasks/lab-1/rollback", json={"confirm": "lab-1"})
     assert (response.status_code, response.json()["kind"]) == (202, "ROLLING_BACK")

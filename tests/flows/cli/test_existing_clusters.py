@@ -227,7 +227,7 @@ def test_check_accepts_partially_upgraded_cluster(check, wording) -> None:
     assert re.findall("<h2>(.*?)</h2>", output) == wording
     detail = output.splitlines()[1].strip()
     assert detail == wording
-    assert output.count(detail) == 2, "on the terminal and on the page"
+    assert output.count(detail) == 2, "once in the terminal and once in the HTML report"
     assert "<td>data-1</td>" in output
     assert "<td>data-0</td>" not in output
 
@@ -262,7 +262,7 @@ def test_check_fails_during_another_rolling_restart(check, wording) -> None:
     assert verdict == wording
     advice = output.splitlines()[1].strip()
     assert advice == wording
-    assert output.count(advice) == 2, "on the terminal and on the page"
+    assert output.count(advice) == 2, "once in the terminal and once in the HTML report"
     code, verdict, _ = check(RestCluster(THREE_NODES, leaving=("data-1",)))
     assert (code, "data-1" in verdict) == (3, True)
     assert verdict == wording
@@ -274,7 +274,7 @@ def test_check_reports_missing_privileges_first(check, shardlift, wording) -> No
     code, verdict, output = check(RestCluster(THREE_NODES, refused=("/_snapshot", "/_nodes/stats")))
     assert (code, verdict) == (3, wording)
     assert next(line for line in output.splitlines() if "GET /_snapshot/_status" in line) == wording
-    assert output.count("shardlift cluster role opensearch") == 2, "on the terminal and on the page"
+    assert output.count("shardlift cluster role opensearch") == 2, "once in the terminal and once in the HTML report"
     assert "\n    shardlift cluster role opensearch\n" in output
     assert check(RestCluster(THREE_NODES, refused=("/_dangling",)))[:2] == (0, wording)
     with serve_cluster(RestCluster(THREE_NODES, refused=("/_cluster/state",))) as url:
@@ -289,7 +289,7 @@ def test_node_names_can_contain_spaces_and_unicode(check) -> None:
     for shown in ("<td>Knoten eins</td>", "узел <b>2</b>  keeps", "<td>узел &lt;b&gt;2&lt;/b&gt;</td>"):
         assert shown in output
     assert "<td>узел <b>" not in output
-    assert "\u202e" not in output, "it would turn the rest of the line around"
+    assert "\u202e" not in output, "this character would reverse the rest of the line"
 
 
 def test_check_of_1000_nodes_needs_at_most_13_requests(shardlift) -> None:

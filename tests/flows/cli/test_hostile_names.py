@@ -106,7 +106,7 @@ def test_names_are_escaped_in_terminal_report_and_runbook(
     report = host.directory / "report.html"
     code, out, err = shardlift("check", url, "--to", "opensearch:3.4.0", "--backup-check", "--report", str(report))
     assert (code, "DELETE %252a" in out, "Register a working repository" in out) == (3, True, True), err
-    assert "shardlift snapshot create" not in out, "the name that the cluster gives itself is none of ours"
+    assert "shardlift snapshot create" not in out, "the engine's cluster name is not a registered name"
     assert_output_is_safe(out + err, host)
     assert "DELETE %252a" in report.read_text()
     assert_output_is_safe(html.unescape(re.sub("<[^>]*>", " ", report.read_text())), host)

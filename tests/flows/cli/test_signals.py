@@ -74,7 +74,9 @@ def test_all_views_report_interrupted_task_after_sigkill(slow, tmp_path: Path, o
         command.wait_for_message(": stopped")
         command.kill()
     stopped = slow("task", "show", "books", "--json")[1]["current_nodes"][0]
-    assert slow("fault", "add", "books", "dies", "--node", stopped)[0] in {0, 2}, "2: it has not been started yet"
+    assert slow("fault", "add", "books", "dies", "--node", stopped)[0] in {0, 2}, (
+        "the exit code is 2 if the node has not started yet"
+    )
     status = slow("status", "books", "--json")[1]
     assert (status["interrupted"], status["summary"]["state"]) == (True, "trouble"), "its lease has not expired yet"
     views = [("status",), ("status", "books"), ("task", "show", "books"), ("task", "show", "books", "--verbose")]

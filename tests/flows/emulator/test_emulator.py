@@ -79,7 +79,7 @@ def test_upgrade_triggers_injected_node_and_step_faults(own, wording):
         node, order, message = get_failed_step(task)
         failures[node].append(order)
         if node == named(3):
-            assert "Nonsense" in str(task["steps"]), "the end of the engine's log"
+            assert "Nonsense" in str(task["steps"]), "the step includes the tail of the engine log"
             css.call("DELETE", f"/api/v1/faults/{broken}?cluster={css.cluster_id}")
         else:
             assert ("the disk smells of smoke" in message) == (order == 10)
@@ -90,7 +90,7 @@ def test_upgrade_triggers_injected_node_and_step_faults(own, wording):
     assert task["steps"][0]["node"] == named(1), "the dead node comes first"
     assert task["steps"][0]["desc"] == wording
     boots = {step["node"]: step["evidence"]["boot_s"] for step in task["steps"] if step["order"] == 10}
-    assert boots[named(2)] >= 32, "four times eight seconds of its own time"
+    assert boots[named(2)] >= 32, "4 x 8 s of simulated time"
 
 
 def test_emulator_supports_zone_migration(css):

@@ -33,7 +33,7 @@ async def test_upgrade_path_retries_after_unexpected_error(lab: SimulationLab) -
     await lab.clock.sleep(60)
     await lab.advance_jobs()
     waiting = await service.upgrade_paths.load_latest(lab.cluster)
-    assert (waiting.begun, waiting.waits.rules) == (1, ("index_compatible",)), "it was tried again"
+    assert (waiting.begun, waiting.waits.rules) == (1, ("index_compatible",)), "the check was retried"
 
 
 async def test_overdue_snapshot_is_logged_once(lab: SimulationLab, wording) -> None:

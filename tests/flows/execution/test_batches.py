@@ -38,7 +38,7 @@ async def test_batch_stops_two_nodes_of_same_zone_together(lab: SimulationLab) -
     assert max(down_counts) == 2
     assert lab.list_affected_nodes("set aside") == []
     changes = [name for name, before in zip(elected[1:], elected, strict=False) if name not in {None, before}]
-    assert len({*changes} - {first_elected}) == 1, "the mastership moved once"
+    assert len({*changes} - {first_elected}) == 1, "the elected master changed once"
     assert len(lab.world.voters) == 3
 
 

@@ -35,7 +35,9 @@ async def test_canary_receives_no_shards_until_approved(lab: SimulationLab, stra
         assert waits.get_node_steps(canary)[11].status is StepStatus.RUNNING
         node = lab.world.nodes[canary]
         assert (node.up, str(node.version), count_shard_copies(lab, canary)) == (True, "3.4.0", 0)
-        assert [key for key in lab.world.persistent if ".exclude." in key] == [EXCLUDE_NAME], "a second cancels it"
+        assert [key for key in lab.world.persistent if ".exclude." in key] == [EXCLUDE_NAME], (
+            "a second exclusion would cancel the first"
+        )
         lab.world.create_index(IndexSpec("meanwhile", 2, 1))
         # Another client removes the exclusion.
         lab.world.put_cluster_setting("persistent", EXCLUDE_NAME, None)

@@ -59,7 +59,7 @@ async def test_each_phase_completes_on_all_nodes_before_next_phase(lab: Simulati
         stop.begin,
     )
     assert (rollback_data.size_bytes > 0, list_nodes_with_rollback_data(lab)) == (True, {MASTER, DATA})
-    assert not await lab.service.leases.list_claimable(), "kept files are no work for the runner"
+    assert not await lab.service.leases.list_claimable(), "rollback data does not need a runner"
 
 
 async def test_single_node_is_upgraded_despite_unassigned_replicas(fast_home: Path) -> None:

@@ -34,13 +34,13 @@ async def test_upgrade_resumes_after_crash_at_every_point(lab: SimulationLab, st
     visited, crashes = await lab.crash_at_every_step(task.id, not_at=not_at)
     done = await lab.assert_upgraded(task.id)
     assert crashes == len(visited)
-    assert crashes >= 3 * 13 * (3 - len(not_at)), "each sub-step has at least three points"
+    assert crashes >= 3 * 13 * (3 - len(not_at)), "each sub-step has at least three crash points"
     # The elected master is upgraded last, so the master changes only once.
     assert done.total[-1] == "lab-1-ess-esn-1-1"
     assert [name for name in lab.list_affected_nodes("stop") if name in done.total] == list(done.total)
     assert bool(lab.list_affected_nodes("set aside")) is strategy.needs_evacuation
     times = [moment for row in done.steps for moment in (row.begin, row.end)]
-    assert times == sorted(times), "each sub-step begins after the last one"
+    assert times == sorted(times), "sub-steps start in order"
     if strategy is Strategy.DRAIN:
         effects = {point for point in visited if isinstance(point, tuple)}
         assert {operation for _, operation, where in effects if RECOVERY_LIMIT in where} == {"put_setting"}

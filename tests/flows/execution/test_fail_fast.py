@@ -198,7 +198,7 @@ async def test_upgrade_does_not_wait_for_replicas_of_new_indices(lab: Simulation
     await lab.run_tasks(observe)
     await lab.assert_success(task.id, {AWARENESS_ATTRIBUTES: "zone"})
     assert waited[0] > 0
-    assert all(copy.state is CopyState.STARTED for copy in lab.world.copies), "it is green in the end"
+    assert all(copy.state is CopyState.STARTED for copy in lab.world.copies), "the cluster must end up green"
 
 
 async def test_retry_succeeds_after_archived_settings_are_removed(lab: SimulationLab) -> None:

@@ -123,7 +123,7 @@ async def test_abort_finishes_upgrading_stopped_node(lab: SimulationLab, order: 
     assert ended.fail_message == wording
     assert (ended.current, ended.completed) == ((), task.total[:done])
     assert {row.status for name in task.total[done:] for row in ended.get_node_steps(name)} == {StepStatus.WAITING}
-    assert all(node.up for node in lab.world.nodes.values()), "all nodes run"
+    assert all(node.up for node in lab.world.nodes.values()), "all nodes are running"
     assert lab.settings == ({}, {}, set())
     with pytest.raises(RefusedError):
         await lab.service.retry(task.id)
@@ -202,7 +202,7 @@ async def test_task_preserves_settings_of_other_clients(lab: SimulationLab) -> N
     assert lab.world.transient == {REBALANCE: "primaries"}
     assert lab.world.persistent == {EXCLUDE_ID: "gone-node", rate: "80mb"}
     assert all(value.split(",")[0] == "gone-node" for value in excluded)
-    assert any(value.count(",") == 1 for value in excluded), "the exclusion had both nodes"
+    assert any(value.count(",") == 1 for value in excluded), "the exclusion listed both nodes"
 
 
 async def test_full_database_disk_does_not_fail_task(lab: SimulationLab) -> None:

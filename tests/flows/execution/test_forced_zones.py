@@ -120,7 +120,7 @@ async def test_awareness_is_enabled_after_spreading_nodes_across_zones(lab: Simu
     assert len(task.total) == 4
     meanwhile: set[str | None] = set()
     await lab.run_tasks(lambda _event: meanwhile.add(lab.world.persistent.get(AWARENESS_ATTRIBUTES)))
-    assert meanwhile == {None}, "earlier, the first node of a second zone would get half of all copies"
+    assert meanwhile == {None}, "enabling awareness early would put half of all copies on the new zone's first node"
     done = await assert_moved(lab, task, {AWARENESS_ATTRIBUTES: "zone"})
     assert done.fail_message == wording
     assert Counter(node.zone for node in lab.world.nodes.values()) == {A: 2, B: 2, C: 2}

@@ -52,7 +52,7 @@ async def test_task_waiting_for_window_changes_nothing_and_can_be_aborted(lab: S
     assert (await lab.reload_task(task)).hold_until == EPOCH + timedelta(hours=23)
     await lab.service.pause(task.id)
     await lab.service.resume(task.id)
-    assert await lab.service.leases.list_claimable() == (lab.cluster.id,), "the runner looks at its window again"
+    assert await lab.service.leases.list_claimable() == (lab.cluster.id,), "the runner rechecks the maintenance window"
     await lab.run_tasks()
     assert (await lab.reload_task(task)).hold_until == EPOCH + timedelta(hours=23)
     await lab.service.abort(task.id)
@@ -123,7 +123,7 @@ async def test_breached_gate_pauses_task_with_reason(lab: SimulationLab, action:
     if action is BreachAction.WAIT:
         assert lab.clock.elapsed_s() - before_s > 120
     changed = await lab.service.set_policy(task.id, NO_GATES)
-    assert (changed.paused, changed.at_rest) == (True, True), "only a person ends a pause"
+    assert (changed.paused, changed.at_rest) == (True, True), "only an operator can resume the task"
     assert f"task resume {task.id}" in (changed.blocked_by or "")
     assert await lab.service.leases.list_claimable() == ()
     await lab.service.resume(task.id)
@@ -181,7 +181,7 @@ async def test_task_continues_when_maintenance_window_opens(lab: SimulationLab) 
     task = await lab.submit_upgrade(policy=Policy(windows=windows))
     await lab.clock.sleep(55)
     idle = await lab.run_tasks()
-    assert idle.completed, "a node that began in the window ends after it"
+    assert idle.completed, "a node that was started within the window is completed"
     assert len(idle.completed) < 3
     assert (idle.status, idle.at_rest, idle.paused) == (TaskStatus.RUNNING, True, False)
     assert idle.hold_until == EPOCH + timedelta(minutes=4)

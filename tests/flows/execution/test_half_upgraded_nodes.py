@@ -142,7 +142,7 @@ async def test_retry_stops_manually_started_node_again(lab: SimulationLab, case:
     attempts = [row.attempts for row in now.get_node_steps(node)]
     repeated_steps = {*range(7), case.order}
     assert attempts == [2 if at in repeated_steps else 1 for at in range(13)], (
-        "the journal counts how often each sub-step began"
+        "the journal counts the attempts of each sub-step"
     )
 
 

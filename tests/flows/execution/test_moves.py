@@ -108,7 +108,7 @@ async def test_restart_keeps_node_id_and_shards(lab: SimulationLab) -> None:
     lab.fault = lambda *_point: states.update(copy.state for copy in lab.world.copies)
     await lab.run_tasks()
     await assert_moved(lab, task)
-    assert CopyState.RELOCATING not in states, "no copy moves that has a replica"
+    assert CopyState.RELOCATING not in states, "shards with a replica are not relocated"
     assert {effect for effect, _ in lab.world.effects} == {"stop", "start"}
     for name, node in lab.world.nodes.items():
         assert node.node_id == before[name][0]

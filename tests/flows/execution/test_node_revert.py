@@ -222,7 +222,7 @@ async def test_task_fails_if_host_stays_unreachable_during_revert(
     while (failed := await lab.reload_task(task)).status is TaskStatus.RUNNING:
         await runner.finish_pending_work()
         await lab.clock.sleep(60)
-    assert lab.clock.elapsed_s() - start_s >= 900, "it may only reboot"
+    assert lab.clock.elapsed_s() - start_s >= 900, "the host may just be rebooting"
     assert failed.status is TaskStatus.FAILED
     assert failed.fail_message == wording
 

@@ -39,7 +39,7 @@ async def test_paused_task_survives_restart_and_resumes(lab: SimulationLab) -> N
     assert f"task resume {task.id}" in (paused.blocked_by or "")
     assert lab.world.transient == {REBALANCE: "none"}, "rebalancing stays off while there are two versions"
     assert len(lab.spares) == 1
-    assert await lab.service.leases.list_claimable() == (), "no process has work"
+    assert await lab.service.leases.list_claimable() == (), "no work is pending"
     lease = await lab.service.leases.claim(lab.cluster.id)
     assert lease is not None, "a paused task has no cluster lease"
     await lab.service.leases.release_stale_leases("test:")
@@ -90,7 +90,7 @@ async def test_pause_before_first_node_reverts_settings(lab: SimulationLab) -> N
     assert await lab.service.leases.list_claimable() == (lab.cluster.id,)
     await lab.run_tasks()
     assert (await lab.reload_task(task)).at_rest
-    assert lab.world.persistent == {}, "with one version, rebalancing may go on"
+    assert lab.world.persistent == {}, "rebalancing is allowed while all nodes run the same version"
 
 
 async def test_task_paused_before_start_changes_nothing(lab: SimulationLab, wording) -> None:
@@ -102,7 +102,7 @@ async def test_task_paused_before_start_changes_nothing(lab: SimulationLab, word
     aborted = await lab.service.abort(task.id)
     assert aborted.aborting
     assert await lab.service.leases.list_claimable() == (lab.cluster.id,), (
-        "an abort needs a process, also while the task is paused"
+        "an abort needs a runner even while the task is paused"
     )
     ended = await lab.run_tasks()
     assert ended.status is TaskStatus.FAILED

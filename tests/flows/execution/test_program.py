@@ -50,7 +50,7 @@ async def test_next_run_waits_for_process_of_canceled_run(tmp_path: Path) -> Non
         await first
     assert (await run_program(argv, output, timeout_s=20)).code == 0
     ends = [float(line) for line in done.read_text().split()]
-    assert ends[1] - ends[0] >= 1.4, "one ran after the other"
+    assert ends[1] - ends[0] >= 1.4, "the commands ran sequentially"
 
 
 def test_subprocess_keeps_running_when_shardlift_is_killed(tmp_path: Path) -> None:

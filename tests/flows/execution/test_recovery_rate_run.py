@@ -197,7 +197,7 @@ async def test_recovery_limit_is_lowered_when_load_increases(
             await lab.clock.sleep(24)
             assert seen == ["83886080b", "167772160b", *action]
             row = (await lab.reload_task(task)).get_node_steps(task.total[0])[0]
-            assert row.status is StepStatus.RUNNING, "the evacuation still runs"
+            assert row.status is StepStatus.RUNNING, "the evacuation is still running"
 
 
 async def test_breached_gate_restores_recovery_limit(lab: SimulationLab) -> None:
@@ -281,7 +281,7 @@ async def test_evacuation_continues_if_limit_change_is_denied(lab: SimulationLab
     task = await lab.submit_upgrade()
     first, second, _ = task.total
     now = await lab.crash_at_event("journaled", second, 0)
-    assert (seen, len(tried)) == ([], 2), "Shardlift asks once per node"
+    assert (seen, len(tried)) == ([], 2), "Shardlift makes one attempt per node"
     assert "operator privileges" in str(now.get_node_steps(first)[0].evidence)
 
 

@@ -74,7 +74,7 @@ async def test_rejected_canary_steps_down_as_master_and_rejoins_empty(lab: Simul
     with pytest.raises(RefusedError) as raised:
         await lab.service.retry(task.id)
     assert raised.value.message == wording
-    assert (await lab.submit_upgrade()).total == task.total, "a new upgrade begins with the same node"
+    assert (await lab.submit_upgrade()).total == task.total, "a new upgrade starts with the same node"
 
 
 async def test_canary_stays_isolated_across_crashes_during_rejection(lab: SimulationLab) -> None:

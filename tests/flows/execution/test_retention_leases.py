@@ -20,7 +20,7 @@ async def test_lease_wait_is_skipped_if_copying_shards_is_faster(lab: Simulation
     await lab.finish_upgrade(task)
     rows = [row for row in (await lab.reload_task(task)).steps if row.order == 4]
     assert [row.evidence.get("leases_waited_s") for row in rows] == [None] * 3
-    assert rows[0].evidence["rebuilt_copies"], "the journal says what it has cost"
+    assert rows[0].evidence["rebuilt_copies"], "the journal records the rebuilt copies"
 
 
 async def test_first_node_waits_for_retention_leases_after_bulk_load(lab: SimulationLab) -> None:

@@ -109,7 +109,7 @@ def test_script_line_endings_are_normalized(tmp_path: Path, end: str) -> None:
     file.write_bytes(f"#!/bin/sh{end}echo ready{end}".encode())
     assert load_script(str(file)) == b"#!/bin/sh\necho ready\n"
     file.write_bytes(b"#!/bin/sh\ntr -d '\r'\n")
-    assert load_script(str(file)) == file.read_bytes(), "this CR is meant"
+    assert load_script(str(file)) == file.read_bytes(), "this carriage return is intentional"
 
 
 async def test_missing_home_directory_raises_error(monkeypatch: pytest.MonkeyPatch, wording) -> None:

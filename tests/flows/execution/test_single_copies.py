@@ -20,7 +20,7 @@ async def test_restart_relocates_unreplicated_shards_first(lab: SimulationLab) -
     await lab.run_tasks()
     done = await assert_moved(lab, task)
     assert (states, done.strategy) == ({CopyState.STARTED, CopyState.RELOCATING}, Strategy.IN_PLACE)
-    assert {node.node_id for node in lab.world.nodes.values()} == ids, "each node has kept its data folder"
+    assert {node.node_id for node in lab.world.nodes.values()} == ids, "each node has kept its data directory"
 
 
 async def test_replica_waiting_for_dead_node_does_not_block_restart(lab: SimulationLab) -> None:

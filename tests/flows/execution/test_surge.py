@@ -65,7 +65,7 @@ async def test_surge_moves_each_shard_copy_once(lab: SimulationLab, wording) -> 
     assert lab.list_affected_nodes("create") == [last.spare]
     assert lab.list_affected_nodes("hand over") == [last.name]
     assert lab.copied_bytes.total() <= 1.02 * sum_shard_bytes(lab), (
-        "the last node takes over the data folder of the spare node"
+        "the last node takes over the spare node's data directory"
     )
     assert lab.copied_bytes.total() >= sum_shard_bytes(lab)
     assert lab.world.failed_writes == 0
@@ -193,7 +193,7 @@ async def test_spare_node_of_failed_task_is_kept_for_retry(lab: SimulationLab) -
     assert failed.status is TaskStatus.FAILED
     assert "spare" in (failed.fail_message or "")
     assert len(lab.spares) == 1
-    assert await lab.service.leases.list_claimable() == (), "no process has work before the retry"
+    assert await lab.service.leases.list_claimable() == (), "no work is pending before the retry"
     cluster = await lab.service.load_cluster(lab.cluster.id)
     spares = await lab.service.store.list_spare_nodes(cluster.id)
     states = await lab.service.fetch_node_states(cluster, spares)

@@ -66,7 +66,7 @@ async def test_running_task_always_reports_current_node(lab: SimulationLab) -> N
     assert stopped.status is TaskStatus.RUNNING
     estimate = compute_eta(stopped, max(row.begin for row in stopped.steps if row.begin))
     assert estimate is not None
-    assert estimate.left_s > 0, "the balancing is not done"
+    assert estimate.left_s > 0, "rebalancing has not finished"
     assert REBALANCE not in lab.world.persistent
     effects = list(lab.world.effects)
 
@@ -77,11 +77,11 @@ async def test_running_task_always_reports_current_node(lab: SimulationLab) -> N
     for shown in (*seen, *after[:-1]):
         assert shown["completedNodes"] != shown["totalNodes"], "a client would think that the task is done"
     last = [shown["currentNodeDetail"][12] for shown in (*seen, *after) if is_task_finishing(shown)]
-    assert len(last) > 10, "most of the time of the last node"
+    assert len(last) > 10, "the final sub-step takes most of the last node's time"
     assert {step["status"] for step in last} == {"RUNNING"}
     done = await lab.reload_task(task)
     assert (done.status, done.completed) == (TaskStatus.SUCCESS, done.total)
     assert {row.end for row in done.steps if (row.node, row.order) == (done.total[-1], 12)} == {done.ended_at}
     assert {row.attempts for row in done.steps} == {1}
-    assert lab.world.effects == effects, "Shardlift does no work on a host again"
+    assert lab.world.effects == effects, "no host operation is repeated"
     assert (await lab.service.load_cluster(lab.cluster.id)).busy_with is None

@@ -136,7 +136,7 @@ async def test_temporary_master_appears_in_plan_and_node_list(
         (SPARE_NAME, task.plan.nodes[0].to_zone, ("cluster_manager",), InstanceType.MASTER)
     ]
     assert (await lab.service.fetch_node_states(cluster, shown))[SPARE_NAME].answers
-    assert (await lab.reload_task(task)).plan == task.plan, "the stored plan has it"
+    assert (await lab.reload_task(task)).plan == task.plan, "the stored plan includes the temporary master"
 
 
 async def test_master_migration_resumes_after_crash_at_every_point(lab: SimulationLab) -> None:
@@ -175,14 +175,14 @@ async def run_until_master_fails(lab: SimulationLab, at: int) -> Task:
     failed = await lab.run_tasks()
     assert failed.status is TaskStatus.FAILED
     assert SPARE_NAME in (failed.fail_message or "")
-    assert lab.spares == [SPARE_NAME], "three masters vote although one is away"
+    assert lab.spares == [SPARE_NAME], "three masters can vote while one is down"
     assert len(list_live_eligible_nodes(lab)) == 3
     return failed
 
 
 async def test_temporary_master_of_failed_task_is_kept_for_retry(lab: SimulationLab) -> None:
     task = await run_until_master_fails(lab, 1)
-    assert await lab.service.leases.list_claimable() == (), "no process has work before the retry"
+    assert await lab.service.leases.list_claimable() == (), "no work is pending before the retry"
     lab.world.repair()
     await lab.service.retry(task.id)
     lab.fault = make_quorum_checker(lab)

@@ -71,7 +71,7 @@ def test_interrupted_archive_installation_can_be_resumed_or_reverted(host: Agent
         for version in (then, OLD):
             assert switch_version(host, version) == ""
             assert host.run(f"{SETUP} version={version}; {SHOW_STATE}").split() == build_expected_state(version)
-    assert not interrupted, "the last round was long enough for all of it"
+    assert not interrupted, "the last attempt ran to completion"
 
 
 def test_node_config_is_not_mistaken_for_packaged_default(host: AgentShell, wording) -> None:

@@ -106,7 +106,7 @@ def test_data_paths_of_running_engine_override_settings(host):
     assert host.run(f'{UNIT} exec 8<"$HOST/data disk/es/nodes/0/node.lock"; confirm_data_paths </dev/null') == ""
     assert host.run(f"{UNIT} empty") == ""
     rejoined = add_node(host, "data disk/es", "n" * 22)
-    assert host.run(f"{UNIT} empty; discard") == "", "a second call leaves the new data"
+    assert host.run(f"{UNIT} empty; discard") == "", "a second call preserves the new data"
     assert list_data_files(host) == listed | rejoined
 
 

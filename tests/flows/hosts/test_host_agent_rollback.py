@@ -174,7 +174,7 @@ def test_rollback_resumes_after_host_crash_at_any_point(host: AgentShell, wordin
     assert (moves > 12, read_node_files(host)) == (True, before)
     assert "newer" in read_node_files(host, f"disk/{ROLLBACK_DIR}").values()
     assert (run_agent(host, "tidy"), run_agent(host, "verify")) == ("", VERIFIED)
-    assert guard.exists(), "the other nodes may not have returned yet"
+    assert guard.exists(), "the other nodes may not have been rolled back yet"
     assert run_agent(host, "start") == ""
     assert (guard.exists(), (host.directory / "started").exists()) == (False, True)
 
@@ -212,7 +212,7 @@ def test_modified_rollback_data_is_not_restored(host: AgentShell, wording) -> No
 
 
 def test_data_counts_as_modified_only_after_shard_is_opened(host: AgentShell) -> None:
-    assert run_agent(host, "untouched") == "untouched\tno\n", "nobody knows"
+    assert run_agent(host, "untouched") == "untouched\tno\n", "an unknown state counts as modified"
     save_rollback_data(host)
     simulate_upgrade(host, written=False)
     host.write("one/_state/segments_2", "newer metadata")
@@ -269,7 +269,7 @@ def test_full_disk_leaves_no_partial_rollback_data_or_partially_restored_node(ho
         assert run_agent(host, "keep", "release") == ""
         host.run(fill)
         assert run_agent(host, "keep", "data") == wording(name="save refused")
-        assert not [*host.directory.rglob(ROLLBACK_DIR)], "also on the other disk"
+        assert not [*host.directory.rglob(ROLLBACK_DIR)], "the other disk is cleaned up too"
         os.truncate(disk / "ballast", 0)
         before = save_rollback_data(host)
         simulate_upgrade(host)

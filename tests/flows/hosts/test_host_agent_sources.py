@@ -63,7 +63,7 @@ def test_unreachable_disabled_repository_does_not_affect_others(host: AgentShell
     host.write("dead-mirror", "")
     assert host.run(f"{SETUP} offered").split() == ["8.19.0", "9.2.4"]
     assert "repo 'mirror'" in host.run(f'{SETUP} rpm_refresh; source_problem "$output"'), (
-        "it may be the one that people need"
+        "the operator may need this repository"
     )
 
 

@@ -239,7 +239,7 @@ async def test_manually_started_engine_is_detected_and_stopped(lock: str, wordin
             seen = await host.driver.find_process(host.node)
             assert seen is not None
             assert (seen.pid, seen.started_at_s) == (engine.pid, round(psutil.Process(engine.pid).create_time(), 2))
-            assert await host.driver.start(host.node) == seen, "it runs, so no second one is started"
+            assert await host.driver.start(host.node) == seen, "a running node is not started again"
             with pytest.raises(DriverError) as raised:
                 await host.driver.switch_image(host.node, host.target, key="t1", fresh_data=True)
             assert raised.value.message.replace(str(engine.pid), "<pid>") == wording

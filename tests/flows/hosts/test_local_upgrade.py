@@ -115,16 +115,16 @@ async def test_restore_keeps_operator_changes_made_after_backup(host: FakeLocalH
         ("jvm.options", "log4j2.properties", "opensearch.yml"),
         ("jvm.options", "jvm.options.d/own.options", "log4j2.properties", "opensearch.keystore", "opensearch.yml"),
     )
-    assert [plugin.name for plugin in second.plugins] == ["tiny"], "those of the engine that is replaced"
+    assert [plugin.name for plugin in second.plugins] == ["tiny"], "the backup lists the old engine's plugins"
     with (host.root / "config" / "opensearch.yml").open("a") as yml:
         yml.write("node.attr.rack: r7\n")
     await host.driver.restore_config(host.node, host.target, key=KEY)
     yml_now = (host.root / "config" / "opensearch.yml").read_text()
-    assert "node.attr.rack: r7" in yml_now, "also of a node that stayed down"
+    assert "node.attr.rack: r7" in yml_now, "edits are preserved even if the node stayed down"
     third = await host.driver.back_up_config(host.node, key=KEY)
     (host.root / "config" / "opensearch.yml").write_text(yml_now + "node.attr.rank: 1\n")
     assert await host.driver.back_up_config(host.node, key=KEY) == third, (
-        "rebuilt, it is what the owner changes, and kept as it is"
+        "edits to the rebuilt configuration do not change the backup"
     )
     assert (await host.driver.restore_config(host.node, host.target, key=KEY)).already_done
     assert "node.attr.rank: 1" in (host.root / "config" / "opensearch.yml").read_text()

@@ -181,7 +181,7 @@ async def test_unknown_and_changed_host_keys_have_different_remedies(site: SshEn
         subprocess.run, ["/bin/sh", "-ec", extract_shell_commands(str(changed.remedy))[0]], check=True
     )
     assert (await capture_ssh_error(site.open_host())).message == unknown.message
-    assert site.bastion.address in site.known.read_text(), "the keys of other hosts stay"
+    assert site.bastion.address in site.known.read_text(), "the keys of other hosts are preserved"
 
 
 async def test_ssh_config_cannot_disable_host_key_checking(site: SshEnvironment, wording) -> None:

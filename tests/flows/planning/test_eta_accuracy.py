@@ -89,7 +89,9 @@ async def test_only_first_node_waits_for_retention_leases_after_bulk_load(lab: S
     task = await lab.submit_upgrade(Strategy.IN_PLACE)
     driving = asyncio.create_task(lab.run_tasks())
     await lab.clock.sleep(10)
-    assert (await lab.reload_task(task)).steps[hold].progress["lease_wait_s"] == 31, "with a second for the replicas"
+    assert (await lab.reload_task(task)).steps[hold].progress["lease_wait_s"] == 31, (
+        "includes one second for the replicas"
+    )
     await driving
     done = await lab.reload_task(task)
     assert [row.evidence.get("leases_again") for row in done.steps if row.order == hold] == [False, None, None]

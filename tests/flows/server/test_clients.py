@@ -193,7 +193,7 @@ def poll_until_task_ends(server: RunningServer, css: CssClient, cluster: Cluster
                 first = started.setdefault((task["currentNodeName"], step["order"]), step["beginTime"])
                 assert first == step["beginTime"], "beginTime never changes"
         if task["status"] != "RUNNING":
-            assert len({name for name, _ in started}) > 1, "the polls saw nothing of the upgrade"
+            assert len({name for name, _ in started}) > 1, "polling missed the upgrade"
             return task
         revision = server.run_coroutine(server.service.wait_for_task_change(task["id"], revision, 100)).revision
 

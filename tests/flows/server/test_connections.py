@@ -233,7 +233,7 @@ def test_connection_reset_does_not_leak_memory(pages: StubApp) -> None:
         address = ("127.0.0.1", urlsplit(url).port)
         while any(isinstance(obj, LimitedHttpProtocol) and obj.server == address for obj in gc.get_objects()):
             gc.collect()
-            assert time.monotonic() < end, "the server still has data of the connections"
+            assert time.monotonic() < end, "the server has not released the closed connections"
 
 
 def test_malformed_request_is_not_logged(pages: StubApp, caplog: pytest.LogCaptureFixture) -> None:
@@ -253,7 +253,7 @@ def test_oldest_idle_connection_is_evicted(pages: StubApp) -> None:
             assert pages.arrived.acquire(timeout=TIMEOUT_S)
         idle = [open_connection() for _ in range(5)]
         assert open_connection(GET).recv(1 << 16).startswith(b"HTTP/1.1 200"), (
-            "half of eight are open, and one of them idle"
+            "four of eight connections are open, and one is idle"
         )
         assert all(is_closed(connection) for connection in idle)
         # There is room for four connections from other addresses.
@@ -302,7 +302,7 @@ def test_server_recovers_from_file_descriptor_exhaustion(pages: StubApp) -> None
             client.sendall(GET)
             end = time.monotonic() + TIMEOUT_S
             while not any("Too many open files" in line.get("reason", "") for line in lines):
-                assert time.monotonic() < end, "the server does not say that it cannot accept"
+                assert time.monotonic() < end, "the server did not report that it cannot accept connections"
                 time.sleep(0.01)
         assert client.recv(1 << 16).startswith(b"HTTP/1.1 200")
 

@@ -55,7 +55,7 @@ async def test_event_stream_covers_task_from_start_to_finish(api: StreamingApi) 
     assert (client.sent["cache-control"], len(client.sent["x-request-id"])) == ("no-cache", 32)
     done = await api.lab.reload_task(task)
     assert apply_step_events(client.events, {}) == apply_step_events(slow.events, {}) == get_step_statuses(done)
-    assert len(slow.events) < len(client.events) / 2, "it gets only the newest state"
+    assert len(slow.events) < len(client.events) / 2, "a slow client receives only the latest state"
     revisions = [int(event[1]) for event in client.events if event[0] == "task"]
     assert revisions == sorted(set(revisions))
     assert revisions[-1] == done.revision
@@ -64,7 +64,7 @@ async def test_event_stream_covers_task_from_start_to_finish(api: StreamingApi) 
         for name, _, data in client.events
         if name == "step" and data["status"] == "RUNNING"
     }
-    assert len(started) > 13, "the stream has sub-steps while they run"
+    assert len(started) > 13, "the stream reports running sub-steps"
     assert client.events[-1] == ("end", str(done.revision), {"task_id": task.id, "status": "SUCCESS"})
     assert client.events[-2][2]["eta_s"] == 0
     assert "steps" not in client.events[-2][2]
@@ -108,7 +108,7 @@ async def test_idle_stream_sends_heartbeats_and_times_out(fast_home: Path, monke
         client = api.open_stream(f"/api/v1/tasks/{task.id}/events")
         await api.wait_until_closed()
         assert client.done
-        assert [event[0] for event in client.events] == ["task"], "there is no end event, because the task still runs"
+        assert [event[0] for event in client.events] == ["task"], "a running task has no end event"
         assert client.raw.count(b": ping\n\n") == events.STREAM_MAX_S / events.HEARTBEAT_S
         assert b"retry: 2000\n" in client.raw
 

@@ -119,7 +119,7 @@ def test_server_does_not_start_with_invalid_tls_files(
     assert os_errors.get(how, "") in cause
     assert error.value.field == field
     assert error.value.remedy
-    assert not (fast_home / "shardlift.db").exists(), "the error comes before anything else"
+    assert not (fast_home / "shardlift.db").exists(), "validation precedes any change"
 
 
 def test_certificate_problems_produce_warnings(ca: CertificateAuthority, wording) -> None:

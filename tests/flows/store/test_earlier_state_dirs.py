@@ -131,7 +131,7 @@ async def test_upgrades_from_earlier_release_are_resumed(commit: str, fast_home:
         assert key.sk == credentials.sk
         for name in STRATEGIES:
             assert str((await service.load_cluster(name)).strategy) == name.replace("-", "_")
-            assert await _list_task_statuses(service, name) == [RUNNING], "the killed server has left it so"
+            assert await _list_task_statuses(service, name) == [RUNNING], "the killed server left the task running"
         async with resume_clusters(service, *STRATEGIES):
             await asyncio.gather(*(_wait_for_task_success(service, name) for name in STRATEGIES))
 

@@ -129,7 +129,7 @@ async def test_abort_waits_for_sandbox_removal(slow: HangingSandbox, wording) ->
     async with slow.start_runner():
         job = await slow.start_comparison()
         await slow.starts.wait()
-        assert (await slow.start_comparison()).id == job.id, "the same request follows it"
+        assert (await slow.start_comparison()).id == job.id, "an identical request returns the existing job"
         with pytest.raises(BusyError) as raised:
             await slow.start_comparison(CompareRequest(NEW))
         assert raised.value.message == wording

@@ -132,7 +132,7 @@ async def test_short_request_deadline_defers_preparation_to_task(slow: Simulatio
     start_s = slow.clock.elapsed_s()
     task = await upgrade_with_deadline(slow, RequestDeadline(0.5))
     assert (task.status, task.waits.kind) == (TaskStatus.RUNNING, WaitKind.PREPARE)
-    assert slow.clock.elapsed_s() - start_s < 40, "virtual time: it has not waited for the download"
+    assert slow.clock.elapsed_s() - start_s < 40, "the call must not wait for the download (virtual time)"
     async with slow.run_tasks_in_background() as driving:
         now = await slow.wait_until_blocked(task, WaitKind.PREPARE, where=is_rehearsing)
         assert now.waits.evidence["hosts"] == {slow.cluster.nodes[0].name: "rehearses"}

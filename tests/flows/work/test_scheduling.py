@@ -60,8 +60,8 @@ async def test_partially_upgraded_nodes_bypass_cluster_concurrency_limit(fast_ho
             for entry in (first, *interrupted):
                 await wait_for_task_end(service, entry)
         ends = [resumed.ended_at for resumed in now if resumed.ended_at is not None]
-        assert ends, "a new upgrade waits for the end of one of them"
-        assert max(resumed.steps[0].begin for resumed in now) < min(ends), "both at once"  # type: ignore[type-var]
+        assert ends, "a new upgrade waits until one of them has finished"
+        assert max(resumed.steps[0].begin for resumed in now) < min(ends), "both tasks run in parallel"  # type: ignore[type-var]
 
 
 async def test_all_interrupted_clusters_are_leased_before_work_starts(lab: SimulationLab) -> None:

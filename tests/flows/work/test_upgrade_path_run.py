@@ -177,7 +177,7 @@ async def test_upgrade_path_waits_for_operator_to_rebuild_indices(lab: Simulatio
         assert {finding["rule"] for finding in waits.waits.evidence["findings"]} == {"index_compatible"}
         assert {(node.engine, node.version) for node in lab.world.nodes.values()} == {(engine, Version.parse(version))}
         rebuild_indices(lab)
-        assert (await run_until_idle(lab)).begun == hop, "Shardlift looks again only after a while"
+        assert (await run_until_idle(lab)).begun == hop, "the next check is delayed"
         await lab.service.upgrade_paths.resume(await load_cluster(lab))
     done = await run_until_idle(lab)
     assert (done.status, done.waiting_for) == (UpgradePathStatus.SUCCESS, None)
@@ -363,12 +363,12 @@ async def test_failed_hop_blocks_upgrade_path_until_retry(lab: SimulationLab, wo
         WaitKind.HOP_FAILED,
         (WaitAction.RETRY, WaitAction.ABORT),
     )
-    assert stopped.look_at is None, "a retry continues it at once"
+    assert stopped.look_at is None, "a retry resumes the path immediately"
     lab.world.repair()
     await lab.service.retry(started.task_id)
     assert (await load_latest_path(lab)).waiting_for is None
     assert (await run_until_idle(lab)).begun == 1
-    assert (await load_latest_path(lab)).waiting_for == wording, "the second hop waits now"
+    assert (await load_latest_path(lab)).waiting_for == wording, "the second hop is now waiting"
 
 
 async def test_request_options_apply_to_every_hop(lab: SimulationLab) -> None:

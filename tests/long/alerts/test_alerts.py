@@ -220,7 +220,7 @@ async def test_alert_fires_after_one_day_of_mixed_versions(lab: SimulationLab, p
     task = await lab.submit_upgrade()
     await lab.crash_at_event("begun", task.total[1], 0)
     await lab.service.pause(task.id)
-    assert len((await lab.run_tasks()).completed) == 2, "the node that has begun ends first"
+    assert len((await lab.run_tasks()).completed) == 2, "the current node is completed first"
     await prometheus.scrape_servers(25 * HOUR_MIN)
     prometheus.assert_fires("ShardliftMixedVersionsTooLong", "ShardliftWaitsForPerson")
 

@@ -194,7 +194,9 @@ def test_upgrade_and_rollback_on_rootless_docker(project: SampleProject) -> None
 @parametrize_docker(Podman)
 def test_podman_is_refused(project: SampleProject, docker: Podman, monkeypatch: pytest.MonkeyPatch) -> None:
     assert "Podman Engine" in docker.run("version", "--format={{.Server.Components}}")
-    assert docker.run("info", "--format={{.ID}}") != docker.run("info", "--format={{.ID}}"), "the stated reason"
+    assert docker.run("info", "--format={{.ID}}") != docker.run("info", "--format={{.ID}}"), (
+        "the refusal cites Podman's unstable ID"
+    )
     assert "is Podman, which is not supported" in project.adopt(code=2)
 
     monkeypatch.setenv("PATH", f"{docker.install_shim()}:{os.environ['PATH']}")

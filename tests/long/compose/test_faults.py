@@ -245,7 +245,7 @@ def test_upgrade_recovers_from_full_disk(
             docker.repair()
             code, printed = process.wait(300), (tmp_path / "output").read_text()
             print(printed)
-            assert "image:" in project.read(), "the Compose file must be whole"
+            assert "image:" in project.read(), "the Compose file must be intact"
 
         assert code
         assert any(phrase in printed.lower() for phrase in ("no space", "too full"))

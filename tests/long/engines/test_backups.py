@@ -314,7 +314,7 @@ async def test_snapshot_with_mounted_index_cannot_be_deleted(prod: BackupCluster
     await advance_days(3650)
     second = (await advance_days(1))[1].seen.name
     remaining = {snapshot.seen.name for snapshot in await advance_days(1)}
-    assert (name in remaining, second in remaining) == (True, False), "only the one that nobody needs expires"
+    assert (name in remaining, second in remaining) == (True, False), "only the unused snapshot expires"
     assert (await prod.send_request("GET", "/cold/_count"))["_shards"]["failed"] == 0
     await prod.send_request("DELETE", "/cold")
     (await world.call("DELETE", f"/api/v1/clusters/prod/snapshots/{name}")).raise_for_status()

@@ -149,7 +149,7 @@ async def pause_then_abort_upgrade(stage: DemoEnvironment, server: CrashingServe
     assert (paused["nodes_completed"], paused["current_nodes"]) == (1, [])
     assert get_step(paused, first, 12)["status"] == "SUCCESS"
     assert get_step(paused, second, 0)["status"] == "WAITING"
-    assert (await sdk.fetch_upgrade_detail()).status == "RUNNING", "the CSS API has no word for a pause"
+    assert (await sdk.fetch_upgrade_detail()).status == "RUNNING", "the CSS API has no paused status"
     paused_settings = await fetch_cluster_settings(stage)
     # Rebalancing stays off while there are two versions.
     assert paused_settings["persistent"] == {REBALANCE: "none", RECOVERIES: "64"}
@@ -159,7 +159,9 @@ async def pause_then_abort_upgrade(stage: DemoEnvironment, server: CrashingServe
     server.set_crash_points([("begun", second, 5)])
     await native.send_task_action(task_id, "resume")
     await server.wait_for_exit()
-    assert (await fetch_cluster_settings(stage))["transient"] == {ENABLE: "primaries"}, "the second node had begun"
+    assert (await fetch_cluster_settings(stage))["transient"] == {ENABLE: "primaries"}, (
+        "the second node's upgrade had started"
+    )
     # Abort without a server, as the CLI does. The next server picks up the request.
     assert (await stage.service.abort(task_id)).aborting
     ended = await native.wait_for_task(task_id, lambda task: task["status"] != "RUNNING")
@@ -246,4 +248,4 @@ async def test_pause_abort_and_approval_survive_server_crashes() -> None:
             counts = {effect: effects[node.name, effect] for effect in ("backup", "stop", "switch", "restore", "start")}
             assert set(counts.values()) == {1}, (node.name, counts)
         after = await fetch_node_processes(stage)
-        assert all(after[name] not in {None, process} for name, process in booted.items()), "new processes"
+        assert all(after[name] not in {None, process} for name, process in booted.items()), "all nodes were restarted"

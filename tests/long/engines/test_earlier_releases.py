@@ -87,7 +87,7 @@ async def test_upgrade_started_by_earlier_release_is_resumed(commit: str, strate
                 credentials = read_credentials(settings.credentials_path)
                 stage = DemoEnvironment(settings, service, credentials, cluster, target, _DOCUMENTS)
                 assert sum(process is None for process in (await fetch_node_processes(stage)).values()) == 1, (
-                    "it finds those that run"
+                    "the running nodes are detected"
                 )
 
                 async def finish_upgrade() -> str:

@@ -54,7 +54,7 @@ async def test_in_place_upgrade_survives_server_crash_after_each_sub_step() -> N
             counts = {effect: effects[node.name, effect] for effect in wanted}
             assert counts == dict.fromkeys(wanted, 1), (node.name, counts)
         after = await fetch_node_processes(stage)
-        assert all(after.values()), "all engines run"
+        assert all(after.values()), "all nodes are running"
         assert not {process for process in before.values() if process} & {
             process for process in after.values() if process
         }

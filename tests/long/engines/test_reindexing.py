@@ -144,7 +144,7 @@ async def interrupt_rebuild(real: LocalEngineCluster, client: ClusterClient, reb
     working = asyncio.create_task(work.rebuild_index(rebuild))
     await asyncio.wait({working, asyncio.create_task(started.wait())}, return_when=asyncio.FIRST_COMPLETED)
     refused = await client.send_request(ClientRequest("PUT", "/books/_doc/0", b"{}"))
-    assert not refused.ok, "nobody can write to the old index while its documents are copied"
+    assert not refused.ok, "the old index rejects writes during the copy"
     working.cancel()
     with pytest.raises(asyncio.CancelledError):
         await working

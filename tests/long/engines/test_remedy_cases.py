@@ -119,7 +119,7 @@ async def apply_remedy_option(managed: ManagedCluster, case: RemedyCase, number:
         await managed.request_engine(*api_call)
     await failure_probes.wait_for_allocation(managed)
     before = await failure_probes.count_started_copies(managed)
-    assert case.trouble is None or await case.trouble(managed), "without the remedy, the trouble must happen"
+    assert case.trouble is None or await case.trouble(managed), "the problem must occur without the remedy"
     findings = await fetch_findings(managed, case)
     finding = next((candidate for candidate in findings if case.words in str(candidate)), None)
     assert finding is not None, findings
@@ -138,10 +138,12 @@ async def apply_remedy_option(managed: ManagedCluster, case: RemedyCase, number:
     await failure_probes.wait_for_allocation(managed)
     assert [str(entry) for entry in await fetch_findings(managed, case) if entry.severity is finding.severity] == []
     gone = any(method == "DELETE" and path == "/bad" for method, path, _ in offered[number].requests)
-    assert gone or case.trouble is None or not await case.trouble(managed), "the trouble still happens"
+    assert gone or case.trouble is None or not await case.trouble(managed), "the remedy did not fix the problem"
     lost = before - await failure_probes.count_started_copies(managed)
     assert not lost or offered[number].has_deletion_warning, lost
-    assert not lost or offered[number] == parse_remedy_options(finding.remedy)[-1], "what destroys something comes last"
+    assert not lost or offered[number] == parse_remedy_options(finding.remedy)[-1], (
+        "a destructive option must be listed last"
+    )
     for name in {index for index, _ in before} - ({"bad"} if gone else set()):
         assert (await managed.request_engine("GET", f"/{name}/_count"))["count"] == DOCUMENTS
     return offered

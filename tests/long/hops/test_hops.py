@@ -98,7 +98,7 @@ async def test_old_indices_are_rebuilt_on_intermediate_version() -> None:
         assert [{*hop["rebuild_first"]} for hop in json.loads(output)["route"]["hops"]] == [set(), {*INDICES}]
         code, output, errors = await run_cli(home, *args, "--yes", "--watch")
         log_progress(f"{output}\n{errors}")
-        assert code == 0, "the command itself does the work, because no server runs"
+        assert code == 0, "without a server, the command runs the task itself"
         assert await real.fetch_versions() == {ES_9.partition(":")[2]}
         assert {index: await count_documents(real, index) for index in INDICES} == before
         response = await real.request_engine("GET", f"/{','.join(INDICES)}?flat_settings=true")
@@ -127,7 +127,7 @@ async def test_write_blocked_index_needs_no_rebuild() -> None:
             assert await real.fetch_versions() == {target.partition(":")[2]}
         assert {index: await count_documents(real, index) for index in INDICES} == before
         response = await real.request_engine("GET", f"/{','.join(INDICES)}?flat_settings=true")
-        assert {*response} == {*INDICES}, "the indices are the old ones"
+        assert {*response} == {*INDICES}, "the original indices are preserved"
 
 
 async def count_documents(real: LoadedCluster, index: str) -> int:
@@ -148,7 +148,7 @@ async def follow_upgrade_path(real: LoadedCluster) -> UpgradePath:
     assert all(format_release(image) in output for image in UPGRADE_PATH), "every hop is shown"
     for hop, source, target in ((3, OS_1, OS_2), (4, OS_2, OS_3)):
         named = output.partition(f"\n  {hop}  {format_release(source)} to {format_release(target)}")[2].splitlines()[1]
-        assert all(f"{index}-1" in named for index in INDICES), "the old indices"
+        assert all(f"{index}-1" in named for index in INDICES), "the old indices are listed"
     assert (await real.stage.service.list_tasks(real.stage.cluster.id)).total == 0
     code, output, errors = await run_cli(
         home, "upgrade", name, "--to", UPGRADE_PATH[-1], *via, "--yes", "--strategy", "auto"

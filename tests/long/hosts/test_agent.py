@@ -311,10 +311,10 @@ async def test_rehearsal_does_not_apply_engine_environment_to_root(agent, host):
     host.run("h1", f"printf '{environment}' | sudo tee -a /etc/default/opensearch")
     assert get_failure_cause(await agent.rehearse_start(UNIT, PACKAGE, OLD, {})) is None
     assert host.run("h1", "find /dev/shm -name 'of.*'") == "", (
-        "the copy has its own folder, and root no such environment"
+        "the sandbox has a private /dev/shm, and root does not use this environment"
     )
     host.run("h1", "echo PYTHONHOME=/none | sudo tee -a /etc/default/opensearch")
-    assert not (await agent.rehearse_start(UNIT, PACKAGE, OLD, {})).starts, "the copy has the environment"
+    assert not (await agent.rehearse_start(UNIT, PACKAGE, OLD, {})).starts, "the sandbox uses the unit's environment"
     host.run("h1", "sudo sed -i '/^LD_/d; /^PYTHON/d' /etc/default/opensearch")
     await agent.clean_up("task-1")
 

@@ -196,7 +196,9 @@ def test_unusual_indices_cause_no_false_positives(
         'GET long/_search\n{"size": 1, "sort": ["_doc"]}\n' * 9 + "GET long/_search?size=60"
     )
     comparison = shop.run_comparison(fast_home, tmp_path, books.version, "--queries", str(tmp_path / "own.txt"))
-    assert (comparison["compared"]["file"], comparison["queries_left_out"]) == (10, []), "their answers have megabytes"
+    assert (comparison["compared"]["file"], comparison["queries_left_out"]) == (10, []), (
+        "these responses are several megabytes each"
+    )
     assert (comparison["differences"], comparison["notes"], get_source_snapshots(comparison)) == (
         [],
         [],
@@ -217,7 +219,9 @@ async def test_interrupted_comparison_leaves_no_files(shop_of: ShopFactory, fast
     running = shop.start_comparison(fast_home, tmp_path, to, "--listen", "10m")
     running.wait_for_message("capturing")
     owners = ["opensearch opensearch 750"] * 2
-    assert rack.run("h1", _ABILITIES).splitlines() == ["0", *owners], "no network, repository, or way in"
+    assert rack.run("h1", _ABILITIES).splitlines() == ["0", *owners], (
+        "the sandbox has no network or repository access, and is unreachable"
+    )
     running.send_signal(signal.SIGINT)
     assert running.wait(UPGRADE_TIMEOUT_S) == 130
     await wait_for_host_cleanup(rack, books.hosts)

@@ -107,5 +107,5 @@ def test_printed_command_reverts_canary_only_if_initial_master_nodes_is_unset(ra
     assert (package_state.split(), rack.run("h1", FILES)) == (["opensearch", "2.19.4"], before)
     assert rack.run("h1", "sudo find /var/lib/opensearch -name new").startswith("/var/lib/opensearch/.rejected-")
     rack.run("h1", "sudo test -d /var/lib/opensearch/backups")
-    assert "No such file" in rack.run("h1", f"{line} 2>&1 || true"), "pasted again, it leaves the node alone"
+    assert "No such file" in rack.run("h1", f"{line} 2>&1 || true"), "a second run does not change the node"
     assert rack.run("h1", STARTS).split() == ["3", "active"]

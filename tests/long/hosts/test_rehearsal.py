@@ -119,7 +119,7 @@ def test_rehearsal_detects_incompatible_metadata_without_side_effects(
 
     first = fetch_last_rehearsal_time(books)
     assert (run_rehearsal(books, fast_home), fetch_last_rehearsal_time(books)) == ([], first), (
-        "nothing has changed, so no copy starts"
+        "an unchanged host is not rehearsed again"
     )
 
 

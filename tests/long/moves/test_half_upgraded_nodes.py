@@ -142,7 +142,7 @@ async def assert_upgraded_again(
     assert [row.attempts for row in rows] == [2 if at_order in twice else 1 for at_order in range(13)]
     assert rows[1].evidence["ephemeral_id"], "the safety check passed, and found the node in the cluster"
     assert rows[SHUTDOWN].evidence["killed"] is False
-    assert await launcher.started[node.name].wait() == 128 + signal.SIGTERM, "the JVM ended on SIGTERM"
+    assert await launcher.started[node.name].wait() == 128 + signal.SIGTERM, "the JVM exited on SIGTERM"
     assert read_host_effects(real, node).count("stop") == 2
     assert read_host_effects(real, node)[-1] == "start"
     assert await real.fetch_versions() == {str(real.stage.target.version)}
@@ -181,7 +181,7 @@ async def test_retry_succeeds_after_operator_starts_old_version(wording) -> None
         await assert_upgraded_again(real, task, node[0], REPLACEMENT, launcher)
         assert task.get_node_steps(node[0].name)[HANDOVER].desc.partition(";")[0] == wording
         assert (await real.fetch_nodes())[node[0].name]["attributes"].get("rack") == "r7", (
-            "the operator's setting stays"
+            "the operator's setting is preserved"
         )
         assert await real.fetch_settings() == before
 

@@ -166,7 +166,7 @@ async def run_with_probe(
     )
     assert verified.is_successful, verified
     assert loaded == real.stage.documents
-    assert len(probe.acknowledged) > 100, "the client probed all the time"
+    assert len(probe.acknowledged) > 100, "too few writes were acknowledged"
     return probe
 
 
@@ -267,7 +267,7 @@ async def test_upgrade_causes_no_errors_for_client_without_retries(strategy: Str
         seen = await run_with_probe(real, load_balancer, run_upgrade)
         assert (seen.writes.failed, seen.searches.failed) == (0, 0), seen.writes.failures + seen.searches.failures
         assert set((await load_balancer.fetch_server_states()).values()) == {("2", "0")}, (
-            "all servers get clients again"
+            "all servers receive traffic again"
         )
         versions = {node["version"] for node in (await real.request_engine("GET", "/_nodes"))["nodes"].values()}
         assert versions == {"3.4.0"}

@@ -209,7 +209,7 @@ async def test_data_nodes_are_upgraded_first_and_elected_master_last() -> None:
         second = {name: times[1] for name, times in logs.items()}
         assert sorted(second, key=second.__getitem__) == [*task.total], "the nodes' own logs show the same order"
         await assert_node_identities_unchanged(real, processes=processes, gone={*kinds})
-        assert await real.fetch_elected_master() != elected, "the mastership has moved"
+        assert await real.fetch_elected_master() != elected, "a different master was elected"
         assert await real.fetch_settings() == before
 
 
@@ -271,7 +271,7 @@ async def test_temporary_master_preserves_quorum_during_zone_migration() -> None
         assert extra is not None
         assert (len(moved), moved < masters) == (2, True), "one master can stay"
         assert len(seen) > 100
-        assert {len(sample.members) for sample in seen} == {3, 4}, "three masters at any moment"
+        assert {len(sample.members) for sample in seen} == {3, 4}, "at least three masters are always present"
         assert all(2 * len(sample.voters & sample.members) > len(sample.voters) for sample in seen)
         for name in moved:
             while_down = [sample for sample in seen if name not in sample.members]
@@ -322,7 +322,7 @@ async def test_batched_upgrade_stops_nodes_zone_by_zone(masters: int, sizes: lis
                 get_downtime_interval(task, node),
                 get_downtime_interval(task, other),
             )
-            assert max(started, other_started) < min(ended, other_ended), "both nodes were away at the same time"
+            assert max(started, other_started) < min(ended, other_ended), "both nodes were down at the same time"
         ends = [
             (
                 min(get_downtime_interval(task, name)[0] for name in batch),
@@ -330,7 +330,7 @@ async def test_batched_upgrade_stops_nodes_zone_by_zone(masters: int, sizes: lis
             )
             for batch in batches
         ]
-        assert all(ended <= started for (_, ended), (started, _) in pairwise(ends)), "one after the other"
+        assert all(ended <= started for (_, ended), (started, _) in pairwise(ends)), "the batches ran sequentially"
         await assert_node_identities_unchanged(real, processes=processes, gone={*zone})
         assert await real.fetch_settings() == before
         assert task.total[-1] == elected

@@ -96,7 +96,7 @@ async def test_workers_upgrade_200_simulated_and_3_real_clusters_under_faults(ho
             with run_fleet(home, server, url, SHARDLIFT_PROJECT_CLUSTERS_MAX="60") as workers:
                 hits = await asyncio.to_thread(inject_worker_faults, workers, frozen_s=30)
                 assert any(cluster.id in hit.clusters for hit in hits for cluster in real), (
-                    "a worker with a real cluster"
+                    "no fault hit a worker that was upgrading a real cluster"
                 )
                 ended = await wait_for_tasks(service, tasks)
                 assert_fleet_recovered(workers, ended, hits)
@@ -113,6 +113,8 @@ async def test_upgrade_continues_while_workers_are_updated_to_newer_release(home
             tasks = [await service.upgrade(UpgradeRequest(cluster.id, NEW))]
             with run_fleet(home, server, url, ("worker", "worker", "serve")) as workers:
                 await asyncio.to_thread(replace_workers, workers, home, build_next_release(tmp_path))
-                assert (await service.load_task(tasks[0].id)).status is TaskStatus.RUNNING, "it ended too early"
+                assert (await service.load_task(tasks[0].id)).status is TaskStatus.RUNNING, (
+                    "the upgrade finished before the workers were replaced"
+                )
                 ended = await wait_for_tasks(service, tasks)
                 assert_fleet_recovered(workers, ended)

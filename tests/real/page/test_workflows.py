@@ -145,7 +145,7 @@ def test_action_is_required_for_down_node_but_not_maintenance_window(
     assert page.locator(".btn.main").count() == 0
     click_button(page, "More")
     click_button(page, "Start now")
-    assert fetch_displayed_task(site, page)["policy"]["windows"], "nobody has ticked the box"
+    assert fetch_displayed_task(site, page)["policy"]["windows"], "the checkbox was not selected"
     page.get_by_label("Yes, outside the maintenance window").check()
     click_button(page, "Start now")
 
@@ -173,7 +173,7 @@ def test_multi_hop_upgrade_takes_snapshot_and_rebuilds_indices(site: WebUiServer
     page.get_by_label("Take a snapshot").check()
     click_button(page, "Start the upgrade")
     expect_headline(page, "mail can be upgraded to Elasticsearch 9.2.8 in 2 hops now")
-    assert site.call_api("GET", "clusters/mail/tasks")["total"] == 0, "nobody had seen the plan of this release"
+    assert site.call_api("GET", "clusters/mail/tasks")["total"] == 0, "the plan for this release has not been reviewed"
     click_button(page, "Start the upgrade")
     expect_headline(page, "mail is waiting for you: 5 indices are too old")
     assert [snapshot["state"] for snapshot in site.call_api("GET", "clusters/mail/snapshots")["snapshots"]] == [
@@ -353,7 +353,7 @@ def test_shared_link_gives_guests_read_only_access_until_revoked(
         guest.goto(wall)
         expect(guest.locator(".count")).to_have_text("0of 6 nodes")
         assert guest.evaluate("document.documentElement.scrollHeight") == 1080
-        assert [cookie["expires"] > 0 for cookie in others.cookies()] == [True], "it outlives the browser"
+        assert [cookie["expires"] > 0 for cookie in others.cookies()] == [True], "the cookie must be persistent"
         click_button(page, "Share")
         page.locator("#links tr", has_text="For colleagues").filter(has_text="1 browser").get_by_role("button").click()
         expect_headline(page, "Shared links")

@@ -135,7 +135,7 @@ def _assert_indices(stage: SceneContext, observed: Observation) -> None:
     assert (books.created_by, books.created_on) == (facts.engine, created_on)
     assert indices["shut"].closed
     assert all(index.system for name, index in indices.items() if name.startswith(".security"))
-    assert "index.query.default_field" not in indices[".hidden"].settings, "the request leaves it out"
+    assert "index.query.default_field" not in indices[".hidden"].settings, "the request filters out this setting"
     copies = [copy for copy in observed.shards if copy.index == "books"]
     assert [(copy.shard, copy.primary) for copy in copies] == [(0, True), (0, False), (1, True), (1, False)]
     assert Counter(copy.node for copy in copies) == {stage.a: 2, stage.b: 2}
@@ -257,7 +257,7 @@ async def scene_settings(stage: SceneContext) -> None:
     assert await engine.fetch_active_features() == set()
     with pytest.raises(EngineError) as refused:  # the test archives lack the machine learning module
         await engine.set_upgrade_mode("ml", on=True)
-    assert refused.value.status in {400, 404, 405}, "after these, a task goes on"
+    assert refused.value.status in {400, 404, 405}, "a task tolerates these statuses"
 
 
 async def scene_explanations(stage: SceneContext) -> None:

@@ -94,7 +94,7 @@ async def scene_running_snapshot(stage: SceneContext) -> None:
     await stage.upgrader.put_setting("persistent", EXCLUDE_NAME, "x")
     await stage.upgrader.flush()
     await stage.upgrader.retry_failed_allocations()
-    assert await stage.upgrader.is_snapshot_running(), "all these calls came while it ran"
+    assert await stage.upgrader.is_snapshot_running(), "the snapshot must outlast all of these calls"
     await stage.admin.delete_snapshot("slow", "now")
     await stage.wait_until("_snapshot/_status", lambda response: not response["snapshots"])
     assert not await stage.upgrader.is_snapshot_running()

@@ -274,7 +274,7 @@ def _run_server_thread(state_dir: Path) -> Iterator[RunningServer]:
         if servers:
             servers[0]._loop.call_soon_threadsafe(stop.set)
         thread.join(_TIMEOUT_S)
-        assert not thread.is_alive(), "the server did not end"
+        assert not thread.is_alive(), "the server did not stop"
         assert not errors, errors
 
 

@@ -46,7 +46,7 @@ def serve_in_thread(app: FastAPI, **settings: object) -> Iterator[str]:
     finally:
         server.should_exit = True
         thread.join(_TIMEOUT_S)
-        assert not thread.is_alive(), "the server did not end"
+        assert not thread.is_alive(), "the server did not stop"
 
 
 @asynccontextmanager

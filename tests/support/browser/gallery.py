@@ -17,7 +17,7 @@ _TIMEOUT_S = 300
 def wait_for_condition(condition: Callable[[], object]) -> None:
     deadline_s = time.monotonic() + _TIMEOUT_S
     while not condition():
-        assert time.monotonic() < deadline_s, "it did not come about"
+        assert time.monotonic() < deadline_s, "timed out waiting for the condition"
         time.sleep(0.2)
 
 

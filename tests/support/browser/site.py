@@ -41,11 +41,11 @@ class WebUiServer:
         deadline_s = time.monotonic() + _START_TIMEOUT_S
         while find_local_server(self.home) is None:
             assert self.process.poll() is None, (self.home / "server.log").read_text()
-            assert time.monotonic() < deadline_s, "the server does not listen"
+            assert time.monotonic() < deadline_s, "the server is not listening"
             time.sleep(0.1)
 
     def kill(self) -> None:
-        assert self.process is not None, "it runs"
+        assert self.process is not None, "the server must be running"
         self.process.kill()
         self.process.wait(10)
 
@@ -57,7 +57,7 @@ class WebUiServer:
     def call_api(self, method: str, path: str, body: object = None) -> dict[str, Any]:
         """Send a request to the native API as the owner of the state directory."""
         server = find_local_server(self.home)
-        assert server is not None, "it runs"
+        assert server is not None, "the server must be running"
         status, response = server.send(method, f"/api/v1/{path}", None if body is None else json.dumps(body).encode())
         assert status < 300, response
         result: dict[str, Any] = json.loads(response)

@@ -285,7 +285,7 @@ def _check_task(
     steps = task["currentNodeDetail"]
     assert [step["order"] for step in steps] == list(SubStep)
     assert not set(done) & set(current)
-    assert current or task["status"] != "RUNNING", "a running task names a node"
+    assert current or task["status"] != "RUNNING", "a running task must report its current node"
     rejoined = current if steps[SubStep.CLUSTER_REJOIN]["status"] == "SUCCESS" else []
     for name in {*done, *rejoined} & {*(later or ())}:
         assert later[name].process != before[name].process, f"{name} is done, but was never stopped"
@@ -305,5 +305,5 @@ def open_client_scenario(site: ClusterUnderTest, programs: Mapping[str, list[str
         ]
         instance = ClientScenario(site, [PythonSdk(site.environment), OtcSdk(site.environment), *others])
         yield instance
-    assert instance.states == {"200", "303"}, "the looks have missed all stops"
+    assert instance.states == {"200", "303"}, "polling never observed a stopped node"
     print(f"answers compared: {dict(instance.compared)}")

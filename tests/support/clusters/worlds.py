@@ -150,7 +150,7 @@ class SimulationLab:
                 await self.run_tasks(crash_once)
             except Crash:
                 crashes += 1
-            assert crashes < 1000, "the task must come to an end"
+            assert crashes < 1000, "the task must terminate"
         self.fault = lambda *_point: None
         return visited, crashes
 

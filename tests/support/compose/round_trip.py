@@ -30,7 +30,9 @@ def upgrade_and_roll_back(
     changed = {
         name: record for name, record in project.record_files().items() if name in files and record != files[name]
     }
-    assert all(record[1:] == files[name][1:] for name, record in changed.items()), "owner and mode must stay"
+    assert all(record[1:] == files[name][1:] for name, record in changed.items()), (
+        "the owner and mode must be preserved"
+    )
     texts = {name: project.read(name) for name in changed}
     with project.open_client() as client:
         assert RollbackDataset(client).fetch_documents() == documents

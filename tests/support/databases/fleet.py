@@ -162,7 +162,7 @@ class Worker:
         ready = {"worker": '"working"', "serve": '"serving"'}[self.command]
         while ready not in self.log.read_text():
             assert self.process.poll() is None, self.log.read_text()
-            assert time.monotonic() < deadline_s, "the worker does not work"
+            assert time.monotonic() < deadline_s, "the worker did not become ready"
             time.sleep(0.3)
 
     def send_signal(self, number: signal.Signals) -> None:

@@ -142,7 +142,7 @@ def assert_no_client_impact(probed: LoadTestResult[Task]) -> None:
     assert probed.verified.is_successful, probed.verified
     assert probed.loaded_found == probed.loaded
     assert (probe.writes.failed, probe.searches.failed) == (0, 0), probe.writes.failures + probe.searches.failures
-    assert len(probe.acknowledged) > 100, "the client probed all the time"
+    assert len(probe.acknowledged) > 100, "too few writes were acknowledged"
 
 
 async def upgrade_under_load(real: LoadedCluster, **more: Any) -> tuple[Task, list[dict[str, Any]]]:

@@ -125,7 +125,7 @@ class ManagedCluster:
             assert finding.evidence, finding
             assert finding.remedy, finding
         assert (await self.service.list_tasks(self.cluster_id)).total == self.task_count, (
-            "a refused request makes no task"
+            "a refused request creates no task"
         )
         return findings
 

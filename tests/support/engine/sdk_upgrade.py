@@ -171,7 +171,7 @@ class RetryingSdkClient:
         target = next(image for image in images.image_info_list if image.datastore_version == "3.4.0")
         body = UpgradingTheKernelBody(target.id, "cross", False, "css_test_agency", cluster_load_check=False)
         await self.call(lambda c: c.upgrade_core(UpgradeCoreRequest(self._stage.cluster.id, "all", body)))
-        assert (await self.fetch_upgrade_detail()).status == "RUNNING", "the first answer already has the task"
+        assert (await self.fetch_upgrade_detail()).status == "RUNNING", "the first response already includes the task"
 
     async def retry_upgrade(self) -> None:
         task = await self.fetch_upgrade_detail()
@@ -251,7 +251,7 @@ def assert_no_client_impact(probed: LoadTestResult[str]) -> None:
     assert (probed.probe.writes.failed, probed.probe.searches.failed) == (0, 0), (
         probed.probe.writes.failures + probed.probe.searches.failures
     )
-    assert len(probed.probe.acknowledged) > 100, "the client probed all the time"
+    assert len(probed.probe.acknowledged) > 100, "too few writes were acknowledged"
     assert set(probed.versions.values()) == {"3.4.0"}
 
 

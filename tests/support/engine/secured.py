@@ -295,7 +295,7 @@ def _wait_for_endpoint(cluster: SecuredCluster, path: str) -> None:
         with suppress(httpx.HTTPError):
             if cluster.request("GET", path).status_code == httpx.codes.OK:
                 return
-        assert all(node.process is not None for node in cluster.nodes), "a node has ended"
+        assert all(node.process is not None for node in cluster.nodes), "a node has exited"
         time.sleep(0.5)
     raise AssertionError(f"{path} did not answer within {_BOOT_TIMEOUT_S} s")
 
@@ -362,7 +362,7 @@ def _wait_until_listening(cluster: SecuredCluster) -> None:
         with suppress(httpx.HTTPError):
             cluster.request("GET", "/")
             return
-        assert cluster.nodes[0].process is not None, "the first node has ended"
+        assert cluster.nodes[0].process is not None, "the first node has exited"
         time.sleep(0.5)
     raise AssertionError("the first node does not listen")
 

@@ -51,7 +51,7 @@ class KillableServer:
         deadline_s = time.monotonic() + _START_TIMEOUT_S
         while find_local_server(self.home) is None:
             assert self.process.poll() is None, (self.home / "server.log").read_text()
-            assert time.monotonic() < deadline_s, "the server does not listen"
+            assert time.monotonic() < deadline_s, "the server is not listening"
             time.sleep(0.1)
 
     @property

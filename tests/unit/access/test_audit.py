@@ -112,7 +112,7 @@ async def test_prune_enforces_project_limit_and_retention_period(fast_home: Path
         await add_records("quiet", "upgrade", 1)
         await add_records("loud", SIGN_IN, 50)
         await add_records("loud", "upgrade", 50)
-        assert (await audit.list("loud")).total < 20 + 2 + 2 * 16, "it grew without a limit"
+        assert (await audit.list("loud")).total < 20 + 2 + 2 * 16, "the audit log exceeded its limit"
         await audit.prune()
         kept = [row.action for row in (await audit.list("loud")).items]
         assert (kept.count("upgrade"), kept.count(SIGN_IN)) == (20, 2)
@@ -132,8 +132,8 @@ async def test_rejected_requests_do_not_evict_accepted_records(fast_home: Path) 
                 await audit.record(accepted, outcome, "CSS.0001")
         await audit.prune()
         kept = [row.outcome for row in (await audit.list("mine")).items]
-        assert kept.count(ACCEPTED) == 1, "the accepted change is gone"
-        assert len(kept) == 1 + 20, "refused requests have a limit of their own"
+        assert kept.count(ACCEPTED) == 1, "the accepted request was pruned"
+        assert len(kept) == 1 + 20, "refused requests have a separate limit"
 
 
 async def test_sign_in_links_from_read_only_key_do_not_evict_other_audit_records(fast_home: Path) -> None:

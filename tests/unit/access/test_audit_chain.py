@@ -102,7 +102,7 @@ async def test_verify_passes_after_pruning(fast_home: Path) -> None:
         assert (result.problem, result.records) == ("", 3 + 2 + 20 + 20)
         api.clock.advance(timedelta(days=6).total_seconds())
         await api.service.audit.prune()
-        assert (await api.service.audit.verify()).records == 40, "the oldest ones are gone"
+        assert (await api.service.audit.verify()).records == 40, "the oldest records were pruned"
         api.clock.advance(timedelta(days=6).total_seconds())
         await api.service.audit.prune()
         assert (await api.service.audit.verify()).records == 0
@@ -135,7 +135,7 @@ async def test_verify_detects_modified_export(fast_home: Path) -> None:
         await add_records(api, 2, "other")
         lines = await export_log(api)
     assert verify_lines(lines).records == 10
-    assert verify_lines([*lines[:6], lines[6][:50], *lines[3:]]).records == 10, "a repetition after a crash"
+    assert verify_lines([*lines[:6], lines[6][:50], *lines[3:]]).records == 10, "records can be repeated after a crash"
     assert verify_lines([f"<85>1 2026 host shardlift - audit - {line}" for line in lines]).records == 10
     changed = lines[4].replace('"me"', '"somebody"')
     for tampered, problem_id in (

@@ -52,7 +52,7 @@ def test_cli_creates_read_only_key(shardlift, fast_home: Path) -> None:
     assert shardlift("project", "create", "one")[0] == 0
     (fast_home / "credentials.toml").unlink()
     key = shardlift("key", "create", "--viewer", "--json")[1]
-    assert not (fast_home / "credentials.toml").exists(), "it does not become the key of the home"
+    assert not (fast_home / "credentials.toml").exists(), "a read-only key is not saved as the default credentials"
     assert [entry["ak"] for entry in shardlift("key", "list", "--json")[1]["keys"] if entry["viewer"]] == [key["ak"]]
     assert " viewer " in shardlift("key", "list")[1]
 
@@ -171,7 +171,7 @@ async def test_last_used_time_is_updated_at_most_once_per_minute(fast_home: Path
 
         assert await load_last_used_time() is None
         await api.call(replace(key, sk="wrong"), "GET", get_clusters_path(key))
-        assert await load_last_used_time() is None, "a refused request is no use"
+        assert await load_last_used_time() is None, "a refused request does not count as a use"
         started = api.clock.now()
         for forward in (0, 30, 29):
             api.clock.advance(forward)
@@ -350,4 +350,4 @@ def test_unwritable_master_key_path_raises_usage_error(fast_home: Path) -> None:
     with pytest.raises(UsageError) as raised:
         Encryption(fast_home / "nowhere" / "master.key").prepare()
     assert raised.value.field == "SHARDLIFT_MASTER_KEY_FILE"
-    assert list(fast_home.iterdir()) == [], "a folder that is not there may be a disk that is not mounted"
+    assert list(fast_home.iterdir()) == [], "a missing directory may be an unmounted disk"

@@ -72,7 +72,7 @@ async def test_every_route_has_documented_permission_level(api: ApiClient) -> No
     routes = iter_route_contexts(create_app_with_faults(api.service).routes)
     served = {(method, route.path) for route in routes for method in route.methods}
     assert sorted(served - {(call.method, call.path) for call in CALLS}) == [], (
-        "say in tests/support/api/rights.py what it does"
+        "add the route to tests/support/api/rights.py"
     )
     patterns = [(method, re.sub(r"{(action|kind)}", r"[^/]+", path)) for method, path in served]
     assert [
@@ -100,7 +100,7 @@ async def test_routes_enforce_documented_permissions(own: ApiProject, level: str
         call for call, response in responses.items() if is_access_denied(response) or response.status_code == 500
     ] == []
     if level in {"anybody", "guest", "viewer"}:
-        assert await dump_database(own) == before, "what they may do changes nothing"
+        assert await dump_database(own) == before, "the permitted requests must be read-only"
 
 
 async def test_web_ui_hides_other_projects(own: ApiProject) -> None:

@@ -100,7 +100,7 @@ async def test_revoking_all_shared_links_ignores_user_name_and_key_rotation(
     link = await create_sign_in_link(api, key.token, "ann", shared=True)
     guest = await sign_in_with_link(api, link)
     browser = await sign_in_with_token(api, (await api.service.keys.rotate(key.ak)).token)
-    assert await guest.fetch_current_user() is not None, "the old token still counts"
+    assert await guest.fetch_current_user() is not None, "the old token is still valid"
     assert re.findall(r"<h1>(.*?)</h1>", (await browser.submit_form("/share/end")).text) == wording
     assert (await guest.fetch_current_user(), (await Browser(api).get(link)).status_code) == (None, 404)
 
@@ -193,8 +193,10 @@ async def test_replacing_another_users_session_requires_confirmation(api: ApiCli
     assert ((await owner_browser.post(change)).status_code, await owner_browser.fetch_current_user()) == (
         403,
         "root, owner",
-    ), "it needs its token"
+    ), "the form requires its token"
     await owner_browser.submit_form(change)
     assert f"(key {key.ak[:8]})" in await owner_browser.fetch_current_user()
     await owner_browser.get(await create_sign_in_link(api, api.app.state.owner_token))
-    assert await owner_browser.fetch_current_user() == "root, owner", "`shardlift open` on the server does not ask"
+    assert await owner_browser.fetch_current_user() == "root, owner", (
+        "`shardlift open` on the server needs no confirmation"
+    )

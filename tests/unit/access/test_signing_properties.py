@@ -283,7 +283,9 @@ async def test_tampered_request_returns_401(
     request = make_signed_request(
         DIALECTS[dialect], method, world.get_cluster_path(rest).encode(), query, body, **credentials
     )
-    assert (await send_request(world, request))[0] == (200 if method == "GET" else 400), "as it was signed it is let in"
+    assert (await send_request(world, request))[0] == (200 if method == "GET" else 400), (
+        "the unmodified request is authenticated"
+    )
     other = data.draw(tamper_with_request(request))
     if is_equivalent_request(other, request):
         return

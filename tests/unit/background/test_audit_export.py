@@ -112,7 +112,7 @@ async def test_url_export_is_signed_and_retried_after_failure(fast_home: Path, r
         with capture_logs() as logs:
             for pause_s in (5, 10):
                 assert not await export.send_next_batch("url")
-                assert not await export.send_next_batch("url"), "it must wait first"
+                assert not await export.send_next_batch("url"), "the retry is delayed"
                 api.clock.advance(pause_s)
         assert [log["error"].split()[3] for log in logs] == ["500", "302"]
         assert receiver not in str(logs), "the URL of a receiver can be a secret"
@@ -146,7 +146,7 @@ async def test_two_servers_export_each_record_once_and_fail_over(fast_home: Path
         assert [json.loads(line)["id"] for line in lines] == list(range(1, 121))
         await add_records(api, 1)
         store = AuditExportStore(api.service.store.database)
-        assert await store.claim("url", api.clock.now()) is not None, "and this process crashes"
+        assert await store.claim("url", api.clock.now()) is not None, "simulates a process that crashes after its claim"
         assert not await exports[1].send_next_batch("url")
         two.clock.advance(60)
         assert await exports[1].send_next_batch("url")
@@ -220,4 +220,4 @@ def test_invalid_receiver_url_is_rejected(name: str, value: str, wording) -> Non
     assert refused.value.message == wording
     assert refused.value.field == f"SHARDLIFT_{name.upper()}"
     shown = f"{refused.value.message} {refused.value.value}"
-    assert (value in shown) is (name == "audit_syslog"), "the others can have passwords"
+    assert (value in shown) is (name == "audit_syslog"), "the other settings can contain passwords"

@@ -86,8 +86,8 @@ async def test_notification_is_delivered_once_across_restarts(fast_home: Path, r
             await notices.send_pending_notifications()
             return [json.loads(body)["event"] for body, _ in WebhookReceiver.got]
 
-        assert await deliver_notifications() == [], "the receiver refuses the first one"
-        assert await deliver_notifications() == [], "and gets it again after a pause"
+        assert await deliver_notifications() == [], "the receiver rejects the first attempt"
+        assert await deliver_notifications() == [], "the retry is delayed"
         api.clock.advance(10)
         assert await deliver_notifications() == ["started"]
         await world.service.pause(task.id)
@@ -246,7 +246,7 @@ async def test_finished_task_sends_one_trace(fast_home: Path, receiver: str, mon
         notices = Notifier(api.service)
         await notices.queue_new_events()
         await notices.send_pending_notifications()
-        assert WebhookReceiver.got == [], "it still runs"
+        assert WebhookReceiver.got == [], "the task is still running"
         ended = replace(task, id="t" * 36, status=TaskStatus.SUCCESS, ended_at=api.clock.now())
         await api.service.store.add_task(ended)
         for _ in range(2):
@@ -267,7 +267,7 @@ def test_trace_has_one_span_per_sub_step(receiver: str, monkeypatch: pytest.Monk
     assert [step.name for step in steps] == ["Data migration", "Safety check", "Master handover"]
     assert {(step.trace_id, step.parent_span_id) for step in steps} == {(root.trace_id, root.span_id)}
     minutes = [(step.end_time_unix_nano - step.start_time_unix_nano) / 60e9 for step in (root, *steps)]
-    assert minutes == [60, 1, 1, 58], "the last one was running at the end"
+    assert minutes == [60, 1, 1, 58], "the last sub-step was still running when the task ended"
 
 
 def test_apprise_setting_is_validated_without_leaking_secrets(
@@ -295,7 +295,7 @@ def test_started_stalled_and_ended_tasks_produce_events() -> None:
     stalled = list(iter_task_events(old, now))
     assert [kind for kind, _ in stalled] == ["started", "stalled"]
     reported = replace(old, revision=task.revision + 1)
-    assert list(iter_task_events(reported, now)) == stalled, "a report of the sub-step is no new event"
+    assert list(iter_task_events(reported, now)) == stalled, "a progress report is not a new event"
     copies = replace(old, bytes_moved_at=now - timedelta(minutes=1))
     assert [kind for kind, _ in iter_task_events(copies, now)] == ["started"]
     queued = replace(old, at_rest=True, between_nodes=Wait(WaitKind.QUEUE, "its turn"))

@@ -166,7 +166,7 @@ def test_type_option_accepts_role_names(books, words):
     code, _, err = books(*words, "books", "--type", "dta", "--check")
     assert code == 2
     assert "dta" in err
-    assert "ess-master" in err, "it names the choices"
+    assert "ess-master" in err, "the error lists the valid choices"
 
 
 def test_refused_upgrade_reports_rule_evidence_and_remedy(books, wording):

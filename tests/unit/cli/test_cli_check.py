@@ -99,7 +99,7 @@ def test_only_applicable_rules_are_reported_as_passed(books: Command, wording) -
         books("check", "books", *options, "--json")[1] for options in ((), ("--load-check", "--backup-check"))
     )
     assert set(extended["rules_held"]) - set(usual["rules_held"]) == {"load_low"}, "the other one has a finding"
-    assert {"target_starts", "hosts_ready"}.isdisjoint(usual["rules_held"]), "no host was asked"
+    assert {"target_starts", "hosts_ready"}.isdisjoint(usual["rules_held"]), "no host was queried"
     assert {"master_quorum", "tier_order"} < set(usual["rules_held"]) < {r.id for r in PLAN_RULES + BATCH_RULES}
     passed = str(len(usual["rules_held"]))
     (line,) = (line for line in books("check", "books")[1].splitlines() if line.startswith(f"{passed} "))

@@ -57,7 +57,9 @@ def test_completes_versions_and_snapshot_names(books, complete):
     assert complete("shardlift snapshot restore books n").split() == ["nightly"]
     assert complete("shardlift snapshot delete other ").split() == []
     offered = complete("shardlift upgrade books --to ").split()
-    assert ("3.4.0" in offered, "8.19.21" in offered) == (True, False), "only its own engine"
+    assert ("3.4.0" in offered, "8.19.21" in offered) == (True, False), (
+        "only versions of the cluster's engine are offered"
+    )
     assert "8.19.21" in complete("shardlift check other --to 8.").split()
     assert books("snapshot", "list", "books", "--json")[1]["snapshots"][0]["version"] == "2.19.4"
     assert " 2.19.4 " in books("snapshot", "list", "books")[1]

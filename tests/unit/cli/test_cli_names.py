@@ -21,7 +21,7 @@ def test_task_is_resolved_by_cluster_name_or_id_prefix(books, wording) -> None:
     assert [shorten_task_reference(action["command"], shown) for action in shown["summary"]["actions"]] == [
         "shardlift task resume books"
     ]
-    assert first in shown["summary"]["actions"][0]["command"], "JSON keeps the id"
+    assert first in shown["summary"]["actions"][0]["command"], "the JSON output keeps the ID"
 
     assert books("task", "abort", "books", "--watch")[0] == 0
     second = books("upgrade", "books", *TO, "--json")[1]["task_id"]
@@ -36,7 +36,7 @@ def test_retry_selects_failed_task_over_later_restart(books) -> None:
     assert (failed["status"], restart["status"]) == ("FAILED", "SUCCESS")
     assert books("task", "show", "books", "--json")[1]["task_id"] == restart["task_id"]
     assert books("task", "retry", "books", "--json")[1]["task_id"] == failed["task_id"]
-    assert books("task", "show", "books", "--json")[1]["task_id"] == failed["task_id"], "it runs now"
+    assert books("task", "show", "books", "--json")[1]["task_id"] == failed["task_id"], "this task is now running"
 
 
 def test_ambiguous_reference_is_rejected_and_lists_matches(books) -> None:

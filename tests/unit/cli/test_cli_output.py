@@ -63,7 +63,7 @@ def test_all_output_functions_escape_control_characters(show, capsys) -> None:
     show()
     out, err = capsys.readouterr()
     assert is_terminal_safe(out + err)
-    assert "error: forged" not in (out + err).splitlines(), "no value begins a line of its own"
+    assert "error: forged" not in (out + err).splitlines(), "a value must not start a new line"
     assert "[red]b[/]" in out + err
 
 

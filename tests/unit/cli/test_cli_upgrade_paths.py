@@ -45,25 +45,27 @@ def test_upgrade_path_requires_confirmation(books, wording) -> None:
     assert task["task_id"] == document["hops"][0]["task_id"]
     assert task["route"] == {"route_id": document["route_id"], "hop": 1, "hops_total": 3}
     assert "1/3" in books("task", "list", "books")[1]
-    assert f"`shardlift task watch {task['task_id']}`" in books("task", "list", "books")[2], "nothing works on it"
+    assert f"`shardlift task watch {task['task_id']}`" in books("task", "list", "books")[2], (
+        "no process is running the task"
+    )
     assert "  shardlift route watch books\n" in books("task", "show", task["task_id"])[1]
     assert books("cluster", "show", "books", "--json")[1]["route"]["hop"] == 1
     assert [line for line in books("cluster", "show", "books")[1].splitlines() if "RUNNING" in line] == wording
 
     assert books("upgrade", "books", "--to", "opensearch:3.4.0", "--yes")[0] == 5
-    assert books("upgrade", "books", "--to", "opensearch:3.4.0")[0] == 5, "it offers no path on a busy cluster"
+    assert books("upgrade", "books", "--to", "opensearch:3.4.0")[0] == 5, "no path is offered for a busy cluster"
     assert books("restart", "books", "--check")[0] == 5
     assert books("route", "abort", "books", "--json")[1]["status"] == "ABORTED"
     assert books("task", "show", task["task_id"], "--json")[1]["aborting"] is True
     assert books("route", "resume", "books")[0] == 3
     code, ended, _ = books("route", "watch", "books", "--json")
-    assert (code, ended["hops"][0]["status"]) == (1, "FAILED"), "it waits for the end of the aborted task"
+    assert (code, ended["hops"][0]["status"]) == (1, "FAILED"), "the command waits for the aborted task to end"
 
 
 def test_upgrade_path_includes_versions_from_via_option(books, tmp_path: Path, wording) -> None:
     args = ("check", "books", "--to", "opensearch:2.19.4", "--via", "elasticsearch:7.10.2", "--json")
     code, document, _ = books(*args, "--report", str(tmp_path / "report.html"))
-    assert code == 3, "no single upgrade leads there"
+    assert code == 3, "the target needs more than one hop"
     assert (
         next(finding["rule"] for finding in document["findings"] if finding["severity"] == "block")
         == "version_hop_allowed"
@@ -107,7 +109,7 @@ def test_watching_blocked_upgrade_path_shows_how_to_continue(books, wording) -> 
     assert shown[2:4] == wording
     _, out, err = books("route", "abort", "books")
     assert out.splitlines()[0] == wording
-    assert err == "", "no task is left that anything must drive"
+    assert err == "", "no unfinished task remains"
 
 
 def test_watching_blocked_upgrade_path_reruns_checks(books) -> None:

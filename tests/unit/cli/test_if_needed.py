@@ -34,7 +34,7 @@ def test_second_run_changes_nothing(books) -> None:
     code, second, _ = books(*UPGRADE_IF_NEEDED)
     assert (code, second) == (0, dict.fromkeys(TASK_FIELDS) | {"changed": False, "status": "SUCCESS"})
     assert len(list_tasks(books)) == 1
-    assert books("upgrade", "books", *TO)[0] == 3, "the exit code without the option stays"
+    assert books("upgrade", "books", *TO)[0] == 3, "without the option, the exit code is unchanged"
 
 
 @pytest.mark.parametrize("options", [(), ("--snapshot",)])
@@ -164,7 +164,9 @@ def test_watch_until_approval_exits_at_each_canary_in_upgrade_path(shardlift) ->
     assert shardlift("task", "watch", "books", *until[1:])[1]["task_id"] == second["task_id"]
     code, last, _ = shardlift("task", "approve", "books", *until)
     assert (code, last["status"]) == (0, "SUCCESS")
-    assert shardlift("route", "show", "books", "--json")[1]["status"] == "SUCCESS", "it blocks no later upgrade"
+    assert shardlift("route", "show", "books", "--json")[1]["status"] == "SUCCESS", (
+        "the path must not block later upgrades"
+    )
 
 
 def test_watch_until_approval_exits_at_first_canary_in_group_upgrade(books) -> None:

@@ -33,7 +33,7 @@ def test_task_watch_prefers_pending_upgrade_to_finished_restart(books, restarted
     assert (shown["task_id"], shown["pending_upgrade"]["route_id"]) == (restarted, path["route_id"])
     for view in (("task", "show", "books"), ("status", "books")):
         assert "pending" in books(*view)[1]
-    assert books("task", "watch", restarted, "--json")[1]["kind"] == "REBOOTING", "an ID means that very task"
+    assert books("task", "watch", restarted, "--json")[1]["kind"] == "REBOOTING", "an ID selects exactly that task"
 
     code, task, _ = books("task", "watch", "books", "--json")
     assert (code, task["kind"], task["status"]) == (0, "UPGRADING", "SUCCESS")

@@ -128,7 +128,7 @@ def test_view_keeps_commands_intact_and_clears_before_messages(capsys, monkeypat
         print_notice("a remark")
     err = capsys.readouterr().err
     assert err.count(long) == 1
-    assert "\r" + "\x1b[2K\x1b[1A" * 3 + "\x1b[2Ka remark\n" in err, "the four lines of the view go first"
+    assert "\r" + "\x1b[2K\x1b[1A" * 3 + "\x1b[2Ka remark\n" in err, "the view's four lines are erased first"
     assert "a question" in err
 
 
@@ -146,7 +146,7 @@ def test_view_does_not_erase_shell_output_after_ctrl_z(capfd, monkeypatch) -> No
         signal.signal(signal.SIGTSTP, original)
     err = capfd.readouterr().err
     assert (split_screens(err.encode())[-1].count("three\nStopped\n$ fg"), "a remark" in err) == (3, True)
-    assert "\x1b[?25h" in err.partition("one")[0], "the cursor stays, also after kill -9"
+    assert "\x1b[?25h" in err.partition("one")[0], "the cursor must stay visible, even after kill -9"
 
 
 def test_large_task_summary_is_throttled_unless_approval_is_needed() -> None:
@@ -286,7 +286,7 @@ def test_prompt_accepts_only_single_y_and_restores_terminal_on_error() -> None:
     with os.fdopen(master_fd, "rb", 0) as screen, os.fdopen(slave_fd) as file:
         original = termios.tcgetattr(file)
         os.write(master_fd, b"y")
-        assert screen.read(1) == b"y", "the terminal has it"
+        assert screen.read(1) == b"y", "the terminal has received the key"
 
         def prompt_then_raise() -> None:
             with open_key_reader(file, quiet_s=0.01) as keys:

@@ -107,7 +107,7 @@ def test_existing_state_dir_permissions_are_tightened_on_start(shardlift: Shardl
     assert shardlift("project", "list")[0] == 0
     assert get_mode(home) == _STATE_DIR_MODE
     assert [entry for entry in list_exposed_paths(home) if not entry.startswith(str(engine))] == []
-    assert get_mode(engine / "lib" / "core.jar") == 0o644, "engines of other users read it"
+    assert get_mode(engine / "lib" / "core.jar") == 0o644, "engines that run as other users must be able to read it"
     if os.geteuid() == 0:
         assert all(
             get_mode(directory) & 0o011 == 0o011 for directory in (engine.parent, node, node / "run", home / "jvms")
@@ -134,7 +134,7 @@ def test_directory_with_unrelated_files_keeps_its_mode(shardlift: Shardlift, hom
         assert shardlift("project", "create", f"p{_}")[0] == 0
         assert get_mode(home) == 0o755
     unrelated_paths = (home, home / "website", *others)
-    assert len(list_exposed_paths(home)) == len(unrelated_paths), "of ours, none"
+    assert len(list_exposed_paths(home)) == len(unrelated_paths), "none of Shardlift's files is exposed"
     assert all(get_mode(path) in {0o755, 0o644} for path in unrelated_paths)
 
 
@@ -218,7 +218,7 @@ def test_lost_database_is_not_silently_recreated(
     assert code == 2
     assert str(home / "shardlift.db") in err
     assert "credentials.toml" in err
-    assert f"mv {home} " in err, "how to begin anew"
+    assert f"mv {home} " in err, "the error explains how to start over"
     assert (home / "credentials.toml").read_bytes() == original
 
 

@@ -411,7 +411,7 @@ async def test_snapshots_are_taken_listed_and_deleted(wording) -> None:
         with pytest.raises(EngineError, match=r"path\.repo"):
             await engine.add_repository("mine", {"location": "/x"})
         assert [request.path for request in node.requests].count("/_snapshot/mine") == 1, (
-            "no other node would say otherwise"
+            "other nodes would return the same response"
         )
 
 

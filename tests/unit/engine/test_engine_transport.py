@@ -219,7 +219,7 @@ async def test_oversized_response_is_rejected_without_retry(monkeypatch: pytest.
     node = FakeNode(respond_with(FakeResponse(raw=b'"' + b"x" * (2 << 20) + b'"')))
     async with serve_nodes(node) as endpoints:
         assert (await expect_engine_error(endpoints)).message == wording
-    assert len(node.requests) == 1, "the next answer would be as large"
+    assert len(node.requests) == 1, "a retry would return an equally large response"
 
 
 async def test_voting_exclusion_accepts_empty_response() -> None:

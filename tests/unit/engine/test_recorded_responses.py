@@ -148,10 +148,10 @@ async def test_recordings_cover_all_calls_and_parsers_with_generated_roles(engin
     assert uncovered <= listed, (
         f"let a scene in tests/support/answers use them, and {RECORD_HINT}; or name their class in CLASSES"
     )
-    assert (listed | other_engine) & covered.names == set(), "these have real answers now"
+    assert (listed | other_engine) & covered.names == set(), "these now have recorded responses"
     beyond = set().union(*UNGRANTED_CALLS.values())
     without_role = (calls & covered.names) - covered.by_role - beyond - UNSECURED
-    assert without_role == set(), "send them as `reader` or `upgrader`, or add them to BEYOND and to the manual"
+    assert without_role == set(), "send them as `reader` or `upgrader`, or add them to UNGRANTED_CALLS and the manual"
     assert beyond & covered.by_role == set()
     assert beyond | listed | other_engine <= calls | engine_introspection.find_parsers().keys(), "these no longer exist"
 

@@ -31,7 +31,7 @@ async def test_recovery_bytes_are_counted_once(lab: SimulationLab) -> None:
     await first.record_shard_recovery_bytes(task.id, [("a", 5), ("b", 3)])
     assert await _load_bytes_moved(lab, task) == 8
     await first.record_shard_recovery_bytes(task.id, [("a", 9), ("b", 2)])
-    assert await _load_bytes_moved(lab, task) == 12, "the larger reading counts"
+    assert await _load_bytes_moved(lab, task) == 12, "the larger reading is used"
     await lab.service.leases.release_stale_leases("test:")
     second = await _open_journal(lab)
     await second.record_shard_recovery_bytes(task.id, [("a", 9), ("b", 3), ("c", 1)])

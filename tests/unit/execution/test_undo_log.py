@@ -130,7 +130,9 @@ async def test_external_transient_rate_limit_takes_precedence(lab: SimulationLab
     assert await log.set_limit(RATE, "40b", known=[None])
     lab.world.transient[RATE] = "20mb"
     assert not await log.set_limit(RATE, "80b", known=["40b"])
-    assert (lab.world.persistent, lab.world.transient) == ({}, {RATE: "20mb"}), "ours goes at once"
+    assert (lab.world.persistent, lab.world.transient) == ({}, {RATE: "20mb"}), (
+        "Shardlift's limit is removed immediately"
+    )
     await log.revert_changes()
     assert lab.world.transient == {RATE: "20mb"}
 

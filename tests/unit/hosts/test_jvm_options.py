@@ -215,7 +215,7 @@ def test_custom_lines_keep_their_order(added: list[tuple[int, str]], deleted: li
     change = translate_options("".join(f"{line}\n" for line in custom), OLD if known else OS_2)
     merged = get_lines(change)
     assert translate_options(change.content.decode(), OLD if known else OS_2).content == change.content, (
-        "it may run again"
+        "the translation is idempotent"
     )
     assert [line for line in merged if line in CUSTOM_LINES] == [line for line in custom if line in CUSTOM_LINES]
     assert "21-:-javaagent:agent/opensearch-agent.jar" in merged

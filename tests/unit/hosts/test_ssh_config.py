@@ -43,7 +43,7 @@ async def test_config_parses_the_same_in_all_syntaxes_and_encodings(tmp_path: Pa
     part.write_bytes(saved)
     file.write_text(f"Include {tmp_path}/parts/*.conf # all nodes\n")
     assert await _read_options(file, tmp_path / "copies") == expected
-    assert file.read_text().startswith("Include"), "the files of people stay as they are"
+    assert file.read_text().startswith("Include"), "the user's files are not modified"
 
 
 async def test_compatible_config_file_is_not_copied(tmp_path: Path) -> None:

@@ -272,7 +272,7 @@ def test_supported_settings_are_preserved_byte_for_byte(
         before, after = before[:-1], after[:-1]
     before, after = before.replace("\n", line_end), after.replace("\n", line_end)
     assert translate_to_os_3(before).content.decode() == after
-    assert translate_to_os_3(after).content.decode() == after, "it may run again"
+    assert translate_to_os_3(after).content.decode() == after, "the translation is idempotent"
 
 
 YAML_FRAGMENTS = (

@@ -73,12 +73,12 @@ def test_legacy_or_corrupt_entry_does_not_hide_other_images(tmp_path: Path) -> N
     assert catalog.find(added.id) == added
     image = catalog.find("acme:2.19.4-p1")
     assert image.display_name == "acme"
-    assert ":" not in image.id, "it names a folder"
+    assert ":" not in image.id, "the ID is used as a directory name"
     with pytest.raises(NotFoundError) as missing:
         catalog.find("broken")
     assert "added.toml" in str(missing.value.remedy)
     catalog.add(make_archive(tmp_path / "new.zip", "2.19.4", extra={"notes": "new"}))
-    assert 'id = "broken"' in file.read_text(), "an entry that we cannot read stays"
+    assert 'id = "broken"' in file.read_text(), "an unreadable entry is preserved"
     assert ImageCatalog(directory).find("acme:2.19.4-p1") == image
 
 

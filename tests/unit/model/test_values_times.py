@@ -168,4 +168,4 @@ def test_window_without_time_zone_is_shown_in_local_time() -> None:
         "fri 22:00-04:00 UTC is Sat 10:00 to Sat 16:00 local time"
     )
     assert describe_window_in_local_time("22-4", monday, UTC) is None
-    assert describe_window_in_local_time("22-4 UTC", monday, berlin) is None, "somebody has chosen UTC"
+    assert describe_window_in_local_time("22-4 UTC", monday, berlin) is None, "UTC was specified explicitly"

@@ -28,8 +28,8 @@ async def test_tasks_are_retried_for_an_hour_if_no_cluster_is_reachable() -> Non
         assert tracker.should_retry(two, stopped=False)
         await clock.sleep(60)
     tracker.mark_reachable("three")
-    assert not tracker.should_retry(one, stopped=False), "it reaches others, so this cluster is away"
-    assert tracker.should_retry(one, stopped=False), "a retry begins anew"
+    assert not tracker.should_retry(one, stopped=False), "other clusters are reachable, so this one is down"
+    assert tracker.should_retry(one, stopped=False), "a retry resets the timeout"
 
 
 async def test_timeout_resets_if_another_process_made_progress() -> None:

@@ -51,7 +51,9 @@ def test_data_on_ephemeral_container_storage_is_reported(
     reported = [
         (finding.subject, finding.severity) for finding in findings if finding.rule == "data_outlives_container"
     ]
-    assert reported == ([(NAMES[0], severity)] if severity else []), "an overlay root alone is no container"
+    assert reported == ([(NAMES[0], severity)] if severity else []), (
+        "an overlay root alone does not indicate a container"
+    )
 
 
 def test_java_checks_are_skipped_for_containers() -> None:

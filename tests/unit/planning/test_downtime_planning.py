@@ -223,7 +223,7 @@ def test_check_omits_canary_rejection_when_unavailable() -> None:
 
     nodes = [make_observed_node(name, "2.19.4" if name == plan.canary.name else "2.19.5") for name in NAMES]
     assert list_recovery_options(make_rule_input(canary=True, nodes=tuple(nodes))) == restore_only, (
-        "no other node is as old"
+        "no other node runs the old version"
     )
 
 

@@ -40,9 +40,9 @@ def test_later_evacuations_are_estimated_from_planned_bytes() -> None:
     moved = {"bytes_moved": 6000, "copies_moved": 0}
     assert estimate_evacuations_s(make_draining_task(moved, OutgoingCopies(0, 9000))) == 3 * 90
     assert estimate_evacuations_s(make_draining_task(moved, OutgoingCopies(0, 0))) == 0
-    assert estimate_evacuations_s(make_draining_task(moved)) == 3 * 60, "a plan of an older release does not say"
+    assert estimate_evacuations_s(make_draining_task(moved)) == 3 * 60, "plans from older releases lack the sizes"
     assert estimate_evacuations_s(make_draining_task({}, OutgoingCopies(0, 9000))) == 4 * 60, (
-        "nobody measured the speed; the balancing counts too"
+        "no speed was measured, and rebalancing is included"
     )
 
 

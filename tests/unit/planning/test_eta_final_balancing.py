@@ -64,10 +64,10 @@ def test_rebalancing_eta_is_capped_by_timeout() -> None:
     assert estimate_rebalancing_s(task) == 600
     estimate = compute_eta(task, get_last_update_time(task))
     assert estimate is not None
-    assert estimate.high_s - estimate.left_s < NODE_S, "a time limit is certain"
+    assert estimate.high_s - estimate.left_s < NODE_S, "a timeout adds no uncertainty"
     assert estimate_rebalancing_s(make_measured_task(balancing=FinalBalancing(1000, 0), balancing_max_s=600.0)) == 10
     assert estimate_rebalancing_s(make_measured_task(balancing=FinalBalancing(10**9, 0), balancing_max_s=600.0)) == 0, (
-        "nobody waits for it"
+        "the task does not wait for such a long rebalancing"
     )
 
 

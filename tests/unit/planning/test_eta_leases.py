@@ -49,7 +49,7 @@ def test_eta_includes_remainder_of_current_retention_lease_wait() -> None:
     waiting = replace_step(task, at, progress={"waiting_for": "the engine", "lease_wait_s": 30.0})
     plain_s = compute_eta_s(task)
     assert [compute_eta_s(waiting, spent_s) - plain_s for spent_s in (0, 10, 30, 40)] == [30, 20, 0, 0]
-    assert compute_eta_s(task, 10) == plain_s - 10, "without a wait, the hold itself has begun"
+    assert compute_eta_s(task, 10) == plain_s - 10, "without a wait, the hold itself has started"
 
 
 def make_retained_copies(behind: int, *, docs: int = 1_000_000) -> tuple[RetentionLease, ...]:

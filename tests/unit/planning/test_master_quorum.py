@@ -131,7 +131,7 @@ def test_master_cannot_stop_while_another_is_down() -> None:
     )
     assert "one_master_at_a_time" in get_blocking_rules(check_node(replace(degraded, node=pair[0])))
     assert "one_master_at_a_time" not in get_blocking_rules(check_batches(degraded, ((missing,), pair, rest))), (
-        "the repair is first"
+        "the repair comes first"
     )
 
 
@@ -267,7 +267,7 @@ def test_every_planned_batch_preserves_quorum(rule_input: RuleInput) -> None:
         assert 2 * (size - len(stopping)) > size, "in the worst case, each of them has a vote"
         assert len(electable - stopping) >= 3
     if rule_input.seen.elected is not None:
-        assert batches[-1][-1].name == rule_input.seen.elected, "the mastership moves once"
+        assert batches[-1][-1].name == rule_input.seen.elected, "the elected master changes once"
     stopped = [node.name for batch in batches for node in batch]
     assert sorted(stopped) == sorted(node.name for node in rule_input.cluster.nodes), "each node stops exactly once"
 

@@ -61,17 +61,17 @@ def test_nodes_are_ordered_by_availability_role_tier_and_zone(case: Case) -> Non
         make_observed_node(node.name, roles=frozenset(roles[node.name])) for node in nodes if node.name not in missing
     )
     ordered = order_nodes(nodes, make_observation(nodes=members, elected=elected))
-    assert sorted(node.id for node in ordered) == sorted(node.id for node in nodes), "each node once"
+    assert sorted(node.id for node in ordered) == sorted(node.id for node in nodes), "each node appears once"
     assert {node.name for node in ordered[: len(missing)]} == missing, "missing nodes come first"
     healthy = [node for node in ordered if node.name not in missing]
     eligible = ["cluster_manager" in roles[node.name] for node in healthy]
-    assert eligible == sorted(eligible), "possible masters come last"
+    assert eligible == sorted(eligible), "master-eligible nodes come last"
     if elected is not None:
         assert healthy[-1].name == elected
     for group in (False, True):
         same = [n for n in healthy if ("cluster_manager" in roles[n.name]) is group and n.name != elected]
         tiers = [TIERS.index(min(roles[n.name], key=TIERS.index)) for n in same]
-        assert tiers == sorted(tiers), "frozen, cold, warm, hot, other data, no data, masters alone"
+        assert tiers == sorted(tiers), "frozen, cold, warm, hot, other data, no data, dedicated masters"
         for tier in set(tiers):
             zones = [n.zone for n, node_tier in zip(same, tiers, strict=True) if node_tier == tier]
             assert len(list(groupby(zones))) == len(set(zones)), "each zone is complete before the next one"

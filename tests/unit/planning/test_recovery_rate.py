@@ -112,7 +112,7 @@ def test_counter_reset_after_node_restart_is_ignored() -> None:
 def test_latency_affects_load_level_only_if_gate_is_set(latency_ms: int | None, load: LoadLevel) -> None:
     now = make_nodes(search_total=10, search_time_ms=None if latency_ms is None else 10 * latency_ms)
     assert compute_load_level(make_nodes(), now, search_latency_ms=50) is load
-    assert compute_load_level(make_nodes(), now) is LoadLevel.CALM, "without a gate, latencies do not count"
+    assert compute_load_level(make_nodes(), now) is LoadLevel.CALM, "without a gate, latencies are ignored"
 
 
 def test_heap_usage_and_rejected_request_gates_affect_load_level() -> None:

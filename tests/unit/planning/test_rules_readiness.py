@@ -103,7 +103,7 @@ def test_removed_setting_finding_lists_all_affected_templates(wording) -> None:
     assert [maps.evidence, maps.remedy, vectors.remedy] == wording
     assert check_plan(make_rule_input(readiness=ready, image=replace(NEW, version=Version(2, 19, 5)))) == ()
     on_3 = tuple(make_observed_node(name, "3.3.2") for name in NAMES)
-    assert check_plan(make_rule_input(readiness=ready, nodes=on_3)) == (), "the upgrade changes nothing about it"
+    assert check_plan(make_rule_input(readiness=ready, nodes=on_3)) == (), "the upgrade does not affect it"
 
 
 @pytest.mark.parametrize(

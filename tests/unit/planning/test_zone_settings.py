@@ -82,7 +82,7 @@ async def test_check_predicts_forced_zones_without_changing_them(lab: Simulation
     assert report.plan is not None
     assert report.plan.forced == ForcedZones((C,), (D,))
     assert report.forecast is not None
-    assert report.forecast.waiting == 0, "each copy has a place in the end"
+    assert report.forecast.waiting == 0, "every copy is eventually assigned"
 
 
 @pytest.mark.parametrize(
@@ -236,7 +236,7 @@ def test_forced_zones_never_reduce_allocatable_copies(zones: list[str], data: st
     assert count_allocatable_copies(copies, [*end.values()], final) == count_allocatable_copies(
         copies, [*end.values()], ()
     )
-    assert {*end.values(), *final} == {*end.values(), *interim}, "the number of zones stays, so no copy moves"
+    assert {*end.values(), *final} == {*end.values(), *interim}, "the number of zones is unchanged, so no copy moves"
     moments = [where]
     for mover in moves:
         moments.append(moments[-1] | {mover: moves[mover]})

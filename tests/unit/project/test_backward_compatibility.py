@@ -144,9 +144,9 @@ def test_interfaces_of_earlier_releases_are_still_supported(today: Interface) ->
     assert len(releases) == 5
     differences = set(chain.from_iterable(PARTS[part](old[part], today[part]) for old in releases for part in PARTS))
     assert sorted(differences - DIFFERENT.keys()) == [], (
-        "either repair this, or name the reason in DIFFERENT and docs/updating.md"
+        "restore compatibility, or give the reason in DIFFERENT and docs/updating.md"
     )
-    assert sorted(DIFFERENT.keys() - differences) == [], "no difference any more"
+    assert sorted(DIFFERENT.keys() - differences) == [], "remove these obsolete entries from DIFFERENT"
 
 
 def test_compatibility_baseline_includes_successful_upgrade_path_and_reindex() -> None:

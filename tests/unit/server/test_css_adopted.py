@@ -149,7 +149,7 @@ async def test_queuing_upgrade_with_snapshot_requires_repository(
     assert finding.evidence == wording
     nodes.repositories = {"shardlift": []}
     await upgrades.enqueue([request])
-    assert nodes.repositories == {"shardlift": []}, "it waits for its turn"
+    assert nodes.repositories == {"shardlift": []}, "the request is queued"
 
 
 async def test_external_snapshots_do_not_count_toward_limit(world: ApiProject, nodes: AdoptableCluster) -> None:

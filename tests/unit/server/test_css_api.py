@@ -208,7 +208,7 @@ async def test_upgrade_detail_has_all_required_openapi_fields(world: ApiProject)
     required = set(document["components"]["schemas"]["UpgradeDetailInfo"]["required"])
     (shown,) = await fetch_upgrade_details(world)
     assert required <= shown.keys()
-    assert shown.keys() - required == {"imageInfo"}, "a change of zones has none"
+    assert shown.keys() - required == {"imageInfo"}, "a zone migration has no image"
 
 
 # Retry and abort

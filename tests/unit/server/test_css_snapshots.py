@@ -86,7 +86,7 @@ async def test_snapshot_policy_persists_until_explicitly_changed(world: ApiProje
         await world.call("POST", world.get_cluster_path("/index_snapshot/setting"), body=setting)
     ).status_code == 200
     now = await fetch_policy()
-    assert wanted.items() <= now.items(), "without `enable`, the policy stays"
+    assert wanted.items() <= now.items(), "without `enable`, the policy is unchanged"
     assert (now["bucket"], now["basePath"], now["maxSnapshotBytesPerSeconds"]) == ("b", "p", "100MB")
     for invalid in (
         {"prefix": "Nightly"},

@@ -114,7 +114,7 @@ def test_alert_rules_use_only_existing_task_states() -> None:
         "waits_for_person": replace(task, between_nodes=Wait(WaitKind.HOST, "the host")),
     }
     assert {state: get_state_label(case) for state, case in cases.items()} == {state: state for state in cases}
-    assert get_state_label(replace(cases["failed"], aborting=True)) == "aborted", "nobody has to repair it"
+    assert get_state_label(replace(cases["failed"], aborting=True)) == "aborted", "an aborted task needs no action"
     named = re.findall(r'shardlift_task_info\{state=~?"([^"]+)"', RULES.read_text("utf-8"))
     assert {state for states in named for state in states.split("|")} == set(cases)
 

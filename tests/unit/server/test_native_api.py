@@ -242,7 +242,7 @@ async def test_task_can_be_paused_resumed_and_approved(world: ApiProject, wordin
         response = await world.call("POST", f"{path}/{request}")
         assert (response.status_code, response.json()[field]) == (200, value)
         css = (await world.call("GET", world.get_cluster_path("/upgrade/detail"))).json()["detailList"][0]
-        assert css["status"] == "RUNNING", "CSS has no word for a paused task"
+        assert css["status"] == "RUNNING", "the CSS API has no paused status"
     opens = datetime(2030, 1, 7, tzinfo=UTC)
     waits = Wait(WaitKind.WINDOW, "its window", {"task_id": "t1"}, until=opens)
     await (await open_journal(world)).mark_idle(task["task_id"], waits, pause=False)

@@ -131,7 +131,7 @@ async def test_query_count_does_not_grow_with_waiting_clients(fast_home: Path) -
         few = [api.open_stream(path) for path in paths]
         first = await count_queries(few)
         many = [*few, *(api.open_stream(path) for path in paths for _ in range(10))]
-        assert await count_queries(many) <= first + 6, "each waiting client reads the database"
+        assert await count_queries(many) <= first + 6, "waiting clients must share their database queries"
         for client in many:
             client.gone.set()
         await api.wait_until_closed()

@@ -313,4 +313,4 @@ async def test_open_pages_and_sessions_are_limited_per_guest(world: ApiProject, 
         )
         await store.add(row, now, most_of_one=3, most_of_link=3)
     retained = [await store.find(f"{world.credentials.ak} {number}", now) is not None for number in range(5)]
-    assert retained == [True, False, True, True, True], "the oldest session of the guest is gone, and no other"
+    assert retained == [True, False, True, True, True], "only the guest's oldest session was evicted"

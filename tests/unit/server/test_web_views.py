@@ -179,7 +179,7 @@ def test_node_is_reported_down_only_if_absence_is_unexpected(wording) -> None:
     done = make_cluster_state(STEPS, live_nodes=(TWO, THREE))
     assert done.down_nodes == (ONE,)
     assert replace(done, seen=replace(done.seen, at=START + timedelta(minutes=9))).down_nodes == (), (
-        "that reading is old"
+        "that reading is stale"
     )
     ended = make_cluster_state(
         3 * STEPS, live_nodes=(ONE, TWO), status=TaskStatus.SUCCESS, ended_at=START + timedelta(minutes=39)

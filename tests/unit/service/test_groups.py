@@ -81,7 +81,7 @@ async def test_cluster_status_line_identifies_blocking_index(world: ApiProject, 
     down = replace(old, rule="nodes_present", severity=Severity.WARN, subject="n1")
     hop = replace(hop, check=replace(report, findings=(down,)))
     warned = describe_member_check(GroupMemberCheck(cluster, (hop,))).text
-    assert "n1" in warned, "a node that is down is never nothing"
+    assert "n1" in warned, "a node that is down must always be reported"
     assert warned == wording
 
 

@@ -361,7 +361,7 @@ async def test_invariant_detects_deletion_of_needed_data(tmp_path: Path) -> None
     world.stop(node)
     node.set_aside["task"], node.disk = node.disk, {}
     invariants._check_data_deletion(list_node_names(world)[-1])
-    assert invariants.violations == [], "no shard needs the old data of another node"
+    assert invariants.violations == [], "no shard needs another node's old data"
     invariants._check_data_deletion(node.name)
     assert "acknowledged writes are missing: 1 of books[0]" in invariants.violations[0]
 

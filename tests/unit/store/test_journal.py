@@ -279,7 +279,7 @@ async def test_upgrade_path_advances_and_creates_next_task_in_one_transaction(la
     assert raised.value.message == wording(name="hop started")
     now = await jobs.get(job.id)
     assert (now.task_ids, now.waits) == ((one.id, two.id), None)
-    assert (await lab.service.list_tasks(lab.cluster.id)).total == 3, "no task of the process that came later"
+    assert (await lab.service.list_tasks(lab.cluster.id)).total == 3, "the late process created no task"
     await jobs.abort(job.id, at)
     await journal.end_job(job.id, JobStatus.SUCCESS)
     assert (await jobs.get(job.id)).status is JobStatus.ABORTED

@@ -59,7 +59,7 @@ def test_migration_saves_backup_and_prints_restore_command(shardlift: Shardlift,
     assert shlex.split(remove) == [f"{database}-wal", f"{database}-shm"]
     args = shlex.split(move.strip().rstrip("'"))[:3]
     assert args == ["mv", str(backup), str(database)]
-    assert str(backup) not in shardlift("project", "list")[2], "the second command says nothing"
+    assert str(backup) not in shardlift("project", "list")[2], "the second command prints no notice"
     subprocess.run(["/bin/sh", "-ec", f"rm -f {remove} && {shlex.join(args)}"], check=True)
     assert _read_schema_version(database) == "0007"
 

@@ -43,14 +43,14 @@ async def test_oldest_task_runs_first_and_pausing_frees_its_slot(fast_home: Path
         lease = await service.leases.claim(ids[1])
         assert lease is not None
         await service.resume(first.id)
-        assert await claimable() == (), "the running task keeps its place, although it is younger"
+        assert await claimable() == (), "the running task keeps its slot, although it is newer"
         assert [(await service.load_task(entry.id)).queue_position for entry in (first, second, third)] == [1, None, 2]
         journal = Journal(service.store.database, lease)
         await journal.end_task(second.id, TaskStatus.SUCCESS, None, service.clock.now())
         await service.leases.release(lease)
-        assert await claimable() == (ids[0],), "the next one gets its place"
+        assert await claimable() == (ids[0],), "the next task takes over the slot"
         await service.abort(third.id)
-        assert await claimable() == (ids[2],), "an abort does not wait for its turn"
+        assert await claimable() == (ids[2],), "an abort bypasses the queue"
 
 
 @pytest.mark.databases

@@ -53,7 +53,9 @@ def test_failed_task_shows_cause_and_next_step(books, wording) -> None:
     assert lines[-1] == "     shardlift task retry books"
     assert [line.split()[1] for line in lines if line.startswith(("  ✓", "  ✗", "  ·"))] == [*chain(*task["batches"])]
     done = task["nodes_completed"]
-    assert sum(line.startswith("    ✓ ") for line in lines) == SubStep.NODE_START, "only those of the failed node"
+    assert sum(line.startswith("    ✓ ") for line in lines) == SubStep.NODE_START, (
+        "only the failed node's sub-steps are listed"
+    )
     everything = books("task", "show", "books", "--verbose")[1]
     assert (everything.count("    ✓ "), "SIGTERM" in everything) == (done * STEPS + SubStep.NODE_START, True)
     ended = books("task", "abort", "books")[1]

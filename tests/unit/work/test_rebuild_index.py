@@ -96,7 +96,7 @@ async def test_crash_at_any_point_loses_no_documents(lab: SimulationLab) -> None
             await rebuild_indices(lab)
         except Crash:
             write_documents(lab, documents)
-        assert len(reached) < 100, "the work must come to an end"
+        assert len(reached) < 100, "the rebuild must terminate"
     assert {effect for _, effect, _ in reached} >= {"create_index", "block_writes", "begin_reindex", "replace_index"}
     assert {name: count_documents(lab.world, f"rebuilt-8-{name}") for name in documents} == documents
     assert all(index.is_writable for index in lab.world.indices.values())
@@ -118,7 +118,7 @@ async def test_data_stream_stays_writable_and_complete_after_crashes(lab: Simula
             await rebuild_indices(lab)
         except Crash:
             assert lab.world.indices[await fetch_write_index(lab)].is_writable
-        assert len(reached) < 100, "the work must come to an end"
+        assert len(reached) < 100, "the rebuild must terminate"
     assert {effect for _, effect, _ in reached} >= {"rollover", "replace_in_stream", "delete_index"}
     members = {name for name, index in lab.world.indices.items() if index.data_stream == "logs"}
     assert f".rebuilt-8-{STREAM[1:]}" in members

@@ -94,7 +94,7 @@ async def test_automatic_snapshots_are_taken_once_and_expire(fast_home: Path) ->
         await lab.clock.sleep(600)
         await harness.snapshots.configure(await harness.load_cluster(), NIGHTLY)
         await harness.advance_days(0)
-        assert await harness.list_names() == ["by-hand"], "the schedule counts from now on"
+        assert await harness.list_names() == ["by-hand"], "the schedule starts now"
         for _ in range(3):
             await harness.advance_days(1)
             await harness.advance_days(0)
@@ -140,7 +140,7 @@ async def test_mounted_snapshot_is_never_deleted(fast_home: Path, setting: str, 
         with pytest.raises(RefusedError) as raised:
             await harness.snapshots.configure(await harness.load_cluster(), SnapshotSettings(), delete_automatic=True)
         assert raised.value.message == wording
-        assert await harness.list_names() == [newer, needed], "nothing is half done"
+        assert await harness.list_names() == [newer, needed], "no snapshot was deleted"
         await harness.advance_days(30)
         await harness.advance_days(1)
         assert {needed, newer}.intersection(await harness.list_names()) == {needed}

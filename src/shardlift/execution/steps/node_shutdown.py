@@ -98,7 +98,7 @@ async def _require_safe_to_stop(ctx: StepContext) -> float:
             moved_s = ctx.clock.elapsed_s()
         elif start_s - moved_s >= _GRACE_PERIOD_S:
             break
-    assert problem is not None, "there was at least one round"
+    assert problem is not None, "the loop ran at least once"
     raise problem
 
 

@@ -223,7 +223,7 @@ def _parse_time_range(first: str, last: str) -> tuple[int, int]:
 
 def _parse_time(text: str, *, midnight: int) -> _TimeOfDay:
     match = _ONE_TIME.fullmatch(text.lower())
-    assert match is not None, "it is a part of _TIMES"
+    assert match is not None, "the text has already matched _TIMES"
     word, iso, hour, separator, minute, second, am_pm, suffix = match.groups()
     if word:
         return _TimeOfDay(midnight if word == "midnight" else DAY_MIN // 2)

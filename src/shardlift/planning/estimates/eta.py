@@ -367,8 +367,8 @@ def _measure_step_durations(task: Task) -> Mapping[int, _DurationStats]:
 
 def _compute_net_duration_s(row: StepRow) -> float:
     """Return a sub-step's duration in seconds, excluding a spare node's boot and the wait for retention leases."""
-    assert row.begin is not None, "it has ended"
-    assert row.end is not None, "it has ended"
+    assert row.begin is not None, "a finished sub-step has a start time"
+    assert row.end is not None, "a finished sub-step has an end time"
     spent_s = (row.end - row.begin).total_seconds()
     if row.order in (_DRAIN, _HOLD):
         spent_s -= _read_seconds(row, "spare_boot_s" if row.order == _DRAIN else "leases_waited_s")

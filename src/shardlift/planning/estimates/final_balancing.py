@@ -117,6 +117,6 @@ def _find_movable_copy(
 def _transfer_copy(state: AllocationState, copy: AllocationCopy, target: AllocationNode) -> _Transfer:
     primary = copy.group.primary
     source = (primary.place if primary is not None else None) or copy.place
-    assert source is not None, "it has a place"
+    assert source is not None, "the copy is assigned to a node"
     state.move_copy(copy, target)
     return _Transfer(source, target, copy.size_bytes)

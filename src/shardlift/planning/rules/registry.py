@@ -126,7 +126,7 @@ NODE_RULES = _select_rules(RuleStage.NODE)
 
 def check_plan(rule_input: RuleInput) -> tuple[Finding, ...]:
     """Return all findings about the whole plan, in the order of the rules."""
-    assert rule_input.node is None, "the question is about the whole cluster"
+    assert rule_input.node is None, "this check applies to the whole cluster"
     return _run_rules(PLAN_RULES, rule_input)
 
 
@@ -158,7 +158,7 @@ def list_passed_rules(rule_input: RuleInput, findings: Iterable[Finding]) -> tup
 
 def check_node(rule_input: RuleInput) -> tuple[Finding, ...]:
     """Return all findings about stopping `rule_input.node` now, or all nodes in a full-cluster restart."""
-    assert rule_input.node is not None, "the question is about one node"
+    assert rule_input.node is not None, "this check applies to one node"
     return _run_rules(NODE_RULES, rule_input)
 
 

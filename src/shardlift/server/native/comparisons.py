@@ -179,7 +179,7 @@ def _serialize_comparison(
 ) -> ComparisonDocument:
     comparison = job.comparison
     name = caller.cluster.name
-    assert comparison is not None, "each job of this kind has one"
+    assert comparison is not None, "a comparison job has a comparison"
     outcome = comparison.outcome or Outcome(queries_left_out=comparison.unread)
     operation = convert_job_to_operation(job, name)
     differences = [

@@ -114,7 +114,7 @@ async def begin_group(caller: CallerDep) -> StartedGroupDocument:
     """
     body, requests = await _parse_requests(caller)
     started = await caller.service.upgrades.start_group(requests)
-    assert started.group_id is not None, "it is a group"
+    assert started.group_id is not None, "a group upgrade has a group ID"
     document = StartedGroupDocument.model_validate(
         await _load_group_fields(caller, started.group_id) | {"findings": started.warnings}
     )

@@ -91,7 +91,7 @@ async def upgrade(caller: ClusterDep) -> StartedTaskDocument:
     request = build_upgrade_request(caller, body)
     with summarize_refusal(caller, request):
         started = await caller.service.upgrades.start(request, caller.scope, kind=UpgradeKind.TASK)
-    assert started.task is not None, "only a group has none"
+    assert started.task is not None, "only a group upgrade has no task"
     document = StartedTaskDocument.from_task(started.task, caller.clock.now())
     document.snapshot_warnings = list_snapshot_warnings(started.checks, snapshot=body.snapshot)
     return body.add_ignored_fields(document)

@@ -32,7 +32,7 @@ _log = structlog.get_logger(__name__)
 
 async def run_comparison_stage(ctx: JobContext, job: Job) -> None:
     """Run the comparison, store its result and remove the sandbox. Stops as soon as other work needs the cluster."""
-    assert job.comparison is not None, "each job of this kind has one"
+    assert job.comparison is not None, "a comparison job has a comparison"
     if job.comparison.outcome is not None:
         return await clean_up_comparison(ctx, job)
     client = SandboxClient(_get_sandbox(ctx, job), ctx.admission.clock, job.progress)
@@ -70,7 +70,7 @@ async def run_comparison_stage(ctx: JobContext, job: Job) -> None:
 async def _run_comparison(ctx: JobContext, job: Job, client: SandboxClient) -> tuple[Outcome, tuple[Example, ...]]:
     order = job.comparison
     backend = ctx.admission.backend
-    assert order is not None, "each job of this kind has one"
+    assert order is not None, "a comparison job has a comparison"
     values = ctx.private.of_job.get(job.id, SensitiveValues())
     if order.file_digest and not values.queries:
         raise ShardliftError(
@@ -78,7 +78,7 @@ async def _run_comparison(ctx: JobContext, job: Job, client: SandboxClient) -> t
         )
     target = backend.get_target_image(ctx.cluster, order.target)
     async with backend.open_engine(ctx.cluster) as engine:
-        assert engine.samples is not None, "the request has made sure"
+        assert engine.samples is not None, "validated when the comparison was requested"
         try:
             return await ComparisonRun(
                 order, target, values.queries, engine, engine.samples, client, ctx.cluster.abandoned
@@ -118,7 +118,7 @@ async def _remove_sandbox(ctx: JobContext, job: Job) -> None:
 
 
 def _get_sandbox(ctx: JobContext, job: Job) -> Sandbox:
-    assert job.comparison is not None, "each job of this kind has one"
+    assert job.comparison is not None, "a comparison job has a comparison"
     node = next((candidate for candidate in ctx.cluster.nodes if candidate.name == job.comparison.node), None)
     if node is None:
         raise NotFoundError(f"cluster {ctx.cluster.name} no longer has the node {job.comparison.node}")

@@ -89,7 +89,7 @@ async def _render_wall_display(visit: Visitor, task: Task | None) -> PageContent
         now = service.clock.now()
         return render_content("wall.html", view=view, filters=FILTERS, cluster_state=None, now=now, projects=projects)
     state = await state_loader.load_cluster_state(service, await service.load_cluster(task.cluster_id), task)
-    assert state.task is not None, "it has got one"
+    assert state.task is not None, "the state was loaded with a task"
     others = [row.cluster_state.cluster.name for row in troubled if row.cluster_state.cluster.id != task.cluster_id]
     summary = await summaries.summarize_task_or_upgrade_path(service, state, may_act=False)
     return render_content(

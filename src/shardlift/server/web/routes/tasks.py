@@ -102,7 +102,7 @@ async def _build_follow_up_links(visit: Visitor, state: ClusterState) -> list[Bu
     task = state.task
     path = state.path
     target = state.target
-    assert task is not None, "it has ended"
+    assert task is not None, "only called for a finished task"
     buttons = [Button("Download the report", f"/tasks/{task.id}/report")]
     hop = path.find_hop_number(task.id) if path is not None else None
     if (other := state.undone_by or state.undone) is not None:
@@ -145,7 +145,7 @@ async def _build_approval_context(visit: Visitor, state: ClusterState) -> dict[s
     service = visit.service
     cluster = state.cluster
     task = state.task
-    assert task is not None, "it waits"
+    assert task is not None, "only called for a task that is waiting for approval"
     node = cluster.get_node(next(node_plan.name for node_plan in task.plan.nodes if node_plan.canary))
     fetch = partial(compare_canary, service.backend, cluster, node.name)
     comparison = await service.monitor.fetch_cached(("canary", task.id), fetch, FRESH_S)

@@ -226,7 +226,7 @@ async def begin_upgrade(visit: VisitorDep, name: str) -> Response:
 
         async def start() -> Task:
             task = (await service.upgrades.start(request, visit.user.project_id)).task
-            assert task is not None, "only a group has none"
+            assert task is not None, "only a group upgrade has no task"
             return task
 
         return await start_task(visit, cluster, _build_plan_url(cluster, form), start)
