@@ -218,10 +218,10 @@ def print_results(servers: Sequence[BenchmarkServer], baseline: BenchmarkServer)
 
 async def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--sizes", type=int, nargs="+", default=[10, 1_000, 10_000], help="tasks in a home")
-    parser.add_argument("--nodes", type=int, default=3, help="nodes a task")
+    parser.add_argument("--sizes", type=int, nargs="+", default=[10, 1_000, 10_000], help="stored task counts")
+    parser.add_argument("--nodes", type=int, default=3, help="nodes per task")
     parser.add_argument("--rounds", type=int, default=20)
-    parser.add_argument("--seconds", type=float, default=1, help="of load for each server in each round")
+    parser.add_argument("--seconds", type=float, default=1, help="load duration per server and round")
     args = parser.parse_args()
     # Rate limiting stays enabled, with a limit that the load never reaches.
     os.environ |= dict.fromkeys(("SHARDLIFT_KEY_RATE_PER_S", "SHARDLIFT_KEY_RATE_BURST"), "1000000000")

@@ -72,9 +72,11 @@ def measure_check(nodes: int, *, aware: bool, runs: int) -> dict[str, Any]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--sizes", type=int, nargs="+", default=[10, 30, 100, 300, 1000], help="numbers of nodes")
+    parser.add_argument("--sizes", type=int, nargs="+", default=[10, 30, 100, 300, 1000], help="cluster sizes")
     parser.add_argument("--runs", type=int, default=3)
-    parser.add_argument("--one", choices=("aware", "unaware"), help="measure the first size here, and print JSON")
+    parser.add_argument(
+        "--one", choices=("aware", "unaware"), help="measure the first size in this process and print JSON"
+    )
     args = parser.parse_args()
     if args.one:
         print(json.dumps(measure_check(args.sizes[0], aware=args.one == "aware", runs=args.runs)))

@@ -33,7 +33,7 @@ def run_check(url: str, state_dir: str) -> dict[str, float]:
     _, status, usage = os.wait4(command.pid, 0)
     command.returncode = os.waitstatus_to_exitcode(status)
     if command.returncode != 0:
-        sys.exit(f"the check ended with exit code {command.returncode}")
+        sys.exit(f"the check exited with code {command.returncode}")
     return {
         "wall, s": time.monotonic() - start_s,
         "CPU, s": usage.ru_utime + usage.ru_stime,

@@ -80,7 +80,7 @@ def add_documents(books: BooksCluster, documents: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--documents", type=int, default=2000, help="of each index, at first")
+    parser.add_argument("--documents", type=int, default=2000, help="initial number of documents per index")
     args = parser.parse_args()
     for megabytes in (10, 100):
         measure_slow_log(megabytes)
@@ -97,7 +97,7 @@ def main() -> None:
             add_documents(books, args.documents * added_factor)
             took_s, starts_s, mib, queries = measure_comparison(Path(state_dir))
             print(
-                f"{_INDICES * args.documents * times:,} documents, {queries} queries: {took_s:.1f} s beside "
+                f"{_INDICES * args.documents * times:,} documents, {queries} queries: {took_s:.1f} s versus "
                 f"{starts_s:.1f} s for two starts ({took_s / starts_s:.2f}); {mib:.0f} MiB"
             )
 

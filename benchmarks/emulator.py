@@ -78,7 +78,7 @@ async def _upgrade_with_retries(service: Service, cluster: Cluster) -> Task:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--clusters", type=int, default=500)
-    parser.add_argument("--speed", type=float, default=60, help="seconds of the clusters in one of ours")
+    parser.add_argument("--speed", type=float, default=60, help="simulated seconds per real second")
     args = parser.parse_args()
     configure_logs()
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(50))

@@ -186,7 +186,7 @@ async def measure_upgrade(books: BooksCluster, dataset: Dataset, command: list[s
         stop.set()
         await running
         if code != 0:
-            raise RuntimeError(f"the upgrade ended with exit code {code}")
+            raise RuntimeError(f"the upgrade exited with code {code}")
         verified = await verify_probe_writes(client, urls, probe)
     tallies = probe.writes, probe.searches
     return UpgradeMeasurement(
@@ -271,7 +271,7 @@ def print_results(title: str, results: Mapping[str, Sequence[UpgradeMeasurement]
             ),
         )
     ratios = (median(map(compute_rehearsal_ratio, runs)) for runs in results.values())
-    table.add_row("rehearsals beside one start", *(f"{ratio:.1f}" if ratio else "" for ratio in ratios))
+    table.add_row("rehearsal time / start time", *(f"{ratio:.1f}" if ratio else "" for ratio in ratios))
     table.add_row("failed after retries", *(str(sum(run.failed for run in runs)) for runs in results.values()))
     table.add_row("lost writes", *(str(sum(run.lost for run in runs)) for runs in results.values()), end_section=True)
     for part in dict.fromkeys(part for runs in results.values() for part in runs[0].parts_s):
@@ -314,10 +314,10 @@ def time_rehearsals(rack: Rack, counts: Sequence[int], rounds: int) -> None:
                 done = subprocess.run(check, capture_output=True, text=True, check=False)
                 findings = [item for item in json.loads(done.stdout)["findings"] if item["rule"] == "target_starts"]
                 if any("will change" not in item["reason"] for item in findings):
-                    sys.exit(f"the copy has not started with the metadata: {findings}")
+                    sys.exit(f"the sandbox did not start with the metadata: {findings}")
                 start_s = rack.run(HOSTS[0], f"sudo sed -n 's/^seconds.//p' {_REHEARSAL_RESULT_FILE}").strip()
                 print(
-                    f"  the rehearsal took {parse_longest_rehearsal_s(done.stderr):.0f} s, the start in it {start_s} s"
+                    f"  the rehearsal took {parse_longest_rehearsal_s(done.stderr):.0f} s (node startup: {start_s} s)"
                 )
 
 
@@ -333,7 +333,7 @@ def main() -> None:
     parser.add_argument("--clusters", nargs="+", choices=("larger", "small"), default=("larger", "small"))
     parser.add_argument("--ways", nargs="+", choices=methods, default=list(methods))
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--rehearse-indices", nargs="+", type=int, metavar="COUNT", help="such as: 5 1000")
+    parser.add_argument("--rehearse-indices", nargs="+", type=int, metavar="COUNT", help="index counts, such as 5 1000")
     args = parser.parse_args()
     datasets = {
         "larger": Dataset(args.documents, 1000, {"books": 1}),

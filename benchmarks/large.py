@@ -68,7 +68,7 @@ def measure_cluster_show(state_dir: Path, nodes: int) -> float:
             cluster.requests.clear()
             before_s = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
             if code := start_command(state_dir, "cluster", "show", name).wait():
-                sys.exit(f"cluster show ended with exit code {code}")
+                sys.exit(f"cluster show exited with code {code}")
             spent.append(sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - before_s)
     print(f"cluster show, {nodes:,} nodes: {median(spent):.1f} s of CPU, {len(cluster.requests)} requests")
     return median(spent)
@@ -155,7 +155,7 @@ def measure_watch_overhead(state_dir: Path, nodes: int, seconds: float, rounds: 
         print(f"{nodes:,} nodes, {'watched' if watching else 'unwatched'}: {done:.0f} nodes, each in {each}")
     error = stdev(ratios) / len(ratios) ** 0.5
     print(
-        f"watched beside unwatched: {_compute_slowdown(sums):.2f}, "
+        f"watched versus unwatched: {_compute_slowdown(sums):.2f}, "
         f"with a standard error of {error:.2f} in {len(ratios)} rounds"
     )
 
@@ -174,7 +174,7 @@ def serve_clusters(state_dir: Path, python: str, clusters: int) -> Iterator[Call
     with run_in_background(state_dir, "serve", "--port", "0", python=python) as process:
         while (connection := find_local_server(state_dir)) is None:
             if process.poll() is not None:
-                sys.exit(f"the server ended with exit code {process.returncode}")
+                sys.exit(f"the server exited with code {process.returncode}")
             time.sleep(0.1)
         client = NativeApiClient(connection)
         server = psutil.Process(process.pid)
@@ -190,7 +190,7 @@ def serve_clusters(state_dir: Path, python: str, clusters: int) -> Iterator[Call
         def measure_command(*words: str) -> float:
             before_s = get_cpu_time_s()
             if code := start_command(state_dir, *words, python=python).wait():
-                sys.exit(f"{' '.join(words)} ended with exit code {code}")
+                sys.exit(f"{' '.join(words)} exited with code {code}")
             return get_cpu_time_s() - before_s
 
         yield measure_command
@@ -217,7 +217,7 @@ def measure_status(directory: Path, clusters: int, rounds: int) -> None:
     for label, timings, at in (("status", turns, 1), ("status CLUSTER", turns, 2), ("status, asking all", cold, 1)):
         measured_s, baseline_s = median(timing[at] for timing in timings), median(timing[0] for timing in timings)
         print(
-            f"{clusters} clusters, {label}: {measured_s:.2f} s of CPU beside {baseline_s:.2f} s: "
+            f"{clusters} clusters, {label}: {measured_s:.2f} s of CPU versus {baseline_s:.2f} s: "
             f"{measured_s / baseline_s:.2f}"
         )
 
@@ -225,8 +225,8 @@ def measure_status(directory: Path, clusters: int, rounds: int) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--nodes", type=int, default=1000)
-    parser.add_argument("--seconds", type=float, default=3, help="of each turn")
-    parser.add_argument("--rounds", type=int, default=20, help="of four turns")
+    parser.add_argument("--seconds", type=float, default=3, help="duration of each measurement")
+    parser.add_argument("--rounds", type=int, default=20, help="number of rounds, with four measurements each")
     parser.add_argument("--status", type=int, nargs="+", metavar="CLUSTERS", help="measure `status` instead")
     args = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:

@@ -97,7 +97,7 @@ def run_benchmark(home: Path, given: argparse.Namespace) -> None:
         deadline_s = time.monotonic() + _START_TIMEOUT_S
         while find_local_server(home) is None:
             if time.monotonic() > deadline_s or server.poll() is not None:
-                raise RuntimeError("the server does not listen")
+                raise RuntimeError("the server is not listening")
             time.sleep(0.1)
         task = run_json_command(home, "upgrade", "books", "--to", "opensearch:3.4.0")["task_id"]
         cookies = [sign_in(home) for _ in range(given.pages)]

@@ -87,8 +87,8 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--clusters", type=int, default=2000)
     parser.add_argument("--workers", type=int, nargs="+", default=[1, 2, 4])
-    parser.add_argument("--seconds", type=float, default=120, help="length of each run, if it does not end before")
-    parser.add_argument("--speed", type=float, default=1, help="seconds of the clusters in one of ours")
+    parser.add_argument("--seconds", type=float, default=120, help="maximum duration of each run")
+    parser.add_argument("--speed", type=float, default=1, help="simulated seconds per real second")
     args = parser.parse_args()
     directory = Path(tempfile.mkdtemp(prefix="shardlift-bench-"))
     state_dir = directory / "home"
@@ -98,7 +98,7 @@ def main() -> int:
             start_s = time.monotonic()
             asyncio.run(prepare_database(state_dir, prepared, args.clusters, args.speed))
             print(f"{args.clusters} upgrades submitted in {time.monotonic() - start_s:.0f} s", flush=True)
-            print("| workers | upgrades | per second | processor time of each | transactions of each |")
+            print("| workers | upgrades | per second | CPU time per upgrade | transactions per upgrade |")
             print("|---|---|---|---|---|")
             for workers in args.workers:
                 print(measure_workers(state_dir, server, prepared, workers, args), flush=True)

@@ -37,7 +37,7 @@ def list_tracked_files(root: Path) -> list[Path]:
     listing = subprocess.run([git, "ls-files", "-z"], cwd=root, capture_output=True, check=False) if git else None
     if listing and listing.returncode == 0:
         return [root / name for name in listing.stdout.decode().split("\0") if name]
-    print("no usable git checkout here: looking at all files but hidden ones")
+    print("not a usable git checkout: checking all files except hidden ones")
     return [p for p in root.rglob("*") if not any(part.startswith(".") for part in p.relative_to(root).parts)]
 
 
@@ -61,7 +61,7 @@ def main() -> int:
     messages = find_problems(root, files)
     for line in messages:
         print(line)
-    print(f"{len(files)} files looked at, {len(messages)} objections")
+    print(f"{len(files)} files checked, {len(messages)} problems found")
     return 1 if messages else 0
 
 

@@ -69,7 +69,7 @@ class ReleaseRunner:
     def run_python(self, *args: str, code: int = 0) -> bytes:
         result = subprocess.run([self._python, *args], env=self._environment, check=False, stdout=subprocess.PIPE)
         if result.returncode != code:
-            raise SystemExit(f"{args} ended with {result.returncode}: {result.stdout.decode()}")
+            raise SystemExit(f"{args} exited with code {result.returncode}: {result.stdout.decode()}")
         return result.stdout
 
     def run_command(self, line: str, code: int = 0) -> Any:
@@ -90,7 +90,7 @@ class ReleaseRunner:
             try:
                 while not condition():
                     if time.monotonic() > deadline_s or process.poll() is not None:
-                        raise SystemExit(f"`{line}` has not come to the moment of its end")
+                        raise SystemExit(f"`{line}` did not reach the point at which it is killed")
                     time.sleep(0.01)
             finally:
                 process.kill()

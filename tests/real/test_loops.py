@@ -69,7 +69,7 @@ async def test_waiting_for_advisory_lock_does_not_block_vacuum() -> None:
 
     async def wait_for_lock(database: Database) -> None:
         async with database.hold_named_lock("site"):
-            raise AssertionError("the other process still has its turn")
+            raise AssertionError("the other process still holds the lock")
 
     with run_postgres_server() as server:
         url = server.create_database()

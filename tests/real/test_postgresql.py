@@ -79,4 +79,4 @@ async def _wait_until_listening(database: Database) -> int:
         await asyncio.sleep(0.01)
         if (mark := database.get_change_counter()) == database.get_change_counter():
             return mark
-    raise AssertionError("it does not listen")
+    raise AssertionError("the listener is not connected")

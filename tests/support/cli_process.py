@@ -79,8 +79,8 @@ class ShardliftProcess:
         """Wait until the given text appears on the process's stderr."""
         deadline_s = time.monotonic() + _TIMEOUT_S
         while text not in (stderr := self.errors.read_text() if self.errors.exists() else ""):
-            assert self.poll() is None, f"it ended without {text!r}:\n{stderr}"
-            assert time.monotonic() < deadline_s, f"no message has {text!r}:\n{stderr}"
+            assert self.poll() is None, f"the command exited without {text!r}:\n{stderr}"
+            assert time.monotonic() < deadline_s, f"no message contains {text!r}:\n{stderr}"
             time.sleep(0.02)
 
     def kill(self) -> None:

@@ -109,7 +109,7 @@ class StepCountingMatcher:
             if (next(self._match_sequence(value[1].data, at), None) is not None) == (kind.name == "ASSERT"):
                 yield at
         else:
-            assert kind.name in {*_ONE_CHARACTER, "AT", "ASSERT", "ASSERT_NOT"}, f"teach this matcher {kind}"
+            assert kind.name in {*_ONE_CHARACTER, "AT", "ASSERT", "ASSERT_NOT"}, f"this matcher does not support {kind}"
             if match := self._get_node_pattern(kind, value).match(self._text, at):
                 yield match.end()
 

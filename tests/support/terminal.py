@@ -60,7 +60,7 @@ class TerminalSession:
     def read(self) -> bool:
         """Wait for more output. Return False once the command has closed the terminal."""
         assert select.select([self._master_fd], [], [], _READ_TIMEOUT_S)[0], (
-            f"the command is silent after:\n{self.screen}"
+            f"the command printed nothing after:\n{self.screen}"
         )
         data = b""
         with suppress(OSError):
@@ -71,7 +71,7 @@ class TerminalSession:
     def wait_for_screen(self, pattern: str) -> str:
         """Wait until a screen matches the pattern, and return the first one that does."""
         while not (matches := [frame.plain for frame in self.frames if re.search(pattern, frame.plain, re.DOTALL)]):
-            assert self.read(), f"the command has ended without {pattern!r}:\n{self.screen}"
+            assert self.read(), f"the command exited without {pattern!r}:\n{self.screen}"
         return matches[0]
 
     def send_keys(self, keys: str) -> None:

@@ -57,7 +57,7 @@ async def wait_for_console_output(host: FakeLocalHost, text: str) -> tuple[str, 
         if any(text in line for line in lines):
             return lines
         await asyncio.sleep(pause_s)
-    raise AssertionError(f"{text!r} never came: {lines}")
+    raise AssertionError(f"{text!r} never appeared: {lines}")
 
 
 def spawn(*args: str) -> subprocess.Popen[bytes]:

@@ -39,7 +39,7 @@ async def run_until_idle(lab: SimulationLab) -> None:
             return
         await lab.run_tasks()
         await lab.clock.sleep(6)
-    raise AssertionError("the work does not end")
+    raise AssertionError("the task did not terminate")
 
 
 async def test_nodes_leave_and_rejoin_load_balancer_one_at_a_time(lab: SimulationLab, wording) -> None:

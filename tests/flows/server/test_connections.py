@@ -143,7 +143,7 @@ def test_trickling_bytes_does_not_extend_request_timeout(pages: StubApp) -> None
                 continue
             except ConnectionError:
                 return
-        pytest.fail("the server still waits after a thousand bytes")
+        pytest.fail("the server is still waiting after a thousand bytes")
 
 
 @pytest.mark.parametrize("sent", [b"", b"\x16\x03\x01"], ids=["nothing", "half a record"])

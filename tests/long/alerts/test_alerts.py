@@ -70,7 +70,7 @@ class FakePrometheus:
 
     def _record_sample(self, name: str, labels: dict[str, str], value: float) -> None:
         series = f"{name}{{{','.join(f'{label}={json.dumps(text)}' for label, text in sorted(labels.items()))}}}"
-        assert self._scrapes not in self._series[series], f"{series} is there twice"
+        assert self._scrapes not in self._series[series], f"{series} is duplicated"
         self._series[series][self._scrapes] = value
 
     def assert_fires(self, *alerts: str) -> None:

@@ -72,7 +72,7 @@ class LocalNodeHarness:
                 if await self.driver.find_process(self.node) is None:
                     raise AssertionError("\n".join(await self.driver.read_log_tail(self.node)))
                 await asyncio.sleep(0.2)
-        raise AssertionError(f"no answer within {_BOOT_TIMEOUT_S} s")
+        raise AssertionError(f"no response within {_BOOT_TIMEOUT_S} s")
 
     async def wait_for_exit(self) -> None:
         seen = await self.driver.find_process(self.node)

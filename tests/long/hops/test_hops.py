@@ -226,7 +226,7 @@ async def rebuild_index(real: LoadedCluster, alias: str, old: str, new: str) -> 
         copied += added
         if not added:
             break
-    assert added == 0, f"{old} still gets documents"
+    assert added == 0, f"{old} is still receiving documents"
     log_progress(f"{alias}: {copied} documents from {old} to {new}")
     await real.request_engine("DELETE", f"/{old}")
 

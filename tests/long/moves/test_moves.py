@@ -275,10 +275,10 @@ async def test_temporary_master_preserves_quorum_during_zone_migration() -> None
         assert all(2 * len(sample.voters & sample.members) > len(sample.voters) for sample in seen)
         for name in moved:
             while_down = [sample for sample in seen if name not in sample.members]
-            assert while_down, f"{name} was away"
+            assert while_down, f"{name} was down"
             assert all(extra in sample.members for sample in while_down)
             assert any(len(sample.voters & sample.members) == 3 for sample in while_down), (
-                f"three vote while {name} is away"
+                f"three nodes must vote while {name} is down"
             )
         assert seen[-1].members == masters
         end = await fetch_voting_sample(real, masters)

@@ -115,7 +115,7 @@ class ReplayTransport(Transport):
         exchange = next((candidate for candidate in self._remaining if candidate.request == request), None)
         if exchange is None:
             pytest.fail(
-                f"{self._facts.reference} has never answered this request of the {self._account}: "
+                f"{self._facts.reference} has no recorded response to this request from the {self._account}: "
                 f"{request}; {RECORD_HINT}"
             )
         if call is not calls.IDENTITY:  # the number of identity requests depends on timing
@@ -146,7 +146,9 @@ def load_recorded_response(reference: str, scene: str, call: Call) -> Any:
     responses = [
         exchange.answer for exchange in load_exchanges(reference, scene) if exchange.request == format_request(call)
     ]
-    assert responses, f"{reference} has never answered {format_request(call)} in the scene {scene}; {RECORD_HINT}"
+    assert responses, (
+        f"{reference} has no recorded response to {format_request(call)} in the scene {scene}; {RECORD_HINT}"
+    )
     return responses[0]
 
 

@@ -169,7 +169,7 @@ class _LiveContext(SceneContext):
     async def wait_until(self, path: str, good: Callable[[Any], object]) -> None:
         deadline_s = asyncio.get_running_loop().time() + _TIMEOUT_S
         while not ((response := await self._client.get(path)).is_success and good(response.json())):
-            assert asyncio.get_running_loop().time() < deadline_s, f"GET {path} still answers {response.text[:2000]}"
+            assert asyncio.get_running_loop().time() < deadline_s, f"GET {path} still returns {response.text[:2000]}"
             await asyncio.sleep(0.2)
 
     async def send_in_background(self, request: str, body: object = None) -> None:

@@ -59,4 +59,4 @@ def read_log_until(process: subprocess.Popen[str], word: str) -> list[str]:
         lines.append(line)
         if word in line:
             return lines
-    raise AssertionError(f"the server ended without {word!r}: {lines}")
+    raise AssertionError(f"the server exited without {word!r}: {lines}")

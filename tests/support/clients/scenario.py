@@ -306,4 +306,4 @@ def open_client_scenario(site: ClusterUnderTest, programs: Mapping[str, list[str
         instance = ClientScenario(site, [PythonSdk(site.environment), OtcSdk(site.environment), *others])
         yield instance
     assert instance.states == {"200", "303"}, "polling never observed a stopped node"
-    print(f"answers compared: {dict(instance.compared)}")
+    print(f"responses compared: {dict(instance.compared)}")

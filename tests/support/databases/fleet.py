@@ -224,7 +224,7 @@ class Fleet:
             if busy:
                 return alive[busy.most_common(1)[0][0]]
             time.sleep(0.3)
-        raise AssertionError("no worker works")
+        raise AssertionError("no worker is active")
 
     def load_active_clusters(self, worker: Worker) -> frozenset[str]:
         """Return the IDs of the clusters in which the worker is upgrading a node."""
@@ -411,6 +411,6 @@ def assert_fleet_recovered(fleet: Fleet, ended: list[Task], hits: Sequence[Worke
     assert find_repeated_steps(entries) == []
     for hit in hits:
         took_s = compute_takeover_times(entries, hit)
-        assert took_s, f"nobody took a cluster over: {hit}"
+        assert took_s, f"no worker took over a cluster: {hit}"
         print(f"{hit.what}: {len(took_s)} clusters taken over after {took_s[0]:.1f} to {took_s[-1]:.1f} s")
     print(f"clusters of each process: {sorted(count_clusters_per_worker(entries).values())}")

@@ -145,7 +145,7 @@ class LocalEngineCluster:
         async with asyncio.timeout(_BOOT_TIMEOUT_S):
             while not await self._has_joined(node):
                 if await self.driver.find_process(node) is None:
-                    raise AssertionError(f"{node.name} ended before it joined")
+                    raise AssertionError(f"{node.name} exited before it joined")
                 await asyncio.sleep(pause_s)
                 pause_s = min(pause_s * 1.3, 1)
 

@@ -61,7 +61,7 @@ def _get_cgroup_root() -> Path:
         _, where, kind, *_ = line.split()
         if kind == "cgroup2":
             return Path(where)
-    raise RuntimeError("this machine has no cgroup v2 mounted; mount it: mount -t cgroup2 cgroup2 FOLDER")
+    raise RuntimeError("this machine has no cgroup v2 mounted; mount it: mount -t cgroup2 cgroup2 DIRECTORY")
 
 
 def _list_cgroup_pids(group: Path) -> list[int]:
@@ -144,7 +144,7 @@ class Rack:
         if not 1 <= count <= HOSTS_MAX:
             raise ValueError(f"a rack has 1 to {HOSTS_MAX} hosts, not {count}")
         if (self.home / "share").is_symlink():
-            raise RuntimeError(f"{self.home} has hosts already, perhaps of a crash; remove them: {_COMMAND} down")
+            raise RuntimeError(f"{self.home} already has hosts, possibly left by a crash; remove them: {_COMMAND} down")
         with ThreadPoolExecutor() as threads:
             futures = [
                 threads.submit(make)
@@ -252,7 +252,7 @@ class Rack:
         while self.run_ssh(name, "true", stderr=subprocess.DEVNULL).returncode != 0:
             if time.monotonic() > deadline_s:
                 log = self.home / name / "console.log"
-                raise RuntimeError(f"{name} did not answer within {_BOOT_TIMEOUT_S} s; read {log}")
+                raise RuntimeError(f"{name} did not respond within {_BOOT_TIMEOUT_S} s; read {log}")
             time.sleep(0.1)
 
     def run_ssh(
@@ -269,7 +269,7 @@ class Rack:
         result = self.run_ssh(name, script, capture_output=True, input=stdin)
         output = result.stdout.decode()
         assert result.returncode == 0, (
-            f"{name}: {script!r} ended with {result.returncode}: {output}{result.stderr.decode()}"
+            f"{name}: {script!r} exited with code {result.returncode}: {output}{result.stderr.decode()}"
         )
         return output
 
@@ -412,7 +412,7 @@ def _purge_cache(rack: Rack) -> None:
     rack.remove_hosts()
     others = [path.name for path in _get_cgroup_root().glob("hosts-*")]
     if others:
-        raise RuntimeError(f"other racks use the shared files, so they stay: {', '.join(others)}")
+        raise RuntimeError(f"cannot remove the shared files while other racks use them: {', '.join(others)}")
     shutil.rmtree(get_cache_dir())
 
 

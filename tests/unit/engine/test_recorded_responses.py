@@ -146,7 +146,7 @@ async def test_recordings_cover_all_calls_and_parsers_with_generated_roles(engin
     uncovered = (calls | engine_introspection.find_parsers().keys()) - covered.names - other_engine
     listed = set(CLASSES if engine is ES else ISM_CLASSES)
     assert uncovered <= listed, (
-        f"let a scene in tests/support/answers use them, and {RECORD_HINT}; or name their class in CLASSES"
+        f"use them in a scene in tests/support/answers, and {RECORD_HINT}; or name their class in CLASSES"
     )
     assert (listed | other_engine) & covered.names == set(), "these now have recorded responses"
     beyond = set().union(*UNGRANTED_CALLS.values())
@@ -197,10 +197,10 @@ def test_recordings_contain_no_local_paths() -> None:
     }
     for file in DATA.glob("*/*"):
         paths = set(re.findall(r"/(?:tmp|home|root|work|var|opt|usr|Users)/[\w./-]*", file.read_text()))
-        assert paths == set(), f"{file.name} should say {PLACEHOLDER_DIR}"
+        assert paths == set(), f"{file.name} should contain {PLACEHOLDER_DIR}"
 
 
 async def test_unrecorded_request_fails_with_recording_instructions() -> None:
     async with open_replay_context(list_recorded_releases()[0], "settings", []) as stage:
-        with pytest.raises(pytest.fail.Exception, match=r"never answered .*other.*tools/record_answers\.py"):
+        with pytest.raises(pytest.fail.Exception, match=r"no recorded response .*other.*tools/record_answers\.py"):
             await stage.upgrader.put_setting("transient", "other", "1")

@@ -243,7 +243,7 @@ async def test_resumed_node_votes_again() -> None:
     first, second, third = (world.nodes[name] for name in list_node_names(world))
     world.hang_node(second.name)
     world.stop(third)
-    assert await SimEngine(world).fetch_elected_master() is None, f"{first.name} alone is no majority"
+    assert await SimEngine(world).fetch_elected_master() is None, f"{first.name} alone is not a majority"
     await world.clock.sleep(5)
     world.unhang_node(second.name)
     await world.clock.sleep(2)
