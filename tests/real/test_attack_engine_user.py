@@ -33,12 +33,12 @@ _STEP_TIMEOUT_S = 60
 
 Step = Callable[[FakeLocalHost], Awaitable[object]]
 STEPS: dict[str, Step] = {
-    "open the home": lambda host: asyncio.to_thread(prepare_state_dir, host.home),
+    "open the state directory": lambda host: asyncio.to_thread(prepare_state_dir, host.home),
     "create": lambda host: host.create_node(),
     "process": lambda host: host.driver.find_process(host.node),
     "start": lambda host: host.driver.start(host.node),
     "log_tail": lambda host: host.driver.read_log_tail(host.node),
-    "snapshot_folder": lambda host: host.driver.ensure_snapshot_dir(host.node),
+    "snapshot_dir": lambda host: host.driver.ensure_snapshot_dir(host.node),
     "backup": lambda host: host.driver.back_up_config(host.node, key=KEY),
     "stop": lambda host: host.driver.stop(host.node, timeout_s=10),
     "switch": lambda host: host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True),
@@ -150,7 +150,7 @@ async def test_write_does_not_follow_symlinked_directory() -> None:
     """A symlink can replace a directory after the backup, and root must not write through it."""
     async with open_target_host() as (host, out, uid):
         await host.driver.back_up_config(host.node, key=KEY)
-        plant_trap(host.root, "config/certs", "link to a folder", out, uid)
+        plant_trap(host.root, "config/certs", "link to a directory", out, uid)
         before = out.capture_state()
         with pytest.raises(DriverError, match=r"cannot replace .*certs/file"):
             await host.driver.get_agent(host.node).write_config_file(

@@ -60,7 +60,7 @@ SCRIPTS = {
         0 audit verify
         0 cluster delete NAME --yes
     """,
-    "the way back": f"""
+    "rollback": f"""
         0 cluster create NAME --image opensearch:2.19.4 --nodes 2 {SIMULATED}
         0 upgrade NAME --to 3.4 --downtime --watch
         0 status NAME

@@ -82,12 +82,12 @@ def skip_reindex_wait() -> Any:
 
 
 PATH_MUTATIONS: Mapping[str, MutationFactory] = {
-    "hop is counted later": split_hop_transaction,
+    "hop is not recorded atomically": split_hop_transaction,
     "abort is missed": skip_abort_check,
-    "aborted hop counts": ignore_hop_result,
-    "options are forgotten": drop_upgrade_option,
+    "hop result is ignored": ignore_hop_result,
+    "upgrade option is dropped": drop_upgrade_option,
     "task does not prepare": lambda: patch.object(executor, "prepare_task", do_nothing),
-    "copy is not awaited": skip_reindex_wait,
-    "write block stays": lambda: patch.object(jobs, "cancel_rebuilds", do_nothing),
-    "no write waits": lambda: patch.object(sqlite, "STALL_TIMEOUT_S", 0.0),
+    "no wait for reindexing": skip_reindex_wait,
+    "write block is leaked": lambda: patch.object(jobs, "cancel_rebuilds", do_nothing),
+    "no wait for a stalled database": lambda: patch.object(sqlite, "STALL_TIMEOUT_S", 0.0),
 }

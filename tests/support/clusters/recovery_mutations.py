@@ -55,9 +55,9 @@ def remove_canary_exclusion_early() -> Iterator[None]:
 
 
 RECOVERY_MUTATIONS: Mapping[str, MutationFactory] = {
-    "returns after writes": roll_back_despite_writes,
+    "rollback despite writes": roll_back_despite_writes,
     "failed node stays down": lambda: patch.object(revert, "_reinstall_old_version", do_nothing),
-    "only the first returns": roll_back_first_node_only,
-    "kept settings are forgotten": lambda: patch.object(UndoLog, "mark_changes_unreverted", do_nothing),
+    "only the first node is rolled back": roll_back_first_node_only,
+    "restored settings are not reverted": lambda: patch.object(UndoLog, "mark_changes_unreverted", do_nothing),
     "exclusion ends with the upgrade": remove_canary_exclusion_early,
 }

@@ -40,8 +40,8 @@ A trap at one path can abort a step before it reaches the next, so paths can sha
 """
 _LOCKS = {
     "data/node.lock": (*_LOCK_LINK_KINDS, "FIFO"),
-    "data/nodes": ("link to a folder", "FIFO"),
-    "data/nodes/0": ("link to a folder", "FIFO"),
+    "data/nodes": ("link to a directory", "FIFO"),
+    "data/nodes/0": ("link to a directory", "FIFO"),
     "data/nodes/0/node.lock": (*_LOCK_LINK_KINDS, "FIFO"),
 }
 """The paths that show whether a node is running, and their traps.
@@ -116,14 +116,14 @@ def _create_nested_dirs(place: Path, _: ProtectedResources) -> None:
 TRAP_FACTORIES: dict[str, Callable[[Path, ProtectedResources], None]] = {
     "link to a secret": lambda path, out: path.symlink_to(out.secret),
     "link to a lock": lambda path, out: path.symlink_to(out.lock),
-    "link to a folder": lambda path, out: path.symlink_to(out.directory / "precious"),
+    "link to a directory": lambda path, out: path.symlink_to(out.directory / "precious"),
     "link to itself": lambda path, _: path.symlink_to(path.name),
     "link to nothing": lambda path, out: path.symlink_to(out.directory / "made"),
     "hard link to a secret": lambda path, out: path.hardlink_to(out.secret),
     "hard link to a lock": lambda path, out: path.hardlink_to(out.lock),
     "FIFO": lambda path, _: os.mkfifo(path),
     "socket": _create_socket,
-    "folder": _create_nested_dirs,
+    "directory": _create_nested_dirs,
 }
 
 

@@ -148,7 +148,7 @@ REFUSED = {
         "enable",
         ALLOCATION_ENABLE,
     ),
-    "a large replica beside another one": (
+    "a large replica and a second replica": (
         make_input(
             nodes=FULL,
             shards=tuple(replace(copy, size_bytes=70) for copy in EVERYWHERE),
@@ -165,7 +165,7 @@ REFUSED = {
         "disk_threshold",
         "free up disk space on",
     ),
-    "a restart beside a newer replica": (
+    "a restart with a newer replica": (
         make_restart_input("2.19.4", "3.4.0", "2.19.4"),
         "node_version",
         "finish the upgrade",
@@ -192,7 +192,7 @@ ACCEPTED = {
     "a size that OpenSearch does not know": make_input(
         nodes=FULL, shards=tuple(replace(copy, size_bytes=70) for copy in EVERYWHERE[:2])
     ),
-    "an upgrade beside a newer replica": make_input(
+    "an upgrade with a newer replica": make_input(
         nodes=(make_observed_node(A), make_observed_node(B, "3.4.0"), make_observed_node(C))
     ),
     "a restart with a second newer node": make_restart_input("2.19.4", "3.4.0", "3.4.0"),
