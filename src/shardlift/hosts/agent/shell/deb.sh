@@ -104,7 +104,8 @@ deb_download() { # into `work`
     others=$(apt-get -s -y --allow-change-held-packages --allow-downgrades install "$package=$version" 2>/dev/null |
         awk -v own="$package" '/^(Inst|Remv) / && $2 != own { print $2 ($1 == "Remv" ? "-" : "") }' | sort -u | xargs)
     test -z "$others" || # to apt-get install, a final - means to remove
-        fail "$package $version would also install, or with - remove: $others" "run: apt-get install $others"
+        fail "$package $version requires changes to other packages (a trailing - means removal): $others" \
+            "run: apt-get install $others"
     size=$(apt-cache show "$package=$version" | sed -n 's/^Size: //p' | head -n 1)
     room "$PACKAGES" "$size" "the package"
     output=$(cd "$work" && apt-get download "$package=$version" 2>&1 </dev/null)
