@@ -14,7 +14,7 @@ python -m tests.support.real_hosts.rack VERB
 
 This module needs root, Debian 12, Linux 5.14, a cgroup v2 mounted anywhere, and a C compiler.
 
-A rack is a folder with its hosts, and one control group. The variable HOSTS_DIR names the folder. One idle process
+A rack consists of a directory for its hosts and one control group. HOSTS_DIR specifies the directory. One idle process
 holds the namespaces with our mounts and network. The kernel removes them when the last of our processes ends. So any
 number of racks can run at once, all with the same addresses.
 
@@ -387,8 +387,10 @@ def run_temporary_rack(count: int, system: Path | None = None) -> Iterator[Rack]
     """Boot temporary hosts and join their network. They are removed even if this process is killed."""
     rack = Rack(Path(tempfile.mkdtemp(prefix="shardlift-hosts-")))
     # The guard removes the rack when its stdin closes. The kernel closes it even if this process is killed.
+    # `down` preserves the backups and any files that tests have added, so the guard then deletes the private directory.
+    script = 'cat >/dev/null; "$@" && rm -rf -- "$HOSTS_DIR"'
     guard = subprocess.Popen(
-        ["sh", "-c", 'cat >/dev/null; exec "$@"', "guard", sys.executable, "-m", __name__, "down"],
+        ["sh", "-c", script, "guard", sys.executable, "-m", __name__, "down"],
         env={**os.environ, "HOSTS_DIR": str(rack.home)}, cwd=PROJECT, stdin=subprocess.PIPE, start_new_session=True,
     )  # fmt: skip
     assert guard.stdin is not None
