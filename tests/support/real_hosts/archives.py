@@ -10,6 +10,7 @@ import json
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from functools import partial
@@ -181,7 +182,17 @@ def _create_on_new_hosts(rack: Rack, directory: Path, script: str) -> BooksClust
         rack.reset_disk(name)
         rack.boot(name)
     provision_cluster(cluster, partial(install_with_script, script))
+    _wait_for_pending_tasks(cluster)
     return cluster
+
+
+def _wait_for_pending_tasks(cluster: BooksCluster, timeout_s: float = 300) -> None:
+    """Wait until the master's task queue is empty. A new cluster can be green with a backlog that blocks upgrades."""
+    deadline_s = time.monotonic() + timeout_s
+    while tasks := cluster.request("GET", "/_cluster/pending_tasks").raise_for_status().json()["tasks"]:
+        assert time.monotonic() < deadline_s, tasks
+        print(f"waiting for {len(tasks)} pending tasks, such as {tasks[0]['source']}")
+        time.sleep(2)
 
 
 def install_with_script(
