@@ -34,6 +34,7 @@ pytest.register_assert_rewrite(
     "tests.support.compose.fake_upgrades",
     "tests.support.compose.refusals",
     "tests.support.diagnosis",
+    "tests.support.engine.application",
     "tests.support.engine.snapshot_steps",
     "tests.support.fake_hosts.scripted_host",
     "tests.support.real_hosts.recovery_contract",

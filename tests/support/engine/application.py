@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
+from uuid import uuid4
 
 import httpx
 
@@ -190,15 +191,32 @@ class SampleApplication:
         before = self.count_documents(name)
         newest = self.request_as_user(f"POST {name}/_rollover")["new_index"] if rollover else None
         document = {"@timestamp": "2026-01-05T12:00:00Z", "code": "Two Words"}
-        written = self.request_as_user(f"POST {name}/_doc?refresh=true", document)
-        assert newest in {None, written["_index"]}
-        query = {"bool": {"filter": [{"ids": {"values": [written["_id"]]}}, {"term": {"code": "Two Words"}}]}}
+        document_id = self._create_document(name, document)
+        query = {"bool": {"filter": [{"ids": {"values": [document_id]}}, {"term": {"code": "Two Words"}}]}}
         (hit,) = self.request_as_user(f"POST {name}/_search", {"query": query})["hits"]["hits"]
+        assert newest in {None, hit["_index"]}
         assert hit["_source"] == document | ({"seen": True} if name == EVENTS else {})
         assert self.count_documents(name) == before + 1
 
+    def _create_document(self, name: str, document: object) -> str:
+        """Create a document, make it searchable, and return its ID.
+
+        If a node stops before it responds, `send` may repeat the request on another node. With an ID that the engine
+        generates, that would store the document twice.
+        """
+        document_id = uuid4().hex
+        response = self.send("PUT", f"/{name}/_doc/{document_id}?op_type=create&refresh=true", document, USER)
+        if response.status_code == httpx.codes.CONFLICT:
+            print(f"{name}: the first attempt had already stored {document_id}")
+            self.request_as_user(f"POST {name}/_refresh")
+        else:
+            assert response.is_success, response.text
+        return document_id
+
     def count_documents(self, name: str) -> int:
-        return int(self.request_as_user(f"GET {name}/_count")["count"])
+        response = self.request_as_user(f"GET {name}/_count")
+        assert response["_shards"]["successful"] == response["_shards"]["total"], response
+        return int(response["count"])
 
 
 _KEYWORD = {"type": "keyword"}
