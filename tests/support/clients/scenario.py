@@ -154,6 +154,7 @@ class ClientScenario:
     def upgrade_with_retries(self) -> None:
         task, before = self._start_upgrade(self.clients[0])
         *others, last = task["totalNodes"].split(",")
+        self._wait_for_host_preparation()
         with self.site.inject_upgrade_failure(last, len(self.clients)):
             for runs, client in enumerate(self.clients, 1):
                 task = self.watch_task("UPGRADING", before, failed=True)
@@ -180,6 +181,17 @@ class ClientScenario:
         task = self.call_api(client, "UpgradeDetail")["detailList"][0]
         assert (task["status"], task["agencyName"], task["imageInfo"]["id"]) == ("RUNNING", AGENCY, image["id"])
         return task, before
+
+    def _wait_for_host_preparation(self) -> None:
+        """Wait until the upgrade starts its first sub-step.
+
+        On slow hosts, the request returns before they are prepared. The preparation would detect an injected fault, and
+        fail the task before it upgrades any node.
+        """
+        for _ in self._poll_until_timeout():
+            task = self.call_api(self.clients[0], "UpgradeDetail")["detailList"][0]
+            if task["currentNodeDetail"][0]["status"] != "WAITING":
+                return
 
     def _pick_node(self, index: int) -> tuple[dict[str, Any], Mapping[str, ActualNodeState]]:
         """Wait until the cluster is stable, then return one instance and the state of all nodes."""
