@@ -56,7 +56,7 @@ class ComposeSweep(FailureSweep):
 
     def assert_restored(self) -> None:
         project = self.project
-        project.wait_for(lambda: project.is_idle() and not (project.home / "compose").exists())  # cleanup is retried
+        project.wait_for(lambda: not project.has_pending_cleanup() and project.is_idle())
         assert self.list_versions() == [FAKE_OLD] * self.node_count
         assert project.request("HEAD", "/books").is_success
         assert not any(project.request("GET", "/_cluster/settings").json().values())

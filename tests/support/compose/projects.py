@@ -161,8 +161,15 @@ class SampleProject:
 
     def is_idle(self) -> bool:
         """Return whether no process holds the cluster's lease. A task holds it until its cleanup has ended."""
+        return self._query_number("SELECT max(lease_until) FROM cluster") < time.time()
+
+    def has_pending_cleanup(self) -> bool:
+        """Return whether the undo log has an open entry. The cluster is idle between attempts at a failed cleanup."""
+        return self._query_number("SELECT count(*) FROM setting_change WHERE NOT restored") > 0
+
+    def _query_number(self, query: str) -> float:
         with closing(sqlite3.connect(self.home / "shardlift.db", timeout=60)) as database:
-            return float(database.execute("SELECT max(lease_until) FROM cluster").fetchone()[0]) < time.time()
+            return float(database.execute(query).fetchone()[0])
 
     def find_url(self, service: str = "") -> str:
         (network,) = self.inspect(service or self.nodes[0])["NetworkSettings"]["Networks"].values()
@@ -220,7 +227,8 @@ class SampleProject:
         """Assert that Shardlift left no container, volume, image tag or file behind."""
         assert "hardlift" not in self.read().replace("x-shardlift-image", "")
         for listing in (("ps", "--all", "--no-trunc"), ("volume", "ls"), ("images",)):
-            assert "shardlift" not in self.docker.run(*listing).replace(str(self.directory), "")
+            output = self.docker.run(*listing).replace(str(self.directory), "")
+            assert "shardlift" not in output, output
         for service in self.nodes:
             names = self.run_compose("exec", "-T", service, "ls", "-A", "data").split()
             assert [name for name in names if name.startswith(("shardlift", ".old"))] == []
