@@ -16,7 +16,7 @@ from tests.support.tool_loader import load_tool
 
 NAME = "orders-of-the-western-warehouses"  # the maximum name length
 SIMULATED = "--driver sim --data 1MiB --indices 2 --speed 5000"
-# Each line has the expected exit code and a command. NAME, URL, LARGE, AK and FOLDER are placeholders.
+# Each line has the expected exit code and a command. NAME, URL, LARGE, AK and TMPDIR are placeholders.
 SCRIPTS = {
     "tasks": f"""
         0 cluster create NAME --image opensearch:2.19.4 --zones west-1a,west-1b,west-1c {SIMULATED}
@@ -50,7 +50,7 @@ SCRIPTS = {
         0 cluster show NAME
         0 fault clear NAME --all
         0 task retry NAME --watch
-        0 task report NAME FOLDER/report.html
+        0 task report NAME TMPDIR/report.html
         0 restart NAME --canary
         3 task reject NAME
         0 task approve NAME
@@ -115,9 +115,9 @@ SCRIPTS = {
         0 agency delete NAME
         0 image list
         4 image pull opensearch:9.9.9
-        2 image add FOLDER/opensearch-3.8.0-linux-x64.tar.gz
-        0 backup FOLDER/home.backup
-        2 restore FOLDER/home.backup
+        2 image add TMPDIR/opensearch-3.8.0-linux-x64.tar.gz
+        0 backup TMPDIR/home.backup
+        2 restore TMPDIR/home.backup
         2 home copy --to postgresql
         2 open
         2 worker
@@ -158,7 +158,7 @@ def test_output_width_scenarios_cover_every_command(monkeypatch):
 def test_output_fits_80_columns_without_internal_terms(*, script, shardlift, start, large, tmp_path, monkeypatch):  # noqa: F811
     monkeypatch.setenv("FORCE_COLOR", "1")  # makes Rich treat the output as a terminal
     monkeypatch.setenv("COLUMNS", "80")
-    values = {"NAME": NAME, "FOLDER": str(tmp_path), "URL": start().url, "AK": "", "LARGE": large}
+    values = {"NAME": NAME, "TMPDIR": str(tmp_path), "URL": start().url, "AK": "", "LARGE": large}
     failures = {}
     for line in SCRIPTS[script].strip().splitlines():
         expected, *args = shlex.split(re.sub("|".join(values), lambda match: values[match[0]], line))

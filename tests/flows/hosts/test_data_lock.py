@@ -44,17 +44,17 @@ async def test_symlink_in_lock_path_is_rejected_with_remedy(host: FakeLocalHost,
 
 
 @pytest.mark.parametrize(
-    "kind", ["FIFO", "folder", "second name", pytest.param("other user", marks=pytest.mark.needs("root"))]
+    "kind", ["FIFO", "directory", "hard link", pytest.param("other user", marks=pytest.mark.needs("root"))]
 )
 async def test_lock_must_be_regular_file_owned_by_engine_user(host: FakeLocalHost, kind: str, wording) -> None:
     lock = host.root / "data" / "node.lock"
     if kind == "FIFO":
         os.mkfifo(lock)
-    elif kind == "folder":
+    elif kind == "directory":
         lock.mkdir()
     else:
         lock.touch()
-    if kind == "second name":
+    if kind == "hard link":
         lock.with_name("second").hardlink_to(lock)
     if kind != "other user":
         chown_to_engine_user(host)

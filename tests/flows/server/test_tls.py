@@ -79,7 +79,7 @@ def test_server_serves_tls_and_reloads_certificate_on_sighup(
         ("no cert given", "SHARDLIFT_TLS_CERT_FILE"),
         ("cert missing", "SHARDLIFT_TLS_CERT_FILE"),
         ("key missing", "SHARDLIFT_TLS_KEY_FILE"),
-        ("cert is a folder", "SHARDLIFT_TLS_CERT_FILE"),
+        ("cert is a directory", "SHARDLIFT_TLS_CERT_FILE"),
         ("cert is endless", "SHARDLIFT_TLS_CERT_FILE"),
         ("cert is none", "SHARDLIFT_TLS_CERT_FILE"),
         ("key is none", "SHARDLIFT_TLS_KEY_FILE"),
@@ -101,7 +101,7 @@ def test_server_does_not_start_with_invalid_tls_files(
             files.cert.unlink()
         case "key missing":
             files.key.unlink()
-        case "cert is a folder":
+        case "cert is a directory":
             cert = str(ca.directory)
         case "cert is endless":
             cert = "/dev/zero"
@@ -115,7 +115,7 @@ def test_server_does_not_start_with_invalid_tls_files(
         serve.run(Settings(home=fast_home, port=0, tls_cert_file=cert, tls_key_file=key))
     problem, _, cause = error.value.message.partition(": ")  # the cause comes from the OS or a library
     assert problem == wording
-    os_errors = {"cert missing": "No such file", "key missing": "No such file", "cert is a folder": "Is a directory"}
+    os_errors = {"cert missing": "No such file", "key missing": "No such file", "cert is a directory": "Is a directory"}
     assert os_errors.get(how, "") in cause
     assert error.value.field == field
     assert error.value.remedy

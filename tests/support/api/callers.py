@@ -17,7 +17,7 @@ from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import encrypt_connection_settings
 from shardlift.system.clock import SystemClock
 from tests.support.api.api_project import NEW, ApiProject
-from tests.support.api.rights import RouteCall
+from tests.support.api.route_permissions import RouteCall
 from tests.support.api.web_ui_client import BASE, Browser, create_sign_in_link, sign_in_with_link
 from tests.support.clusters.samples import make_cluster
 from tests.support.manual_tables import read_table_rows

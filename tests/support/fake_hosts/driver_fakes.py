@@ -181,7 +181,7 @@ class FakeLocalHost:
             if path.is_symlink():
                 out[name] = f"-> {path.readlink()}"
             elif path.is_dir():
-                out[name] = "folder"
+                out[name] = "directory"
             elif path.suffix == ".tar":
                 out[name] = "archive"
             else:

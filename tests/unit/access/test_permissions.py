@@ -25,7 +25,7 @@ from shardlift.system.clock import SystemClock
 from tests.support.api.api_client import ApiClient, assert_error, open_api
 from tests.support.api.api_project import NEW, OLD, ApiProject, add_cluster, make_api_project
 from tests.support.api.callers import DOCUMENTED_LEVELS, LEVELS, add_ssh_cluster, is_access_denied, make_caller
-from tests.support.api.rights import CALLS
+from tests.support.api.route_permissions import CALLS
 from tests.support.api.web_ui_client import create_sign_in_link, sign_in_with_token
 from tests.support.manual_tables import read_table_rows
 
@@ -72,7 +72,7 @@ async def test_every_route_has_documented_permission_level(api: ApiClient) -> No
     routes = iter_route_contexts(create_app_with_faults(api.service).routes)
     served = {(method, route.path) for route in routes for method in route.methods}
     assert sorted(served - {(call.method, call.path) for call in CALLS}) == [], (
-        "add the route to tests/support/api/rights.py"
+        "add the route to tests/support/api/route_permissions.py"
     )
     patterns = [(method, re.sub(r"{(action|kind)}", r"[^/]+", path)) for method, path in served]
     assert [

@@ -38,7 +38,7 @@ from shardlift.system.clock import SystemClock
 from tests.support.api.api_client import ApiClient, open_api
 from tests.support.api.api_project import NEW, ApiProject, make_api_project
 from tests.support.api.callers import DOCUMENTED_LEVELS, LEVELS, add_ssh_cluster, is_access_denied, make_caller
-from tests.support.api.rights import RouteCall
+from tests.support.api.route_permissions import RouteCall
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

@@ -63,14 +63,14 @@ async def test_compatible_config_file_is_not_copied(tmp_path: Path) -> None:
         "Host * !node-1,node-2\nUser ops",
         "User DOMAIN\\ops",
         "ProxyCommand = nc jump 22",
-        "Include {folder}/*.conf",
+        "Include {directory}/*.conf",
     ],
 )
 async def test_parsed_config_matches_openssh(tmp_path: Path, text: str) -> None:
     for name in "mbzakc":
         (tmp_path / f"{name}.conf").write_text(f"User {name}\n")
     file = tmp_path / "config"
-    file.write_text(text.format(folder=tmp_path) + "\n")
+    file.write_text(text.format(directory=tmp_path) + "\n")
     ssh = await asyncio.create_subprocess_exec("ssh", "-G", "-F", file, "node-1", stdout=asyncio.subprocess.PIPE)
     expected = dict(line.partition(" ")[::2] for line in (await ssh.communicate())[0].decode().splitlines())
     actual = await asyncssh.SSHClientConnectionOptions.construct(

@@ -95,7 +95,7 @@ def test_remedy_fixes_audit_directory_permissions(directory: Path) -> None:
     assert (directory / "audit").read_bytes() == b"first\n"
 
 
-@pytest.mark.parametrize("closed", ["", "java"], ids=["folder", "file"])
+@pytest.mark.parametrize("closed", ["", "java"], ids=["directory", "file"])
 def test_remedy_grants_engine_user_access_to_file(fast_home: Path, closed: str) -> None:
     engine_user = NodeUser("stranger", os.geteuid() + 1, os.getegid() + 1, (), drops_privileges=True)
     file = fast_home / "a b" / "java"
