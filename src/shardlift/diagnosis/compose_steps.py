@@ -58,12 +58,12 @@ class ComposeRunbook:
         return recovery_steps + (await self._list_recreation_steps(recreated) if recreated else [])
 
     def _iter_preparation_steps(self, node: ContainerEvidence, decision: RecoveryDecision) -> Iterator[RecoveryStep]:
-        stop = self._run_docker("stop", node.container.name)
+        stop = self._format_docker_command("stop", node.container.name)
         yield RecoveryStep(
             StepKind.STOP, node.host, f"Stop {node.service}, so that Docker does not restart it", (stop,)
         )
         if steps.can_back_up(node):
-            backup = _run_script(self._iter_backup_commands(node, decision))
+            backup = _format_script(self._iter_backup_commands(node, decision))
             yield RecoveryStep(StepKind.BACKUP, node.host, steps.describe_backup(node), (backup,))
         for path in node.data_paths:
             if path.foreign_owners and (mount := node.container.find_mount(path.path)):
@@ -73,7 +73,7 @@ class ComposeRunbook:
 
     def _iter_backup_commands(self, node: ContainerEvidence, decision: RecoveryDecision) -> Iterator[str]:
         def copy(path: str, archive: str) -> str:
-            return self._run_docker("cp", "-L", f"{node.container.name}:{path}", "-") + f" >{archive}"
+            return self._format_docker_command("cp", "-L", f"{node.container.name}:{path}", "-") + f" >{archive}"
 
         yield from steps.iter_backup_preparation(node, self._get_backup_dir(node))
         for path in node.data_paths if decision.way_out is WayOut.BACK else ():
@@ -88,11 +88,11 @@ class ComposeRunbook:
         if has_unreadable_keystore(node, target) and node.container.find_mount(keystore):
             tool = f"{node.home}/bin/{target.engine}-keystore"
             prompt = ["-it"] if node.keystore and node.keystore.has_password else []
-            listing = self._run_on_volumes(node, [command("ES_PATH_CONF={} {} list", node.config, tool)], *prompt)
-            move = self._run_on_volumes(node, [command("mv -n {} {}", keystore, f"{keystore}.{self._stamp}")])
+            listing = self._format_volume_script(node, [command("ES_PATH_CONF={} {} list", node.config, tool)], *prompt)
+            move = self._format_volume_script(node, [command("mv -n {} {}", keystore, f"{keystore}.{self._stamp}")])
             yield from steps.iter_keystore_steps(node, target, listing, move)
         for path in node.data_paths if needs_legacy_layout(node, target) else ():
-            line = self._run_on_volumes(node, steps.iter_layout_commands(path))
+            line = self._format_volume_script(node, steps.iter_layout_commands(path))
             text = f"Move the data of {node.service} back to nodes/0, where {target} expects it"
             yield RecoveryStep(StepKind.LAYOUT, node.host, text, (line,), steps.LAYOUT_WARNING)
         for plugin in list_plugins_to_replace(node, target):
@@ -107,7 +107,9 @@ class ComposeRunbook:
         text = f"Start {node.service}"
         if not steps.needs_only_restart(node, decision):
             text += ". If you have changed its definition, recreate it with the same image instead"
-        return RecoveryStep(StepKind.START, node.host, text, (self._run_docker("start", node.container.name),))
+        return RecoveryStep(
+            StepKind.START, node.host, text, (self._format_docker_command("start", node.container.name),)
+        )
 
     async def _list_recreation_steps(self, targets: Targets) -> list[RecoveryStep]:
         host = self._project.host
@@ -126,7 +128,7 @@ class ComposeRunbook:
         )
         for image in plan.images:
             if await self._services.docker.find_image(image) is None:
-                pull = self._run_docker("pull", image)
+                pull = self._format_docker_command("pull", image)
                 recovery_steps.append(RecoveryStep(StepKind.DOWNLOAD, host, f"Pull {image}", (pull,)))
         return [*recovery_steps, self._make_recreation_step(targets, plan)]
 
@@ -136,33 +138,35 @@ class ComposeRunbook:
         The step verifies each container's engine version and data before starting it.
         """
         names = [node.service for node, _ in targets]
-        commands = [self._require_backups(node for node, _ in targets), command("cd {}", self._project.directory)]
+        commands = [self._format_backup_check(node for node, _ in targets), command("cd {}", self._project.directory)]
         if plan.built:
-            commands.append(self._run_compose("build", *plan.built))
-        commands.append(self._run_compose("up", "--no-start", "--no-deps", *names, *plan.dashboards))
+            commands.append(self._format_compose_command("build", *plan.built))
+        commands.append(self._format_compose_command("up", "--no-start", "--no-deps", *names, *plan.dashboards))
         for node, target in targets:
             files = (f"{node.container.name}:{path}" for path in _iter_expected_files(node, target))
-            commands += (self._run_docker("cp", file, "-") + " >/dev/null" for file in files)
-        commands.append(self._run_compose("up", "--detach", "--no-deps", "--no-recreate", *names, *plan.dashboards))
+            commands += (self._format_docker_command("cp", file, "-") + " >/dev/null" for file in files)
+        commands.append(
+            self._format_compose_command("up", "--detach", "--no-deps", "--no-recreate", *names, *plan.dashboards)
+        )
         text = f"Recreate and start {', '.join((*names, *plan.dashboards))}"
         if self._project.variables:
             text += f". First export {', '.join(self._project.variables)}"
         risks = dict.fromkeys(steps.describe_start_risk(node, target) for node, target in targets)
         warning = " ".join(filter(None, (*risks, _RECREATION_WARNING)))
-        return RecoveryStep(StepKind.START, self._project.host, text, (_run_script(commands),), warning)
+        return RecoveryStep(StepKind.START, self._project.host, text, (_format_script(commands),), warning)
 
     def _build_edit(self, number: int, edit: FileEdit, targets: Targets) -> str:
         for node, _ in targets:
             for mount in node.container.mounts:
                 if (mount.kind, mount.source) == ("volume", edit.file.volume):
                     path = posixpath.join(mount.target, edit.file.path)
-                    return self._run_on_volumes(node, build_edit_commands(path, edit.before, edit.after))
+                    return self._format_volume_script(node, build_edit_commands(path, edit.before, edit.after))
         # Writing in place preserves the owner, and a bind mount of the single file.
         path = str(edit.file)
         copy = self._get_backup_dir(targets[0][0]) + command("/{}", f"{number}-{posixpath.basename(path)}")
-        return _run_script(
+        return _format_script(
             (
-                self._require_backups(node for node, _ in targets),
+                self._format_backup_check(node for node, _ in targets),
                 f"copy={copy}",
                 self._sudo + command("cat {}", path) + ' >"$copy.new"',
                 build_content_check('"$copy.new"', edit.before),
@@ -179,17 +183,17 @@ class ComposeRunbook:
         """
         return command("~/{}", f"backup-{node.container.name}-{self._stamp}")
 
-    def _require_backups(self, nodes: Iterable[ContainerEvidence]) -> str:
+    def _format_backup_check(self, nodes: Iterable[ContainerEvidence]) -> str:
         return " ".join(("ls", *(f"{self._get_backup_dir(node)}/{steps.BACKUP_MARKER}" for node in nodes)))
 
-    def _run_on_volumes(self, node: ContainerEvidence, commands: Iterable[str], *more: str) -> str:
+    def _format_volume_script(self, node: ContainerEvidence, commands: Iterable[str], *more: str) -> str:
         container = node.container
         image = container.image_id.removeprefix("sha256:")[:_SHORT_ID]
         options = ("--rm", "--network=none", f"--volumes-from={container.name}", *node.user_options, "--entrypoint=sh")
-        run = self._run_docker("run", *more, *options, image, "-ec", "; ".join(commands))
-        return f"{self._require_backups([node])} && {run}"
+        run = self._format_docker_command("run", *more, *options, image, "-ec", "; ".join(commands))
+        return f"{self._format_backup_check([node])} && {run}"
 
-    def _run_compose(self, *arguments: str) -> str:
+    def _format_compose_command(self, *arguments: str) -> str:
         """Return a Compose command for the project's directory, with the files that created the containers."""
         project = self._project
         options = ["-p", project.name]
@@ -198,12 +202,12 @@ class ComposeRunbook:
         for option, paths in (("-f", project.files), ("--env-file", project.env_files)):
             for path in paths:
                 options += [option, path.removeprefix(f"{project.directory}/")]
-        line = self._run_docker("compose", *options, *arguments)
+        line = self._format_docker_command("compose", *options, *arguments)
         if project.sudo and project.variables:
             return line.replace("sudo", command("sudo --preserve-env={}", ",".join(project.variables)), 1)
         return line
 
-    def _run_docker(self, *arguments: str) -> str:
+    def _format_docker_command(self, *arguments: str) -> str:
         return self._sudo + " ".join(("docker", *map(quote_shell_argument, arguments)))
 
 
@@ -224,5 +228,5 @@ def _describe_goal(node: ContainerEvidence, target: NodeRelease) -> str:
     return f"run {node.service} with {target}" + (f" and without {settings}" if settings else "")
 
 
-def _run_script(commands: Iterable[str]) -> str:
+def _format_script(commands: Iterable[str]) -> str:
     return command("bash -ec {}", "; ".join(commands))

@@ -50,7 +50,7 @@ class UnitRunbook:
         self._decision = decision
         self._stamp = stamp
         self._backup = f"/var/backups/{node.service.removesuffix('.service')}-{stamp}"
-        self._require_backup = command("sudo ls {} && ", f"{self._backup}/{steps.BACKUP_MARKER}")
+        self._backup_check = command("sudo ls {} && ", f"{self._backup}/{steps.BACKUP_MARKER}")
 
     def iter_steps(self) -> Iterator[RecoveryStep]:
         node = self._node
@@ -63,7 +63,7 @@ class UnitRunbook:
             StepKind.STOP, node.host, f"Stop {node.service}, so that systemd does not restart it", (stop,)
         )
         if steps.can_back_up(node):
-            backup = _run_as("root", self._iter_backup_commands())
+            backup = _format_sudo_script("root", self._iter_backup_commands())
             yield RecoveryStep(StepKind.BACKUP, node.host, steps.describe_backup(node), (backup,))
         if target is None:
             yield from self._iter_access_steps()
@@ -85,7 +85,9 @@ class UnitRunbook:
         self, kind: StepKind, text: str, commands: Iterable[str], *, user: str = "root", warning: str = ""
     ) -> RecoveryStep:
         """Return a step that runs only if the backup is complete."""
-        return RecoveryStep(kind, self._node.host, text, (self._require_backup + _run_as(user, commands),), warning)
+        return RecoveryStep(
+            kind, self._node.host, text, (self._backup_check + _format_sudo_script(user, commands),), warning
+        )
 
     def _iter_backup_commands(self) -> Iterator[str]:
         node = self._node
@@ -145,7 +147,7 @@ class UnitRunbook:
         is_readable = node.installed is not None and not has_unreadable_keystore(node, node.installed)
         if not (is_standard and is_readable) or (node.keystore and node.keystore.has_password):
             listing = command("sudo -u {} env -C / ES_PATH_CONF={} {} list", node.user, node.config, tool)
-            guarded_move = self._require_backup + _run_as(node.config_writer, [move])
+            guarded_move = self._backup_check + _format_sudo_script(node.config_writer, [move])
             yield from steps.iter_keystore_steps(node, target, listing, guarded_move)
             return
         secrets = f"{self._backup}/secrets"
@@ -174,7 +176,7 @@ class UnitRunbook:
             node.kind, node.package, str(target.version), back=is_downgrade
         )
         text = f"Download {target}. The host needs the vendor's {target.version.major}.x package repository"
-        yield RecoveryStep(StepKind.DOWNLOAD, node.host, text, (_run_as("root", download),))
+        yield RecoveryStep(StepKind.DOWNLOAD, node.host, text, (_format_sudo_script("root", download),))
         yield self._make_backup_guarded_step(
             StepKind.INSTALL, f"Install {target}", self._wrap_install_command(install), warning=warning
         )
@@ -222,7 +224,7 @@ class UnitRunbook:
                 )
                 continue
             file = manual_upgrade.get_plugin_download_path(plugin.name, target.image)
-            download = _run_as("root", [manual_upgrade.build_plugin_download(plugin.name, target.image)])
+            download = _format_sudo_script("root", [manual_upgrade.build_plugin_download(plugin.name, target.image)])
             text = f"Download the plugin {plugin.name} for {target} to {file}"
             is_official = manual_upgrade.is_official_plugin(plugin.name)
             yield RecoveryStep(StepKind.DOWNLOAD, node.host, text, (download,) if is_official else ())
@@ -280,10 +282,10 @@ class UnitRunbook:
         text = f"Start {node.service} with {target}"
         if warning := steps.describe_start_risk(node, target):
             return self._make_backup_guarded_step(StepKind.START, text, commands, warning=warning)
-        return RecoveryStep(StepKind.START, node.host, text, (_run_as("root", commands),))
+        return RecoveryStep(StepKind.START, node.host, text, (_format_sudo_script("root", commands),))
 
 
-def _run_as(user: str, commands: Iterable[str]) -> str:
+def _format_sudo_script(user: str, commands: Iterable[str]) -> str:
     """Return a shell command that runs the commands as the given user, stopping at the first failure."""
     sudo = "sudo" if user == "root" else command("sudo -u {}", user)
     return f"{sudo} {command('bash -ec {}', '; '.join(commands))}"

@@ -16,7 +16,7 @@ _STATES = {
     "held": "was stopped by Shardlift",
     "unknown": "is in an unknown state",
 }
-_WAYS_OUT = {
+_RECOVERY_HEADLINES = {
     "back": "Go back to {}.",
     "forward": "Go forward to {}.",
     "repair": "Stay on {}.",
@@ -48,7 +48,9 @@ def print_diagnosis(diagnosis: Document) -> None:
 def _add_node(sheet: OutputBuffer, node: Document) -> None:
     state = _STATES.get(node["state"], f"is {node['state']}")
     restarts = f" ({pluralize(node['restarts'], 'restart')})" if node["restarts"] else ""
-    recovery = _WAYS_OUT.get(node["way_out"], "").format(format_release(node["target"]) if node["target"] else "")
+    recovery = _RECOVERY_HEADLINES.get(node["way_out"], "").format(
+        format_release(node["target"]) if node["target"] else ""
+    )
     mark = "trouble" if node["state"] in {"restarting", "failed", "stopped"} else "unknown"
     sheet.add_headline(mark, f"{_format_name(node)} {state}{restarts}. {recovery or 'The way out is unknown.'}")
     sheet.text(node["reason"], indent=2).add_blank_line()
