@@ -105,7 +105,7 @@ async def _has_master(ctx: StepContext) -> bool:
 
 
 async def _restart_unchanged_nodes(downtime: FullRestartState, ctx: StepContext) -> tuple[str, ...]:
-    """Restart all nodes with their unchanged release, and return any problems."""
+    """Restart all nodes on their original version, and return any problems."""
     nodes = downtime.nodes
     versions = {plan.name: _list_earlier_versions(downtime, ctx, plan) for plan in downtime.task.plan.nodes}
     if problems := await _start_nodes(ctx, versions):

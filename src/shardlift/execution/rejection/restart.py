@@ -16,10 +16,11 @@ from shardlift.text.quoting import quote_name
 
 
 async def restart_canary(ctx: StepContext, failed: SubStep) -> NodeRevertResult | None:
-    """Restart the canary with the new version after a failed rejection.
+    """Restart the canary node on the new version, after `task reject` has failed to reinstall the old one.
 
-    Returns None if there is nothing to do. If the result's `returned` flag is set, a retry must repeat the whole
-    rejection. This function is safe to repeat, because it never stops a node that is in the cluster.
+    Returns None if there is nothing to do. Otherwise, `NodeRevertResult.returned` tells whether a retry of the task
+    must start from its first sub-step. This function is safe to repeat, because it never stops a node that is in the
+    cluster.
     """
     if ctx.policy.by_hand or not SubStep.NODE_SHUTDOWN <= failed <= SubStep.NODE_START:
         return None
