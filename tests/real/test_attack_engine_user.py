@@ -138,12 +138,13 @@ async def test_deeply_nested_directories_are_deleted_or_reported() -> None:
         assert not (host.root / "data").exists(), message
 
 
-async def test_oversized_config_directory_is_rejected_with_remedy() -> None:
+async def test_oversized_config_directory_is_rejected_with_remedy(wording) -> None:
     """Without a size limit, the configuration backup would run out of memory."""
     async with open_target_host() as (host, _, _):
         with (host.root / "config" / "huge").open("wb") as huge:
             huge.truncate(2**40)
-        assert "move all other files out of it" in await run_step(host, "backup")
+        remedy = (await run_step(host, "backup")).rpartition(") ")[2]  # it follows tar's error
+        assert remedy == wording
 
 
 async def test_write_does_not_follow_symlinked_directory() -> None:

@@ -131,13 +131,14 @@ async def test_concurrent_commands_share_connection_with_limited_sessions(site: 
     assert 1 < site.h1.running_max <= 8
 
 
-async def test_lost_connection_raises_unreachable_and_next_command_reconnects(site: SshEnvironment) -> None:
+async def test_lost_connection_raises_unreachable_and_next_command_reconnects(site: SshEnvironment, wording) -> None:
     host = site.open_host()
     running = asyncio.create_task(host.run(["sh", "-c", "echo begun; sleep 100"], timeout_s=TIMEOUT_S))
     await wait_until(lambda: site.h1.running == 1)
     await site.h1.stop()
-    with pytest.raises(HostUnreachableError, match="lost the connection to h1"):
+    with pytest.raises(HostUnreachableError) as lost:
         await running
+    assert lost.value.message.partition(":")[0] == wording  # the rest comes from the SSH library
     refused = (await capture_ssh_error(host, HostUnreachableError)).message
     assert re.search(r"cannot reach h1 over SSH at 127\.0\.0\.\d+:\d+: Connection refused", refused), refused
     await site.h1.start(site.authorized, site.host_key)

@@ -6,6 +6,7 @@ They use secured nodes with all modules, and the roles that `cluster role` print
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator
@@ -39,6 +40,17 @@ def site_of(shardlift, monkeypatch: pytest.MonkeyPatch) -> Iterator[OpenSite]:
 
 def get_object_names(objects: list[dict[str, str]]) -> set[str]:
     return {f"{obj['kind']} {obj['name']}" for obj in objects}
+
+
+def capture_restore_summary(site: RestoreTestCluster, indices: str, snapshot: str = "saved") -> str:
+    """Restore the indices, and return the printed summary. Sizes vary between runs, so they are masked."""
+    code, out, err = site.shardlift("snapshot", "restore", site.name, snapshot, "--indices", indices)
+    assert code == 0, err
+    return re.sub(r"[\d.]+ (?:[KM]i)?B\b", "<size>", out)
+
+
+def fetch_restore_error(site: RestoreTestCluster, *options: str, snapshot: str = "saved", code: int) -> str:
+    return site.restore_snapshot(*options, "--json", snapshot=snapshot, code=code)["message"]
 
 
 def send_remedy_request(site: RestoreTestCluster, request: str) -> None:
@@ -79,7 +91,7 @@ def test_restore_to_new_cluster_recreates_whole_application(site_of: OpenSite, r
         site.app.check_features()
 
 
-def test_restoring_indices_creates_only_their_dependencies(site_of: OpenSite) -> None:
+def test_restoring_indices_creates_only_their_dependencies(site_of: OpenSite, wording) -> None:
     with site_of(OPENSEARCH_2, "shop") as site:
         app = site.app
         app.install()
@@ -104,34 +116,33 @@ def test_restoring_indices_creates_only_their_dependencies(site_of: OpenSite) ->
         writers = {name: body["aliases"]["orders"] for name, body in app.request_as_admin("GET _alias/orders").items()}
         assert [name for name, alias in writers.items() if alias["is_write_index"]] == ["orders-000003"]
 
-        assert "Created index template events" in site.restore_snapshot("--indices", EVENTS)
-        assert "Created stored script rank" in site.restore_snapshot("--indices", "-*")
-        assert "Aliases as in the snapshot" in site.restore_snapshot("--indices", ".kibana*")
+        assert capture_restore_summary(site, EVENTS) == wording(name="data stream")
+        assert capture_restore_summary(site, "-*") == wording(name="objects")
+        assert capture_restore_summary(site, ".kibana*") == wording(name="system index")
         app.request_as_admin("GET .kibana")
         app.check_features()
 
         app.request_as_admin("DELETE _ingest/pipeline/prices")
         app.request_as_admin("PUT _snapshot/backups/foreign?wait_for_completion=true")
         app.request_as_admin(f"DELETE {PRODUCTS}")
-        printed = site.restore_snapshot("--indices", PRODUCTS, snapshot="foreign")
-        assert "Action required" in printed
+        printed = capture_restore_summary(site, PRODUCTS, snapshot="foreign")
+        assert printed == wording(name="external snapshot")
         assert "PUT _ingest/pipeline/prices" in printed
         app.request_as_admin("PUT _ingest/pipeline/prices", {"processors": []})
         app.request_as_admin(f"PUT {PRODUCTS}/_doc/works", {"brand": "A", "price": 1})
-        assert "Add any missing aliases yourself" in printed
-        refused = site.restore_snapshot("--indices", "-*", "--global-state", "--yes", snapshot="foreign", code=3)
-        assert "allows only its admin certificate" in refused
+        refused = fetch_restore_error(site, "--indices", "-*", "--global-state", "--yes", snapshot="foreign", code=3)
+        assert refused == wording(name="global state")
 
 
 @pytest.mark.parametrize("reference", [OPENSEARCH_2, ELASTICSEARCH_6])
-def test_damaged_index_is_replaced_after_safety_snapshot(site_of: OpenSite, reference: str) -> None:
+def test_damaged_index_is_replaced_after_safety_snapshot(site_of: OpenSite, reference: str, wording) -> None:
     with site_of(reference, "shop") as site:
         app = site.app
         app.install()
         site.run("snapshot", "create", "shop", "--name", "saved")
         app.request_as_user("PUT products/_doc/late?refresh=true", {"brand": "Late", "price": 5000})
         assert "--replace" in site.restore_snapshot("--indices", PRODUCTS, code=3)
-        assert f"the documents in {PRODUCTS}" in site.restore_snapshot("--indices", PRODUCTS, "--replace", code=2)
+        assert fetch_restore_error(site, "--indices", PRODUCTS, "--replace", code=2) == wording
 
         result = site.restore_snapshot("--indices", PRODUCTS, "--replace", "--yes", "--json")
         assert site.cluster.request("GET", "/products/_doc/late").status_code == 404
@@ -221,18 +232,19 @@ def test_ilm_is_suspended_only_for_indices_it_would_delete(site_of: OpenSite) ->
 
 
 @pytest.mark.parametrize("reference", [OPENSEARCH_2, ELASTICSEARCH_6])
-def test_restore_without_restore_role_reports_skipped_objects(site_of: OpenSite, reference: str) -> None:
+def test_restore_without_restore_role_reports_skipped_objects(site_of: OpenSite, reference: str, wording) -> None:
     with site_of(reference, "shop") as site:
         app, old = site.app, _OLD_ROLES[site.engine]
         app.install()
         site.run("snapshot", "create", "shop", "--name", "saved")
         site.assign_roles(*old)
         if site.engine == "elasticsearch":  # on OpenSearch, these roles never allowed a snapshot
-            assert "could not save the alias definitions" in site.run("snapshot", "create", "shop", "--name", "later")
+            code, _, warning = site.shardlift("snapshot", "create", "shop", "--name", "later")
+            assert (code, warning) == (0, wording(name="skipped objects"))
         for path in (f"{PRODUCTS},orders-000001", "_ingest/pipeline/prices"):
             app.request_as_admin(f"DELETE {path}")
 
-        assert "Aliases as in the snapshot" in site.restore_snapshot("--indices", PRODUCTS)
+        assert site.restore_snapshot("--indices", PRODUCTS, "--json")["aliases"] is True
         missing = site.restore_snapshot("--indices", "orders-000001", "--json")["missing"]
         (alias,) = (candidate for candidate in missing if candidate["kind"] == "alias")
         send_remedy_request(site, alias["remedy"])
@@ -246,7 +258,7 @@ def test_restore_without_restore_role_reports_skipped_objects(site_of: OpenSite,
         app.check_features()
 
 
-def test_feature_states_are_restored_only_on_request(site_of: OpenSite) -> None:
+def test_feature_states_are_restored_only_on_request(site_of: OpenSite, wording) -> None:
     """The test archive has no Kibana module, so `tasks` stands in for the feature `kibana`."""
     with site_of("elasticsearch:8.19.21", "shop") as site:
         admin = site.app.request_as_admin
@@ -268,8 +280,8 @@ def test_feature_states_are_restored_only_on_request(site_of: OpenSite) -> None:
         assert site.restore_snapshot("--indices", ".tasks", "--replace", "--yes", "--json")["feature_states"] == [
             "tasks"
         ]
-        assert "feature state security" in site.restore_snapshot("--indices", ".security-7", code=2)
-        assert "persistent cluster settings" in site.restore_snapshot("--indices", "-*", "--global-state", code=2)
+        assert site.restore_snapshot("--indices", ".security-7", "--json", code=2)["remedy"] == wording
+        assert fetch_restore_error(site, "--indices", "-*", "--global-state", code=2) == wording
 
         result = site.restore_snapshot("--indices", "-*", "--global-state", "--yes", "--json")
         assert (result["feature_states"], has_user()) == (["tasks"], False)
@@ -304,7 +316,7 @@ def test_check_reports_elasticsearch_6_deprecations(site_of: OpenSite) -> None:
     assert [finding["subject"] for finding in findings if finding["rule"] == "date_formats_compatible"] == ["events"]
 
 
-def test_restore_reports_missing_synonyms_file(site_of: OpenSite) -> None:
+def test_restore_reports_missing_synonyms_file(site_of: OpenSite, wording) -> None:
     with site_of(OPENSEARCH_2, "lost") as site:
         (site.cluster.nodes[0].home / "config" / "synonyms.txt").write_text("tv, television\n")
         analysis = {
@@ -314,13 +326,13 @@ def test_restore_reports_missing_synonyms_file(site_of: OpenSite) -> None:
         site.app.request_as_admin("PUT articles", {"settings": {"number_of_replicas": 0, "analysis": analysis}})
         site.run("snapshot", "create", "lost", "--name", "saved")
     with site_of(OPENSEARCH_2, "fresh", readonly=True) as site:
-        assert "each data node needs synonyms.txt" in site.restore_snapshot(code=1)
+        assert site.restore_snapshot("--json", code=1)["warnings"] == wording
         site.app.request_as_admin("DELETE articles")
         (site.cluster.nodes[0].home / "config" / "synonyms.txt").write_text("tv, television\n")
         site.restore_snapshot()
 
 
-def test_restore_reports_node_that_cannot_read_repository(site_of: OpenSite, shardlift, monkeypatch) -> None:
+def test_restore_reports_node_that_cannot_read_repository(site_of: OpenSite, shardlift, monkeypatch, wording) -> None:
     def copy_to_first_node(node: secured.SecuredNode) -> None:
         first, file = node.name == "node-1", node.home / "config" / "opensearch.yml"
         shutil.copytree(site_of.keywords["backups"], node.home / "own/copy", ignore=None if first else _ALL_FILES)
@@ -336,11 +348,13 @@ def test_restore_reports_node_that_cannot_read_repository(site_of: OpenSite, sha
         site.app.request_as_admin(
             "PUT _snapshot/copy", {"type": "fs", "settings": {"location": "copy", "readonly": True}}
         )
-        assert "on node-2. That node cannot see the repository's files" in site.restore_snapshot(code=1)
+        engine_error, _, advice = site.restore_snapshot("--json", code=1)["problem"].partition("node-2. ")
+        assert "SnapshotMissingException" in engine_error
+        assert advice == wording
 
 
-def test_repository_of_other_engine_is_not_reported_as_corrupt(site_of: OpenSite) -> None:
+def test_repository_of_other_engine_is_not_reported_as_corrupt(site_of: OpenSite, wording) -> None:
     with site_of("elasticsearch:8.19.21", "old") as site:
         site.app.request_as_admin("PUT _snapshot/backups/saved?wait_for_completion=true")
     with site_of("opensearch:2.19.4", "new", readonly=True) as site:
-        assert "the repository is probably intact" in site.restore_snapshot(code=1)
+        assert site.restore_snapshot("--json", code=1)["remedy"] == wording

@@ -146,19 +146,19 @@ async def prod(real: LocalEngineCluster, fast_home: Path) -> AsyncIterator[Backu
         await cluster.send_request("DELETE", "/_snapshot/*")
 
 
-async def test_snapshot_taken_before_index_was_recreated_is_not_a_backup(prod: BackupCluster) -> None:
+async def test_snapshot_taken_before_index_was_recreated_is_not_a_backup(prod: BackupCluster, wording) -> None:
     await prod.take_engine_snapshot("main", "first")
     assert await prod.check_backups() == []
     await prod.send_request("DELETE", "/orders")
     await prod.create_index("orders")
     finding = await prod.fetch_blocking_finding()
-    assert (finding.subject, "first was taken before orders was created" in finding.evidence) == ("orders", True)
+    assert (finding.subject, finding.evidence) == ("orders", wording)
     assert "`shardlift snapshot create prod`" in finding.remedy
     await prod.create_snapshot("second")
     assert await prod.check_backups() == []
 
 
-async def test_restored_index_ignores_snapshots_of_other_index_with_same_name(prod: BackupCluster) -> None:
+async def test_restored_index_ignores_snapshots_of_other_index_with_same_name(prod: BackupCluster, wording) -> None:
     await prod.take_engine_snapshot("main", "first")
     await prod.send_request("DELETE", "/orders")
     await prod.create_index("orders")
@@ -169,7 +169,7 @@ async def test_restored_index_ignores_snapshots_of_other_index_with_same_name(pr
     assert (await prod.check_backups(), await prod.fetch_latest_backup("orders")) == ([], "first")
     renamed = {"indices": "orders", "rename_pattern": "orders", "rename_replacement": "copy"}
     await prod.send_request("POST", f"/_snapshot/main/first/_restore{_WAIT}", renamed)
-    assert "namesakes was taken before copy was restored from first" in (await prod.fetch_blocking_finding()).evidence
+    assert (await prod.fetch_blocking_finding()).evidence == wording
     await prod.create_snapshot("after")
     assert await prod.check_backups() == []
 
@@ -211,17 +211,17 @@ async def test_latest_snapshot_is_selected_by_time_not_name(prod: BackupCluster)
     )
 
 
-async def test_partial_snapshot_does_not_count_as_latest_backup(prod: BackupCluster) -> None:
+async def test_partial_snapshot_does_not_count_as_latest_backup(prod: BackupCluster, wording) -> None:
     await prod.take_engine_snapshot("main", "whole")
     nowhere = {"settings": {"number_of_replicas": 0, "index.routing.allocation.require._name": "nobody"}}
     await prod.send_request("PUT", "/lost?wait_for_active_shards=0", nowhere)
     assert (await prod.take_engine_snapshot("main", "part", partial=True))["state"] == "PARTIAL"
     blocked, warned = await prod.check_backups()
-    assert (blocked.subject, "the newer part is missing shards" in warned.evidence) == ("lost", True)
+    assert (blocked.subject, warned.evidence) == ("lost", wording)
     assert await prod.fetch_latest_backup("orders") == "whole"
 
 
-async def test_snapshot_of_different_cluster_is_not_a_backup(prod: BackupCluster) -> None:
+async def test_snapshot_of_different_cluster_is_not_a_backup(prod: BackupCluster, wording) -> None:
     await prod.create_snapshot("ours")
     (own_snapshot,) = (await prod.send_request("GET", "/_snapshot/main/ours"))["snapshots"]
     await prod.take_engine_snapshot(
@@ -229,16 +229,16 @@ async def test_snapshot_of_different_cluster_is_not_a_backup(prod: BackupCluster
     )
     assert await prod.fetch_latest_backup("orders") == "ours"
     await prod.send_request("DELETE", "/_snapshot/main/ours")
-    assert "theirs belongs to a different cluster" in (await prod.fetch_blocking_finding()).evidence
+    assert (await prod.fetch_blocking_finding()).evidence == wording
 
 
-async def test_read_only_repository_does_not_count_as_backup(prod: BackupCluster) -> None:
+async def test_read_only_repository_does_not_count_as_backup(prod: BackupCluster, wording) -> None:
     await prod.take_engine_snapshot("main", "first")
     await prod.register_repository("also", "main", readonly=True)
     assert await prod.check_backups() == []
     await prod.create_snapshot("second")  # goes to the only writable repository
     await prod.send_request("DELETE", "/_snapshot/main")
-    assert "read-only repositories do not count: also" in (await prod.fetch_blocking_finding()).evidence
+    assert (await prod.fetch_blocking_finding()).evidence == wording
 
 
 async def test_backup_check_skips_only_the_broken_repository(prod: BackupCluster) -> None:
@@ -279,7 +279,9 @@ async def test_backup_check_skips_unresponsive_repository(prod: BackupCluster, m
         os.close(writer)
 
 
-async def test_snapshot_with_mounted_index_cannot_be_deleted(prod: BackupCluster, real: LocalEngineCluster) -> None:
+async def test_snapshot_with_mounted_index_cannot_be_deleted(
+    prod: BackupCluster, real: LocalEngineCluster, wording
+) -> None:
     """The mounted index refers to the same repository under a different name."""
     world, snapshots = prod.world, prod.world.service.snapshots
     policy = replace(world.cluster.snapshots, enabled=True, automatic=True, bucket="main", keep_days=1)
@@ -304,13 +306,15 @@ async def test_snapshot_with_mounted_index_cannot_be_deleted(prod: BackupCluster
         origin = {"repository_name": "also", "snapshot_name": name, "snapshot_uuid": seen["uuid"]}
         await prod.send_request("PUT", "/cold", {"settings": {"number_of_replicas": 0, "index.store.snapshot": origin}})
     off = {"enable": "false", "deleteAuto": "true"}
+    native = await world.call("DELETE", f"/api/v1/clusters/prod/snapshots/{name}")
+    assert native.status_code == 412
+    refusal = native.json()["message"]
+    assert refusal.replace(name, "<snapshot>") == wording
     for response in (
         await world.call("DELETE", world.get_cluster_path(f"/index_snapshot/{needed.id}")),
         await world.call("POST", world.get_cluster_path("/index_snapshot/policy"), body=off),
     ):
-        assert "mounted from it: cold" in assert_error(response, 400, "CSS.5140")["error_msg"]
-    native = await world.call("DELETE", f"/api/v1/clusters/prod/snapshots/{name}")
-    assert (native.status_code, "mounted from it: cold" in native.text) == (412, True)
+        assert refusal in assert_error(response, 400, "CSS.5140")["error_msg"]
     await advance_days(3650)
     second = (await advance_days(1))[1].seen.name
     remaining = {snapshot.seen.name for snapshot in await advance_days(1)}
@@ -320,7 +324,7 @@ async def test_snapshot_with_mounted_index_cannot_be_deleted(prod: BackupCluster
     (await world.call("DELETE", f"/api/v1/clusters/prod/snapshots/{name}")).raise_for_status()
 
 
-async def test_documented_privileges_allow_snapshot_of_selected_indices() -> None:
+async def test_documented_privileges_allow_snapshot_of_selected_indices(wording) -> None:
     """OpenSearch checks privileges first, so a missing-repository error proves that they are sufficient."""
     with run_secured_cluster("opensearch:2.19.4", count=1) as cluster:
         role: dict[str, Any] = build_role(EngineKind.OPENSEARCH)
@@ -331,7 +335,8 @@ async def test_documented_privileges_allow_snapshot_of_selected_indices() -> Non
         login = f"Basic {base64.b64encode(':'.join(UPGRADE_ACCOUNT).encode()).decode()}"
         engine, _ = await connect_to_cluster(Access((cluster.nodes[0].url,), login, ca_pem=cluster.ca.file.read_text()))
         async with engine:
-            with pytest.raises(EngineError, match="no index matches"):
+            with pytest.raises(EngineError) as unmatched:
                 await engine.take_snapshot("none", "first", "books-*")
+            assert unmatched.value.message == wording
             with pytest.raises(EngineError, match="repository_missing_exception"):
                 await engine.take_snapshot("none", "first", "orders")

@@ -96,7 +96,7 @@ async def test_rebuild_preserves_documents_mappings_settings_and_aliases(
         await assert_rollover_time_reported(real, client)
 
 
-async def test_remedies_fix_name_conflict_and_leftover_write_block() -> None:
+async def test_remedies_fix_name_conflict_and_leftover_write_block(wording) -> None:
     async with (
         run_real_cluster("elasticsearch:8.19.21", count=1) as real,
         ClusterClient([real.nodes[0].url], timeout_s=60, deadline_s=60) as client,
@@ -105,16 +105,19 @@ async def test_remedies_fix_name_conflict_and_leftover_write_block() -> None:
         rebuild, started = Rebuild("books", "rebuilt-7-books"), asyncio.Event()
         work = Reindexer(real.engine, SystemClock(), lambda: None, lambda _, total: started.set() if total else None)
         await send_request(client, "PUT", f"/{rebuild.new}")
-        with pytest.raises(RefusedError, match="which is already in use") as name_conflict:
+        with pytest.raises(RefusedError) as name_conflict:
             await work.rebuild_index(rebuild)
+        assert name_conflict.value.message == wording
         await send_request(client, *extract_remedy_request(name_conflict.value.remedy))
 
         work._rate = 200
         working = asyncio.create_task(work.rebuild_index(rebuild))
         await asyncio.wait({working, asyncio.create_task(started.wait())}, return_when=asyncio.FIRST_COMPLETED)
         await send_request(client, "PUT", "/_cluster/settings", {"persistent": {"cluster.blocks.read_only": True}})
-        with pytest.raises(ShardliftError, match="may still reject writes") as leftover_block:
+        with pytest.raises(ShardliftError) as leftover_block:
             await working
+        consequence = leftover_block.value.message.rpartition("; ")[2]  # the number of copied documents varies
+        assert consequence == wording
         await send_request(client, "PUT", "/_cluster/settings", {"persistent": {"cluster.blocks.read_only": None}})
         assert not (await client.send_request(ClientRequest("PUT", "/books/_doc/new", b"{}"))).ok
         await send_request(client, *extract_remedy_request(leftover_block.value.remedy))

@@ -18,7 +18,7 @@ from tests.support.engine.managed_cluster import extract_remedy_request, manage_
 _DOCUMENTS, _REPLICAS = 60, 1
 
 
-async def test_canary_rejection_preserves_shards_of_closed_index() -> None:
+async def test_canary_rejection_preserves_shards_of_closed_index(wording) -> None:
     async with run_real_cluster("elasticsearch:6.8.23") as real, manage_cluster(real) as managed:
         service = managed.service
         await managed.request_engine(
@@ -37,8 +37,9 @@ async def test_canary_rejection_preserves_shards_of_closed_index() -> None:
                 assert not driving.done(), (await service.load_task(task.id)).fail_message
                 await asyncio.sleep(1)
 
-        with pytest.raises(RefusedError, match="closed index shut") as refused:
+        with pytest.raises(RefusedError) as refused:
             await service.reject(task.id)
+        assert refused.value.message == wording
         await managed.request_engine(*extract_remedy_request(refused.value.remedy))
         await managed.wait_until_green()
         await service.reject(task.id)

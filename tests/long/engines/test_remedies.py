@@ -87,20 +87,20 @@ async def start_unhealthy_opensearch() -> AsyncIterator[ManagedCluster]:
         yield managed
 
 
-async def test_remedies_unblock_opensearch_upgrade() -> None:
+async def test_remedies_unblock_opensearch_upgrade(wording) -> None:
     async with start_unhealthy_opensearch() as managed:
-        await verify_quorum_and_plugin_remedies(managed)
+        await verify_quorum_and_plugin_remedies(managed, wording)
         await managed.request_engine(*build_create_index_request("docs", shards=2, replicas=1))
         await managed.index_documents("docs", 600)
         await managed.request_engine(*build_cluster_settings_request(**{REMOVED_CLUSTER_SETTING: "20s"}))
-        await verify_watermark_remedy(managed)
-        await verify_running_snapshot_remedy(managed)
+        await verify_watermark_remedy(managed, wording)
+        await verify_running_snapshot_remedy(managed, wording)
         settings = await managed.fetch_settings()
-        await verify_pinned_shard_remedy(managed)
+        await verify_pinned_shard_remedy(managed, wording)
         await verify_archived_setting_removed(managed, settings)
 
 
-async def verify_watermark_remedy(managed: ManagedCluster) -> None:
+async def verify_watermark_remedy(managed: ManagedCluster, wording) -> None:
     log_progress("---- disk_watermarks ----")
     stats = await managed.request_engine("GET", "/_nodes/stats/fs?filter_path=nodes.*.fs.total.available_in_bytes")
     free = max(node["fs"]["total"]["available_in_bytes"] for node in stats["nodes"].values())
@@ -108,19 +108,19 @@ async def verify_watermark_remedy(managed: ManagedCluster) -> None:
     marks = {f"{mark}.low": f"{free + 2**36}b", f"{mark}.high": "1mb", f"{mark}.flood_stage": "1kb"}
     await managed.request_engine(*build_cluster_settings_request(**marks))
     findings = await managed.assert_upgrade_blocked(_TARGET, _IN_PLACE, {"disk_watermarks"})
-    assert all(f"raise {mark}.low and the higher watermarks" in finding.remedy for finding in findings)
+    assert sorted({finding.remedy for finding in findings}) == wording(name="watermarks")
     await managed.request_engine(*build_cluster_settings_request(**dict.fromkeys(marks)))
     await managed.assert_check_passes(_TARGET, _DRAIN)
 
 
-async def verify_quorum_and_plugin_remedies(managed: ManagedCluster) -> None:
+async def verify_quorum_and_plugin_remedies(managed: ManagedCluster, wording) -> None:
     third = managed.real.nodes[-1]
     findings = await managed.assert_upgrade_blocked(_TARGET, _DRAIN, {"master_quorum", "plugins_available"})
     by_rule = {finding.rule: finding for finding in findings}
     quorum, plugins = by_rule["master_quorum"], by_rule["plugins_available"]
-    assert "add 1 master-eligible node" in quorum.remedy
+    assert quorum.remedy.partition(";")[0] == wording(name="quorum")  # the rest has a time estimate
     assert all(node.name in quorum.evidence for node in managed.real.nodes[:2])
-    assert "remove them from the cluster" in plugins.remedy
+    assert plugins.remedy == wording(name="plugins")
     assert (plugins.subject, plugins.evidence) == (third.name, _PLUGIN)
     await managed.real.stop_node(third)
     shutil.rmtree(get_engine_dir(managed.real) / "plugins" / _PLUGIN)
@@ -131,7 +131,7 @@ async def verify_quorum_and_plugin_remedies(managed: ManagedCluster) -> None:
     await managed.assert_check_passes(_TARGET, _DRAIN)
 
 
-async def verify_running_snapshot_remedy(managed: ManagedCluster) -> None:
+async def verify_running_snapshot_remedy(managed: ManagedCluster, wording) -> None:
     """Verify that waiting clears the finding about a running snapshot.
 
     The snapshot is throttled so that it is still running during the check.
@@ -142,7 +142,7 @@ async def verify_running_snapshot_remedy(managed: ManagedCluster) -> None:
     await managed.request_engine("PUT", "/_snapshot/backups", {"type": "fs", "settings": repository})
     await managed.request_engine("PUT", "/_snapshot/backups/one")
     (finding,) = await managed.assert_upgrade_blocked(_TARGET, _DRAIN, {"no_running_snapshot"})
-    assert "wait until GET _snapshot/_status returns an empty list" in finding.remedy
+    assert finding.remedy == wording(name="running snapshot")
     await managed.poll_until(
         lambda: managed.request_engine("GET", "/_snapshot/_status"), lambda seen: not seen["snapshots"]
     )
@@ -155,7 +155,7 @@ async def verify_running_snapshot_remedy(managed: ManagedCluster) -> None:
     )
 
 
-async def verify_pinned_shard_remedy(managed: ManagedCluster) -> None:
+async def verify_pinned_shard_remedy(managed: ManagedCluster, wording) -> None:
     """Pin a shard to its node during evacuation, and verify that the failed task continues after the remedy."""
     log_progress("---- drain_can_end, during the evacuation ----")
     report = await managed.check_upgrade(_TARGET, _DRAIN)
@@ -187,7 +187,7 @@ async def verify_pinned_shard_remedy(managed: ManagedCluster) -> None:
     await managed.request_engine("PUT", "/_cluster/settings", {"transient": dict.fromkeys(limits)})
     await driving
     await managed.request_engine(*extract_remedy_request(await fetch_evacuation_remedy(managed, task, pinned)))
-    await verify_removed_index_setting_remedy(managed, task)
+    await verify_removed_index_setting_remedy(managed, task, wording)
     await managed.service.retry(task.id)
     await managed.run_tasks()
     done = await managed.service.load_task(task.id)
@@ -195,7 +195,7 @@ async def verify_pinned_shard_remedy(managed: ManagedCluster) -> None:
     assert {str(node.version) for node in await managed.real.engine.fetch_nodes()} == {"3.4.0"}
 
 
-async def verify_removed_index_setting_remedy(managed: ManagedCluster, task: Task) -> None:
+async def verify_removed_index_setting_remedy(managed: ManagedCluster, task: Task, wording) -> None:
     """Verify the remedy for an index that is created after the check with a setting that the new version rejects.
 
     The engine allows the relocation to an upgraded node, but the relocation fails.
@@ -205,7 +205,9 @@ async def verify_removed_index_setting_remedy(managed: ManagedCluster, task: Tas
     await managed.index_documents("keeps", 3)
     await managed.service.retry(task.id)
     await managed.run_tasks()
-    assert "but none has moved" in ((await managed.service.load_task(task.id)).fail_message or "")
+    (failed,) = (step for step in (await managed.service.load_task(task.id)).steps if step.status is StepStatus.FAILED)
+    assert failed.evidence["shards_left"] == ["keeps[0]"]
+    assert failed.evidence["remedy"] == wording(name="stalled evacuation")
     assert any("failing shard" in log.read_text("utf-8") for log in managed.real.home.glob("nodes/*/*/logs/*.log"))
     (finding,) = (
         candidate

@@ -60,7 +60,7 @@ def _send_printed_requests(cluster: SecuredCluster, printed: str) -> None:
     [("opensearch:2.19.4", "opensearch:3.4.0"), ("elasticsearch:8.19.21", "elasticsearch:9.2.4")],
 )
 def test_restore_requires_printed_roles_and_survives_cli_exit(
-    shardlift, monkeypatch, fast_home: Path, reference: str, target: str
+    shardlift, monkeypatch, fast_home: Path, reference: str, target: str, *, wording
 ) -> None:
     """The account starts with the most privileged printed role that does not allow a restore."""
     engine = reference.partition(":")[0]
@@ -82,13 +82,13 @@ def test_restore_requires_printed_roles_and_survives_cli_exit(
         _prepare_snapshot(cluster)
         assert check_recovery_permissions(UPGRADE_ACCOUNT) == ["warn"]
         code, _, err = shardlift(*_RESTORE, "--rename", "new-*")
-        assert (code, "lacks the privilege cluster:admin/snapshot/restore" in err) == (3, True), err
+        assert (code, "cluster:admin/snapshot/restore" in err) == (3, True), err
         assert f"shardlift cluster role {engine} --upgrade" in err
 
         _send_printed_requests(cluster, run_cli_command(fast_home, "cluster", "role", engine, "--upgrade"))
         assert check_recovery_permissions(_RECOVERY_CREDENTIALS) == []
         code, _, err = shardlift(*_RESTORE, "--indices", "films")
-        assert (code, "films is a closed index" in err) == (3, True), err
+        assert (code, err) == (3, wording)
         log = fast_home / "restore.log"
         killed = ShardliftProcess(fast_home, *_RESTORE, "--indices", "books", "--rename", "new-*", output=log)
         killed.wait_for_message("is restoring 1 index")
@@ -105,5 +105,7 @@ def test_restore_requires_printed_roles_and_survives_cli_exit(
 
         for directory in (cluster.nodes[0].home / "snapshots").glob("indices/*/0"):
             shutil.rmtree(directory)
-        code, out, err = shardlift(*_RESTORE, "--indices", "books", "--rename", "broken")
-        assert (code, "could not restore broken" in out, "The engine reports" in out) == (1, True, True), out + err
+        code, failed, err = shardlift(*_RESTORE, "--indices", "books", "--rename", "broken", "--json")
+        assert (code, failed["status"], failed["indices"]) == (1, "FAILED", {"books": "broken"}), err
+        cause = "SnapshotMissingException" if engine == "opensearch" else "NoSuchFileException"
+        assert cause in failed["problem"]

@@ -37,7 +37,7 @@ def write_document(site: RestoreTestCluster, index: str, document: str) -> None:
 
 @pytest.mark.parametrize("reference", ["opensearch:2.19.4", "elasticsearch:8.19.21"])
 def test_corrupt_repository_is_not_mistaken_for_corrupt_shard(
-    reference: str, backups: Path, shardlift, monkeypatch: pytest.MonkeyPatch
+    reference: str, backups: Path, shardlift, monkeypatch: pytest.MonkeyPatch, wording
 ) -> None:
     with open_restore_cluster(reference, "shop", backups, (shardlift, monkeypatch)) as site:
         for index in ("broken", "healthy"):
@@ -54,5 +54,6 @@ def test_corrupt_repository_is_not_mistaken_for_corrupt_shard(
         write_document(site, "healthy", "late")
         for file in backups.glob("indices/*/0/index-*"):  # a restore does not read these files
             corrupt_file(file)
-        assert "nothing was replaced" in site.restore_snapshot("--indices", "healthy", *_REPLACE, code=3)["message"]
+        refusal = site.restore_snapshot("--indices", "healthy", *_REPLACE, code=3)
+        assert (refusal["error"], refusal["remedy"]) == ("refused", wording)
         site.app.request_as_admin("GET healthy/_doc/late")
