@@ -214,7 +214,9 @@ def make_observation(*changes: dict[str, object], names: tuple[str, ...] = (A, B
         (Gates(), {"heap_used_percent": 100}, []),
     ],
 )
-def test_gates_are_evaluated_from_two_observations(gates: Gates, change: dict[str, object], rules: list[str]) -> None:
+def test_gate_closes_if_node_statistics_exceed_its_threshold(
+    gates: Gates, change: dict[str, object], rules: list[str]
+) -> None:
     now = make_observation()
     changed = replace(now, nodes=(replace(now.nodes[0], **change), *now.nodes[1:]))
     findings = check_gates(make_observation(), changed, gates)
