@@ -231,8 +231,8 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "compose_steps._get_backup_dir": VerifiedRemedy(1, _MAPPING),
     "compose_steps._iter_repair_steps": VerifiedRemedy(2, _MAPPING),
     "compose_steps._make_recreation_step": VerifiedRemedy(1, _MAPPING),
-    "compose_steps._run_script": VerifiedRemedy(1, _MAPPING),
-    "compose_steps._run_compose": UnverifiedRemedy(1, "no test reaches Docker through sudo"),
+    "compose_steps._format_script": VerifiedRemedy(1, _MAPPING),
+    "compose_steps._format_compose_command": UnverifiedRemedy(1, "no test reaches Docker through sudo"),
     "edit_commands._quote_expression": VerifiedRemedy(
         1, "unit/diagnosis/test_edit_commands.py::test_random_edits_produce_planned_text"
     ),
@@ -252,6 +252,6 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     ),
     "systemd_steps._iter_plugin_steps": VerifiedRemedy(3, _PLUGIN),
     "systemd_steps._make_start_step": VerifiedRemedy(4, _PLUGIN),
-    "systemd_steps._run_as": VerifiedRemedy(2, _SKIPPED),
+    "systemd_steps._format_sudo_script": VerifiedRemedy(2, _SKIPPED),
     "systemd_steps.iter_steps": VerifiedRemedy(1, _SKIPPED),
 }
