@@ -94,7 +94,7 @@ class StoredObjects:
 
     def get_index_setting(self, index: str, name: str) -> str:
         value = self.cluster.indices[index].settings.get(name, "") if index in self.cluster.indices else ""
-        return "" if value == "_none" else value
+        return "" if value in {None, "_none"} else value
 
     def build_template_query(self, key: Key) -> Query:
         endpoint = ("_data_stream",) * ("data_stream" in self.get_body(key)) + (_make_test_index_name(key),)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 
 from shardlift.engine.calls import Call, join_fields
-from shardlift.engine.parsers import Json, format_setting_value
+from shardlift.engine.parsers import Json, parse_setting_values
 from shardlift.model import ObservedHost, ObservedNode
 from shardlift.model.authentication import AuthenticationMethod
 
@@ -92,12 +92,13 @@ def _iter_ldap_group_lookup_tags(config: Json) -> Iterator[str]:
 
     Unset options are assumed to have the plugin's default values.
     """
-    searches = format_setting_value(config.get("rolesearch_enabled", True)) != "false"
-    if searches or "memberof" not in format_setting_value(config.get("userrolename", "memberOf")).lower():
+    options = parse_setting_values(config)
+    searches = options.get("rolesearch_enabled") != "false"
+    if searches or "memberof" not in options.get("userrolename", "memberOf").lower():
         return
-    if format_setting_value(config.get("resolve_nested_roles", False)) == "true":
+    if options.get("resolve_nested_roles") == "true":
         yield "ldap_nested_member_of"
-    elif format_setting_value(config.get("rolename", "name")).lower() != "dn":  # a DN needs no lookup
+    elif options.get("rolename", "name").lower() != "dn":  # a DN needs no lookup
         yield "ldap_member_of"
 
 

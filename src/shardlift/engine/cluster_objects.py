@@ -176,7 +176,7 @@ def _parse_pipelines(section: Json) -> dict[str, Body]:
 
 
 def _parse_index_links(index: Json) -> IndexLinks:
-    settings = {key: parsers.format_setting_value(value) for key, value in index.get("settings", {}).items()}
+    settings = parsers.parse_setting_values(index.get("settings", {}))
     return IndexLinks(
         settings, max((rollover["time"] for rollover in index.get("rollover_info", {}).values()), default=None)
     )

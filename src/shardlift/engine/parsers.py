@@ -103,9 +103,7 @@ def parse_node_locations(info: Json) -> dict[str, tuple[str, int, Mapping[str, s
     locations: dict[str, tuple[str, int, Mapping[str, str]]] = {}
     for node in info["nodes"].values():
         address = str(_get_nested(node, "http").get("publish_address", "")).rpartition("/")[2]
-        paths = {
-            str(name): format_setting_value(value) for name, value in _get_nested(node, "settings", "path").items()
-        }
+        paths = parse_setting_values(_get_nested(node, "settings", "path"))
         locations[str(node["name"])] = address, int(_get_nested(node, "jvm").get("pid", 0)), paths
     return locations
 
@@ -263,7 +261,7 @@ def parse_indices(state: Json) -> tuple[ObservedIndex, ...]:
 
 
 def _parse_index(name: str, entry: Json) -> ObservedIndex:
-    settings = {key: format_setting_value(value) for key, value in entry["settings"].items()}
+    settings = parse_setting_values(entry["settings"])
     # Elasticsearch treats an imported archive index as if a newer version had created it.
     origin = parse_index_version(settings.get("index.version.compatibility", settings.get("index.version.created")))
     return ObservedIndex(
@@ -278,7 +276,12 @@ def _parse_index(name: str, entry: Json) -> ObservedIndex:
     )
 
 
-def format_setting_value(value: object) -> str:
+def parse_setting_values(settings: Json) -> dict[str, str]:
+    """Convert flat settings to strings. A null value is omitted, because the engine treats that setting as unset."""
+    return {key: _format_setting_value(value) for key, value in settings.items() if value is not None}
+
+
+def _format_setting_value(value: object) -> str:
     """Convert a setting value to a string, joining list items with commas."""
     if isinstance(value, list):
         return ",".join(str(item) for item in value)
@@ -399,7 +402,7 @@ def merge_master_awareness_settings(settings: ClusterSettings, file: Mapping[str
 
 def _normalize_settings(layer: Json) -> dict[str, str]:
     # In its defaults, 6.8 reports an empty list as the string "[]".
-    return {key: "" if value == "[]" else format_setting_value(value) for key, value in layer.items()}
+    return {key: "" if value == "[]" else value for key, value in parse_setting_values(layer).items()}
 
 
 def parse_voting_config(state: Json) -> VotingConfig | None:

@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 
 from shardlift.engine.authentication import build_security_config_call, find_api_prefix, parse_domains, parse_realms
 from shardlift.engine.calls import JVM_ARGUMENTS, MOUNTS, STATS, Call, Requester
-from shardlift.engine.parsers import Json, detect_container_nodes, format_setting_value, parse_data_mounts
+from shardlift.engine.parsers import Json, detect_container_nodes, parse_data_mounts, parse_setting_values
 from shardlift.errors import EngineError
 from shardlift.model import Deprecation, EngineKind, ObservedHost, ObservedNode, ObservedTemplate, Readiness, Version
 
@@ -187,7 +187,7 @@ def _flatten_settings(settings: Json, prefix: str = "") -> Iterator[tuple[str, s
         if isinstance(value, Mapping):
             yield from _flatten_settings(value, f"{prefix}{key}.")
         else:
-            yield prefix + key, format_setting_value(value)
+            yield from parse_setting_values({prefix + key: value}).items()
 
 
 def parse_deprecations(body: Json) -> tuple[Deprecation, ...]:
@@ -238,7 +238,7 @@ def parse_hosts(body: Json) -> tuple[ObservedHost, ...]:
     hosts = (
         ObservedHost(
             node=node["name"],
-            settings={key: format_setting_value(value) for key, value in node.get("settings", {}).items()},
+            settings=parse_setting_values(node.get("settings", {})),
             java=_parse_java_release(node.get("jvm", {}).get("version")),
             own_java=node.get("jvm", {}).get("using_bundled_jdk") is not True,
             collectors=frozenset(node.get("jvm", {}).get("gc_collectors", ())),

@@ -512,7 +512,7 @@ def parse_repositories(body: Json) -> tuple[ObservedRepository, ...]:
     return tuple(
         ObservedRepository(
             name,
-            entry["type"] == "url" or parsers.format_setting_value(entry.get("settings", {}).get("readonly")) == "true",
+            entry["type"] == "url" or parsers.parse_setting_values(entry.get("settings", {})).get("readonly") == "true",
         )
         for name, entry in sorted(body.items())
     )
@@ -608,6 +608,7 @@ def parse_restores(body: Json) -> dict[str, Restore]:
 
 def parse_mounted_indices(state: Json) -> tuple[Mount, ...]:
     """Return the mounted indices, from a cluster state's metadata with flat settings."""
+    indices = state.get("metadata", {}).get("indices", {})
     return find_mounted_indices(
-        {name: index["settings"] for name, index in state.get("metadata", {}).get("indices", {}).items()}
+        {name: parsers.parse_setting_values(index["settings"]) for name, index in indices.items()}
     )

@@ -193,10 +193,10 @@ def build_deferred_settings(old: IndexBody, *, blocked: bool, rolled_over_ms: in
     from the old index's rollover, or from its creation if it never rolled over.
     """
     deferred = {key: value for key, value in old.settings.items() if key in _DEFERRED_SETTINGS}
-    managed = "index.lifecycle.name" in deferred
+    managed = bool(deferred.get("index.lifecycle.name"))
     if (managed or old.data_stream is not None) and "index.creation_date" in old.settings:
         date = "index.lifecycle.origination_date"
-        deferred[date] = old.settings.get(date, rolled_over_ms or old.settings["index.creation_date"])
+        deferred[date] = old.settings.get(date) or rolled_over_ms or old.settings["index.creation_date"]
         # Otherwise the policy would try to roll over an index that no longer receives writes.
         if managed and rolled_over_ms is not None:
             deferred["index.lifecycle.indexing_complete"] = "true"
