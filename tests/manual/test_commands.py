@@ -36,6 +36,13 @@ def test_runnable_doc_examples_never_use_names_of_adopted_clusters() -> None:
     assert [page.name for page in PAGES if adopted & set(build_page_script(page).split())] == []
 
 
+def test_examples_for_real_sites_never_use_names_of_simulated_clusters() -> None:
+    blocks = [block for page in PAGES for block in extract_shell_blocks(page)]
+    simulated = {name for block in blocks for name in re.findall(r"cluster create (\S+) .*--driver sim", block)}
+    assert simulated
+    assert [block for block in blocks if "Needs a real site" in block and simulated & set(block.split())] == []
+
+
 def test_documented_make_targets_run_in_ci() -> None:
     in_ci = {"setup", *re.findall(r"^make (\S+)", (ROOT / ".ci/run").read_text(), re.MULTILINE)}  # all need `setup`
     lines = [
