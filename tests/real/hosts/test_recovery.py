@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -10,6 +11,7 @@ from pathlib import Path
 import httpx
 import pytest
 
+from tests.support.cli_process import run_cli_command
 from tests.support.engine.application import PRODUCTS
 from tests.support.engine.rollback_dataset import RollbackDataset
 from tests.support.engine.secured import ADMIN, UPGRADE_ACCOUNT
@@ -53,11 +55,24 @@ def replace_certificate(books: BooksCluster, name: str) -> None:
         books.rack.run("h1", f"sudo tee {_CERTIFICATE}.{suffix}", books.ca.with_name(f"{name}.{suffix}").read_bytes())
 
 
+def follow_bootstrap_remedy(books: BooksCluster, home: Path, target: str) -> None:
+    """Edit the settings of h1 as the `bootstrap_over` warning advises."""
+    report = json.loads(run_cli_command(home, "check", "books", "--to", target, "--downtime", "--json"))
+    (finding,) = (finding for finding in report["findings"] if finding["rule"] == "bootstrap_over")
+    for line in finding["commands"]:
+        books.rack.run("h1", f"sudo tee -a {_SETTINGS}", f"{line}\n".encode())
+    books.rack.run("h1", f"sudo sed -i /^cluster.initial_/d {_SETTINGS}")
+
+
 def test_application_works_after_upgrade_rollback_and_restore(
     rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Uses the full packages, and verifies that a node stops only after a successful rehearsal."""
-    books, target = create_full_cluster(rack, tmp_path, 1, MINIMAL_HOST), full_cluster.TARGET
+    """Uses the full packages, and verifies that a node stops only after a successful rehearsal.
+
+    The node has no seed hosts. Both versions must start after the operator has followed the `bootstrap_over` remedy.
+    """
+    books = create_full_cluster(rack, tmp_path, 1, MINIMAL_HOST, settings={"discovery.seed_hosts": None})
+    target = full_cluster.TARGET
     app = make_sample_application(books)
     upgrade = ("upgrade", "books", "--to", target, "--downtime", "--backup-check", "--watch")
     rollback = ("task", "rollback", "books", "--yes", "--watch")
@@ -69,6 +84,7 @@ def test_application_works_after_upgrade_rollback_and_restore(
         shelves.populate()
         store_dropped_setting(books)
         operator.run("snapshot", "create", "books", "--name", "before")
+        follow_bootstrap_remedy(books, fast_home, target)
         documents, files, started = shelves.fetch_documents(), record_files(rack, "h1"), fetch_start_times(books)
         settings = shelves.request("GET", "/_cluster/settings")
 

@@ -234,7 +234,7 @@ def build_cluster_disks(books: BooksCluster, install: Install) -> None:
 def install_opensearch_node(
     rack: Rack, name: str, certs: Path, java: str, *, more: Mapping[str, object] | None = None, script: str = INSTALL
 ) -> None:
-    """Install and configure the package on a host, and start the node. `more` adds node settings."""
+    """Install and configure the package on a host, and start the node. `more` adds settings, or None removes one."""
     with tempfile.TemporaryDirectory() as temporary:
         config = Path(temporary)
         for directory in ("certs", "jvm.options.d", "opensearch-security"):
@@ -242,7 +242,7 @@ def install_opensearch_node(
         for file, source in (("ca.pem", "ca.pem"), ("node.pem", f"{name}.pem"), ("node.key", f"{name}.key")):
             (config / "certs" / file).write_bytes((certs / source).read_bytes())
         settings = {"node.name": name, "network.host": get_host_address(name), **_SETTINGS, **(more or {})}
-        lines = [f"{key}: {json.dumps(value)}\n" for key, value in settings.items()]
+        lines = [f"{key}: {json.dumps(value)}\n" for key, value in settings.items() if value is not None]
         (config / "opensearch.yml").write_text("".join(lines))
         (config / "jvm.options.d/heap.options").write_text(java)
         for file, content in build_security_config().items():

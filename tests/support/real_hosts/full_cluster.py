@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -37,19 +37,17 @@ def build_full_debs() -> Path:
     return build_dir_once(packages.get_share_dir() / _REPOSITORY, build)
 
 
-def create_full_cluster(rack: Rack, directory: Path, count: int, prepare: str = "") -> BooksCluster:
+def create_full_cluster(
+    rack: Rack, directory: Path, count: int, prepare: str = "", *, settings: Mapping[str, object] | None = None
+) -> BooksCluster:
     """Create the cluster on new hosts. `prepare` is a script that runs before apt."""
     directory.mkdir(exist_ok=True)
     books = BooksCluster(rack, directory, version=VERSION, hosts=HOSTS[:count])
     books.boot(saved=False)
     source = f"echo 'deb [trusted=yes] file:/srv/share/{_REPOSITORY} ./' | sudo tee /etc/apt/sources.list.d/local.list"
     script = f"set -e\n{prepare}\n{source}\n{minimal.INSTALL.replace(minimal.VERSION, VERSION)}"
-    minimal.provision_cluster(
-        books,
-        partial(
-            minimal.install_opensearch_node, more={**books.discovery_settings, "path.repo": [BACKUPS]}, script=script
-        ),
-    )
+    more = {**books.discovery_settings, "path.repo": [BACKUPS], **(settings or {})}
+    minimal.provision_cluster(books, partial(minimal.install_opensearch_node, more=more, script=script))
     return books
 
 

@@ -11,7 +11,7 @@ from shardlift.execution.host_work.external import fetch_members_by_name, has_or
 from shardlift.execution.host_work.host_command import CANNOT_BOOTSTRAP, HostCommandOperations
 from shardlift.execution.nodes.revert import NodeRevertResult
 from shardlift.model import EXCLUDE_NAME, EngineKind, SubStep, Version
-from shardlift.planning.advice.data_paths import BOOTSTRAP
+from shardlift.planning.advice.discovery import BOOTSTRAP_REMOVAL
 from shardlift.text.quoting import quote_name
 
 
@@ -68,7 +68,8 @@ async def _restart_with_script(ctx: StepContext, failed: SubStep) -> NodeRevertR
     """
     if failed is SubStep.NODE_REPLACEMENT and not ctx.evidence_of(SubStep.CONFIGURATION_BACKUP).get(CANNOT_BOOTSTRAP):
         cause = (
-            f"your script may have emptied it, so it could bootstrap a new cluster; remove {BOOTSTRAP} before any start"
+            "your script may have emptied it, so it could bootstrap a new cluster; "
+            f"before any start, {BOOTSTRAP_REMOVAL}"
         )
         return NodeRevertResult(returned=False, note=_describe_restart_failure(ctx, cause))
     version = Version.parse(ctx.plan.from_version)

@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from shardlift.releases.data_entries import DATA_ENTRIES
 
 SET_ASIDE_PREFIX = ".rejected-"  # a data path is often a mount point, so the data stays inside it
-BOOTSTRAP = "cluster.initial_master_nodes or cluster.initial_cluster_manager_nodes"
 _PATH = re.compile(r"(?:/\w[\w.@ -]{0,200}){1,30}/?", re.ASCII)
 _EACH_ENTRY = f"for name in {' '.join(DATA_ENTRIES)}; do"
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from shardlift.model import Image, ObservedNode
 from shardlift.planning.advice.data_paths import (
-    BOOTSTRAP,
     SET_ASIDE_PREFIX,
     build_data_move_commands,
     build_mount_check,
     describe_data_move,
     parse_safe_data_paths,
 )
+from shardlift.planning.advice.discovery import BOOTSTRAP_REMOVAL
 from shardlift.planning.advice.manual_upgrade import (
     can_upgrade_by_command,
     get_canary_backup_files,
@@ -27,9 +27,9 @@ def describe_manual_rejection(node: ObservedNode | None, old: Image, data: str) 
     if node is not None and can_upgrade_by_command(node, old) and (paths := parse_safe_data_paths(data)):
         line = _build_revert_command(node, old, paths)
         return advise(
-            "first remove {} from /etc/{}/{}.yml, if it is there; then run `{}`. Later you can delete the {}* "
+            "first {} from /etc/{}/{}.yml, if it is there; then run `{}`. Later you can delete the {}* "
             "directory in each data path",
-            BOOTSTRAP,
+            BOOTSTRAP_REMOVAL,
             old.engine,
             old.engine,
             line,
@@ -38,7 +38,7 @@ def describe_manual_rejection(node: ObservedNode | None, old: Image, data: str) 
     return (
         f"download {old.reference} with its plugins, and copy the current configuration directory. Then "
         f"{describe_data_move(data)}. Install {old.reference} with the configuration and keystore from before the "
-        f"upgrade, remove {BOOTSTRAP} from its settings, and start it"
+        f"upgrade, {BOOTSTRAP_REMOVAL} from its settings. Then start it"
     )
 
 

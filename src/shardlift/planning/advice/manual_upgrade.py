@@ -6,7 +6,8 @@ import re
 from collections.abc import Iterable, Iterator
 
 from shardlift.model import EngineKind, Image, NodePlan, ObservedNode, Policy, Version
-from shardlift.planning.advice.data_paths import BOOTSTRAP, describe_data_move
+from shardlift.planning.advice.data_paths import describe_data_move
+from shardlift.planning.advice.discovery import BOOTSTRAP_REMOVAL
 from shardlift.releases.built_in_plugins import is_built_in_plugin
 from shardlift.releases.packages import detect_product, find_systemd_unit, get_vendor_package_name, is_vendor_packaged
 from shardlift.text.quoting import command, quote_name
@@ -202,7 +203,7 @@ def describe_manual_replacement(node: ObservedNode | None, image: Image, plan: N
     paths that the node reported.
     """
     if plan.host is None:
-        return f"{describe_data_move(data)}. Remove {BOOTSTRAP} from its settings, and start it"
+        return f"{describe_data_move(data)}. In its settings, {BOOTSTRAP_REMOVAL}. Then start it"
     zone = f", in zone {plan.to_zone}" if plan.to_zone else ""
     product = None if node is None else detect_product(node.home)
     package = f"the same {product.package} release" if product else f"the {image.reference} package or archive"
