@@ -19,13 +19,14 @@ from trials.faults import PIN, inject_fault
 from trials.interceptors import TrialInterceptor
 from trials.recovery.invariants import RecoveryInvariants
 from trials.recovery.scenario import RecoveryScenario, RequestedAction
-from trials.scenario import ScenarioFault
+from trials.scenario import Rest, ScenarioFault
 from trials.triggered_faults import TriggeredFaultTrial
 
 _TRIAL_TIMEOUT_S = 3600.0
 _POLL_INTERVAL_S = 8.0
 _SETTLE_S = 15.0
 _TRIES_MAX = 12
+_STOP_REMEDY = "stop the node, which was started while it was partially upgraded"
 _TIMEOUTS = {"safety_timeout_s": 60, "boot_timeout_s": 90, "rejoin_timeout_s": 90}
 # Maximum durations of host operations. Concurrent faults can only occur while time passes.
 _HOST_DURATIONS_S = {"host.keep release": 2.0, "host.keep data": 1.0, "host.switch": 12.0, "host.return": 12.0}
@@ -206,11 +207,24 @@ class RecoveryTrial(TriggeredFaultTrial):
         if not task.aborting and not any(row.status is StepStatus.FAILED for row in task.steps):
             invariants.report_violation(f"the {invariants.action} has failed, but none of its sub-steps")
         gives_up = (scenario.gives_up and invariants.action is RequestedAction.UPGRADE) or failures % 3 == 0
+        if failures > _TRIES_MAX // 2:  # lost requests can end each attempt before it reports the real cause
+            invariants.log_event("the operator repairs the network")
+            for interceptor in self.interceptors:
+                interceptor.failure_rates = Rest()
         if invariants.changed and (task.aborting or gives_up):
             await self._request_until_accepted(RequestedAction.ROLLBACK)
         else:
             await self._repair_hosts(start=scenario.meddles or not invariants.changed)
+            self._stop_nodes_as_advised(task)
             await self._send_request("retry the task", lambda service: service.retry(task.id))
+
+    def _stop_nodes_as_advised(self, task: Task) -> None:
+        """Follow the remedy for a half-upgraded node whose only shard copies cannot move back to older nodes."""
+        for row in task.steps:
+            if row.status is StepStatus.FAILED and _STOP_REMEDY in row.desc:
+                self.invariants.log_event(f"the operator stops {row.node}, as the remedy advises")
+                self.invariants.faulted.add(row.node)
+                self.world.stop(self.world.nodes[row.node])
 
     async def _repair_hosts(self, *, start: bool) -> None:
         """Remove all causes of failure, and restore damaged rollback data as if from a backup.

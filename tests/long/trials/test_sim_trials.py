@@ -86,8 +86,13 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
 
 @pytest.mark.parametrize(
     "seed",
-    [1676, 1_000_368, 1_000_423],
-    ids=["the wait for requests ends", "the wait for a lease ends", "a frozen process wakes up"],
+    [1676, 1_000_368, 1_000_423, 2_000_358],
+    ids=[
+        "the wait for requests ends",
+        "the wait for a lease ends",
+        "a frozen process wakes up",
+        "a remedy is followed",
+    ],
 )
 def test_regression_seed_finds_no_violations(seed: int, template: Path) -> None:
     assert run_trial(seed, template.parent, template).violations == ()
