@@ -40,6 +40,11 @@ _BUMP_REVISION = update(task).where(task.c.id == bindparam("of_task")).values(re
 _CONTROL = select(task.c.aborting, task.c.paused, task.c.approved, task.c.rejected, task.c.policy).where(
     task.c.id == bindparam("of_task")
 )
+_UNRESTORED = (
+    select(setting_change)
+    .where(setting_change.c.cluster_id == bindparam("of_cluster"), setting_change.c.restored.is_(False))
+    .order_by(setting_change.c.id.desc())
+)
 _REVISION = select(task.c.revision).where(task.c.id == bindparam("of_task")).scalar_subquery()
 _STEPS = update(step).where(step.c.task_id == bindparam("of_task")).values(revision=_REVISION)
 _STEP = _STEPS.where(step.c.node == bindparam("of_node"), step.c.order == bindparam("of_order"))
@@ -329,12 +334,8 @@ class Journal:
 
     async def list_unrestored_changes(self) -> tuple[SettingChange, ...]:
         """Return the cluster's undo log entries that must still be reverted, from all tasks, newest first."""
-        query = (
-            select(setting_change)
-            .where(setting_change.c.cluster_id == self.lease.cluster_id, setting_change.c.restored.is_(False))
-            .order_by(setting_change.c.id.desc())
-        )
-        return tuple(from_row(SettingChange, row) for row in await fetch_rows(self._database, query))
+        rows = await fetch_rows(self._database, _UNRESTORED, {"of_cluster": self.lease.cluster_id})
+        return tuple(from_row(SettingChange, row) for row in rows)
 
     async def omit_canary_exclusions(self, changes: Sequence[SettingChange]) -> tuple[SettingChange, ...]:
         """Filter out the changes that keep shards and client traffic off a rejected canary."""

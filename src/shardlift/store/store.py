@@ -46,7 +46,13 @@ from shardlift.store.task_reader import TaskReader, load_tasks_uncached
 from shardlift.text.remedy import advise
 
 _TASKS = select_with_raw_json(task.c.plan)
-_NODES = select_with_raw_json(node.c.roles)
+_NODES = (
+    select_with_raw_json(node.c.roles)
+    .where(node.c.cluster_id.in_(bindparam("clusters", expanding=True)))
+    .order_by(node.c.position)
+)
+_CLUSTER = select(cluster).where((cluster.c.id == bindparam("id")) | (cluster.c.name == bindparam("name"))).limit(2)
+_CLUSTER_IN_PROJECT = _CLUSTER.where(cluster.c.project_id == bindparam("project"))
 _KINDS = select(task.c.cluster_id, task.c.kind, task.c.status).where(
     task.c.cluster_id.in_(bindparam("clusters", expanding=True))
 )
@@ -181,9 +187,9 @@ class Store:
 
     async def load_cluster(self, ref: str, project_id: str | None = None) -> Cluster:
         """Load a cluster by ID or unique name. Raises NotFoundError, also for a cluster in another project."""
-        where = [(cluster.c.id == ref.lower()) | (cluster.c.name == ref), *build_project_filter(cluster, project_id)]
+        query = _CLUSTER if project_id is None else _CLUSTER_IN_PROJECT
         async with self.database.read() as connection:
-            rows = (await connection.execute(select(cluster).where(*where).limit(2))).all()
+            rows = (await connection.execute(query, {"id": ref.lower(), "name": ref, "project": project_id})).all()
             exact = [row for row in rows if row.id == ref.lower()]
             if len(exact or rows) != 1:
                 reason = f"cluster {ref!r} not found" if not rows else f"several clusters are named {ref!r}"
@@ -454,7 +460,7 @@ def make_task_conflict_error(cluster_id: str) -> BusyError:
 async def _load_cluster_details(connection: AsyncConnection, rows: Sequence[Row[Any]]) -> tuple[Cluster, ...]:
     ids = [row.id for row in rows]
     members: dict[str, list[Node]] = defaultdict(list)
-    for row in await connection.execute(_NODES.where(node.c.cluster_id.in_(ids)).order_by(node.c.position)):
+    for row in await connection.execute(_NODES, {"clusters": ids}):
         members[row.cluster_id].append(decode_node(row))
     tasks = (await connection.execute(_RUNNING_AND_ROLLBACKS, {"clusters": ids})).all()
     busy = {row.cluster_id: row.kind for row in tasks if row.status == TaskStatus.RUNNING}

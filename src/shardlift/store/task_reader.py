@@ -18,6 +18,7 @@ from shardlift.store.tables import step
 from shardlift.system.cache import Cache
 
 _CACHED_STEPS_MAX = 50_000
+_STEPS = select(step).where(step.c.task_id.in_(bindparam("tasks", expanding=True))).order_by(step.c.position)
 _CHANGED = select(step).where(step.c.task_id == bindparam("of_task"), step.c.revision > bindparam("after"))
 
 
@@ -52,8 +53,7 @@ class TaskReader:
 async def load_tasks_uncached(connection: AsyncConnection, rows: Sequence[Row[Any]]) -> tuple[Task, ...]:
     """Build tasks from rows, loading all of their sub-steps from the database."""
     steps: dict[str, list[StepRow]] = defaultdict(list)
-    query = select(step).where(step.c.task_id.in_([row.id for row in rows])).order_by(step.c.position)
-    for row in await connection.execute(query) if rows else ():
+    for row in await connection.execute(_STEPS, {"tasks": [row.id for row in rows]}) if rows else ():
         steps[row.task_id].append(from_row(StepRow, row))
     return tuple(decode_task(row, tuple(steps[row.id])) for row in rows)
 
