@@ -20,6 +20,7 @@ WAIT_S = 10
 _SUMMARY_S = 5
 # Computing an ETA costs the server time per node, and a summary costs more. Both use the thread that runs the upgrade.
 _THROTTLE_PER_NODE_S = 0.002
+_THROTTLE_MIN_S = 0.2
 _THROTTLE_MAX_S = 2.0
 _SUMMARY_PER_NODE_S = 0.02
 
@@ -85,7 +86,7 @@ class TaskTracker:
         combine several changes.
         """
         if rest:
-            client.sleep(min(self.task["nodes_total"] * _THROTTLE_PER_NODE_S, _THROTTLE_MAX_S))
+            client.sleep(min(max(self.task["nodes_total"] * _THROTTLE_PER_NODE_S, _THROTTLE_MIN_S), _THROTTLE_MAX_S))
         self.update(self._fetch_changes(client, wait_s=wait_s))
 
     def get_summary_delay_s(self) -> float:
