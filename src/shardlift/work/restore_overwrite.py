@@ -186,7 +186,7 @@ class OverwriteGuard:
             if request_deadline is None
             else request_deadline.until - asyncio.get_running_loop().time()
         )
-        deadline = Deadline(left_s, self.clock.elapsed_s)
+        deadline = Deadline(left_s)  # the client waits in real time, even for a simulated cluster
         listing = command("shardlift snapshot list {}", self.target.name)
         repository, snapshot = await fetch_cluster_snapshot(self.target, self.engine, name)
         while snapshot.state is SnapshotState.RUNNING:

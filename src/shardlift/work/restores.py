@@ -206,9 +206,8 @@ class RestoreService:
                 )
                 raise
             require_restore_space(plan, target.name, nodes, settings)
-            overwrite = OverwriteGuard(
-                self._snapshots, self._clock, engine, lease, target, plan, existing_names, streams
-            )
+            clock = self._backend.get_clock(target, self._clock)
+            overwrite = OverwriteGuard(self._snapshots, clock, engine, lease, target, plan, existing_names, streams)
             confirm = target.name if into and options.confirm == into else options.confirm
             safety = await overwrite.prepare(confirm, deadline, warnings)
             warnings += (*list_safety_snapshot_warnings(safety.snapshot), *warn_about_unsaved_indices(safety.unsaved))
