@@ -100,7 +100,7 @@ async def run_all_loops(
 
 
 def import_slow_libraries() -> None:
-    """Preload the modules that are needed to operate on a real cluster.
+    """Preload the modules that are needed to operate on a cluster.
 
     Call this before running any task or job. An import blocks the event loop, which would delay the renewal of cluster
     leases.
@@ -111,7 +111,11 @@ def import_slow_libraries() -> None:
         "hosts.ssh.sandbox",
         "hosts.local.driver",
         "hosts.compose.rollback_driver",
+        "hosts.compose.connection",
+        "hosts.ssh.agents",
+        "hosts.ssh.driver",
         "engine.rest",
+        "simulator.clusters_backend",
     ):
         import_module(f"shardlift.{module}")
     resources.files("shardlift")  # the first resource lookup also triggers imports

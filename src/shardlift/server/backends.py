@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from contextlib import AbstractAsyncContextManager
+from functools import cached_property
+from typing import TYPE_CHECKING
 
 from shardlift.config.settings import Settings
 from shardlift.config.state_dir import load_state_dir_id
@@ -15,9 +17,10 @@ from shardlift.images.catalog import ImageCatalog
 from shardlift.model import Cluster, Image, NewHost, Simulation
 from shardlift.service.service import Service
 from shardlift.service.startup import open_service
-from shardlift.simulator.clusters import SimulatedClusters
-from shardlift.simulator.clusters_backend import ClustersBackend
 from shardlift.system.clock import Clock
+
+if TYPE_CHECKING:
+    from shardlift.simulator.clusters import SimulatedClusters
 
 
 class CompositeBackend(ClusterBackend):
@@ -26,12 +29,23 @@ class CompositeBackend(ClusterBackend):
     Both use the image catalog in the state directory.
     """
 
-    def __init__(self, settings: Settings, simulated: SimulatedClusters) -> None:
-        self.simulated = simulated
+    def __init__(self, settings: Settings, *, in_memory: bool) -> None:
         self._settings = settings
+        self._in_memory = in_memory
         self.catalog: ImageCatalog = ImageCatalog(settings.images_path)
-        self._sim = ClustersBackend(simulated, self.catalog)
         self._real: ClusterBackend | None = None
+
+    @cached_property
+    def simulated(self) -> SimulatedClusters:
+        from shardlift.simulator.clusters import SimulatedClusters  # noqa: PLC0415  (slow to import)
+
+        return SimulatedClusters(None if self._in_memory else self._settings.sim_path)
+
+    @cached_property
+    def _sim(self) -> ClusterBackend:
+        from shardlift.simulator.clusters_backend import ClustersBackend  # noqa: PLC0415  (slow to import)
+
+        return ClustersBackend(self.simulated, self.catalog)
 
     def open_engine(self, cluster: Cluster) -> Engine:
         return self._get_cluster_backend(cluster).open_engine(cluster)
@@ -91,7 +105,7 @@ def open_backend(settings: Settings, *, in_memory: bool = False) -> CompositeBac
 
     With `in_memory`, simulated clusters are private to this process and are lost when it exits.
     """
-    return CompositeBackend(settings, SimulatedClusters(None if in_memory else settings.sim_path))
+    return CompositeBackend(settings, in_memory=in_memory)
 
 
 def open_home_service(settings: Settings, *, role: str = "cli") -> AbstractAsyncContextManager[Service]:

@@ -4,41 +4,56 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import cached_property
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from shardlift.config.settings import Settings
 from shardlift.engine.rest import RestEngine, open_adopted_cluster_client, open_engine
 from shardlift.errors import DriverError
 from shardlift.execution.backend import ClusterBackend
-from shardlift.hosts.compose.connection import ComposeConnection
-from shardlift.hosts.compose.rollback_driver import ComposeRollbackDriver
 from shardlift.hosts.kinds import get_cluster_type
-from shardlift.hosts.local.driver import LocalDriver
 from shardlift.hosts.protocol import Hosts
 from shardlift.hosts.rest_only_hosts import RestOnlyHosts
-from shardlift.hosts.ssh.agents import HostAgents
-from shardlift.hosts.ssh.driver import RemoteHosts
 from shardlift.images.catalog import ImageCatalog
-from shardlift.images.store import ImageStore
 from shardlift.model import Access, Cluster, Image, NewHost
 from shardlift.releases.references import resolve_release_reference
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import decrypt_connection_settings, encrypt_connection_settings
 from shardlift.system.machine import read_machine_id
 
+if TYPE_CHECKING:
+    from shardlift.hosts.compose.connection import ComposeConnection
+    from shardlift.hosts.local.driver import LocalDriver
+    from shardlift.hosts.ssh.agents import HostAgents
+    from shardlift.images.store import ImageStore
+
 
 class RealBackend(ClusterBackend):
-    """Backend for local clusters, and for adopted clusters whose credentials are encrypted in the database."""
+    """Backend for local clusters, and for adopted clusters whose credentials are encrypted in the database.
+
+    Each driver is imported on first use, because most commands need only the REST API.
+    """
 
     def __init__(self, catalog: ImageCatalog, settings: Settings) -> None:
         self.catalog: ImageCatalog = catalog
         self._encryption = Encryption(settings.master_key_path)
         self._settings = settings
         self._machine = read_machine_id()
-        self._images = ImageStore(settings.images_path)
-        self.local = LocalDriver(settings, self._images)
         self._host_agents: dict[tuple[str | None, str | None, str], HostAgents] = {}
         self._projects: dict[tuple[str | None, str | None, str], ComposeConnection] = {}
+
+    @cached_property
+    def _images(self) -> ImageStore:
+        from shardlift.images.store import ImageStore
+
+        return ImageStore(self._settings.images_path)
+
+    @cached_property
+    def local(self) -> LocalDriver:
+        from shardlift.hosts.local.driver import LocalDriver
+
+        return LocalDriver(self._settings, self._images)
 
     def open_engine(self, cluster: Cluster) -> RestEngine:
         if get_cluster_type(cluster.driver).created:
@@ -69,7 +84,12 @@ class RealBackend(ClusterBackend):
         if ssh is None:
             return RestOnlyHosts(lambda: self.open_engine(cluster))
         if access.compose is not None:
+            from shardlift.hosts.compose.rollback_driver import ComposeRollbackDriver
+
             return ComposeRollbackDriver(self._get_compose_connection(access).services, cluster.nodes, self.catalog)
+        from shardlift.hosts.ssh.agents import HostAgents
+        from shardlift.hosts.ssh.driver import RemoteHosts
+
         key = ssh.user, ssh.sudo_password, ssh.machine
         if key not in self._host_agents:  # clusters with the same SSH credentials share connections
             self._host_agents[key] = HostAgents(ssh, self._settings)
@@ -92,6 +112,8 @@ class RealBackend(ClusterBackend):
         return access
 
     def _get_compose_connection(self, access: Access) -> ComposeConnection:
+        from shardlift.hosts.compose.connection import ComposeConnection
+
         assert access.ssh is not None and access.compose is not None, "the cluster is a Compose project"  # noqa: PT018
         key = access.ssh.user, access.ssh.sudo_password, repr((access.compose, access.compose.variables))
         if key not in self._projects:

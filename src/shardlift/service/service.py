@@ -8,16 +8,9 @@ from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-from shardlift.access.agencies import AgencyService
-from shardlift.access.audit import ACCEPTED, AuditLog, format_actor, set_audit_action
-from shardlift.access.keys import KeyService
+from shardlift.access.audit import ACCEPTED, format_actor, set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
-from shardlift.access.sessions import SessionService
-from shardlift.config.settings import Settings
-from shardlift.config.state_dir import load_state_dir_id
 from shardlift.errors import DriverError, EngineError, NotFoundError, RefusedError, UsageError
-from shardlift.execution.backend import ClusterBackend
-from shardlift.hosts.activity import Activities
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.model import (
     Access,
@@ -44,122 +37,32 @@ from shardlift.model.requests import (
     UpgradeRequest,
 )
 from shardlift.model.values.names import format_name_suggestion
-from shardlift.monitoring.membership import MembershipCache
-from shardlift.monitoring.monitor import Monitor
-from shardlift.monitoring.runner_detection import RunnerDetector
-from shardlift.monitoring.task_changes import TaskChangeFeed
-from shardlift.service.clusters.adoption import Adoption, AdoptionResult
-from shardlift.service.clusters.creation import ClusterLifecycle, validate_create_request
-from shardlift.service.clusters.diagnoses import DiagnosisService
-from shardlift.service.clusters.hooks import HookService, HookUpdate
-from shardlift.service.clusters.repairs import Repairs
-from shardlift.service.clusters.spare_hosts import SpareHosts
-from shardlift.service.home.images import ImageFiles
-from shardlift.service.operations import Operation, Operations, Progress
+from shardlift.service.clusters.adoption import AdoptionResult
+from shardlift.service.operations import Operation, Progress
 from shardlift.service.permissions import authorize_request_values
-from shardlift.service.tasks.comparisons import Comparisons
-from shardlift.service.tasks.control import TaskControl
-from shardlift.service.tasks.groups import Groups
-from shardlift.service.tasks.node_maintenance import NodeMaintenance
-from shardlift.service.tasks.reindexing import IndexRebuilder
-from shardlift.service.tasks.rejection import RejectionService
-from shardlift.service.tasks.rollback import RollbackService
-from shardlift.service.tasks.upgrade_checks import UpgradeChecker
-from shardlift.service.tasks.upgrade_paths import UpgradePaths
+from shardlift.service.subsystems import Subsystems
 from shardlift.service.tasks.upgrade_types import filter_upgrade_targets, require_host_access
-from shardlift.service.tasks.upgrades import Upgrades
-from shardlift.store.audit import AuditStore
-from shardlift.store.database import Database
-from shardlift.store.encryption import Encryption
-from shardlift.store.hooks import HookStore
-from shardlift.store.jobs import JobStore
-from shardlift.store.keys import KeyStore
-from shardlift.store.leases import Leases, retry_on_late_renewal
+from shardlift.store.leases import retry_on_late_renewal
 from shardlift.store.references import resolve_task_id, suggest_cluster_names
-from shardlift.store.sessions import SessionStore
-from shardlift.store.snapshot_objects import SnapshotObjectStore
-from shardlift.store.snapshots import SnapshotStore
-from shardlift.store.store import Store, require_idle
-from shardlift.system.clock import Clock
+from shardlift.store.store import require_idle
 from shardlift.text.remedy import advise
-from shardlift.work.admission import Admission, RequestDeadline
-from shardlift.work.checks.check import require_idle_for_check
-from shardlift.work.checks.reports import CheckReport
-from shardlift.work.restores import RestoreService
-from shardlift.work.snapshots import SnapshotService
 
 if TYPE_CHECKING:
+    from shardlift.service.clusters.hooks import HookUpdate
+    from shardlift.work.admission import RequestDeadline
+    from shardlift.work.checks.reports import CheckReport
     from shardlift.work.runner import Runner
 
 _WAIT_MAX_S = 60.0
 
 
 @deny_by_default
-class Service:
+class Service(Subsystems):
     """The entry point for all requests.
 
     The service creates and deletes clusters directly. Tasks and jobs are only stored here, and the runner executes
     them.
     """
-
-    def __init__(
-        self, database: Database, backend: ClusterBackend, settings: Settings, clock: Clock, owner: str
-    ) -> None:
-        self.settings = settings
-        self.store = Store(database)
-        self.backend = backend
-        self.clock = clock
-        key_store = KeyStore(database, Encryption(settings.master_key_path))
-        self.keys = KeyService(key_store, clock)
-        self.agencies = AgencyService(key_store, clock)
-        self.audit = AuditLog(
-            AuditStore(database), clock, records_max=settings.audit_records_max, days=settings.audit_days
-        )
-        self.operations = Operations(self.audit, clock, self.store)
-        self.activities = Activities()
-        self.image_files = ImageFiles(settings)
-        # If the database is not shared, all clusters belong to this state directory.
-        self.sites = (settings.site, load_state_dir_id(settings.home)) if database.shared else None
-        self.leases = Leases(
-            database,
-            clock,
-            owner,
-            settings.cluster_lease_s,
-            renew_s=settings.cluster_lease_renew_s,
-            project_max=settings.project_clusters_max,
-            sites=self.sites,
-        )
-        self._control = TaskControl(self.store, clock, settings.project_clusters_max, backend.get_image)
-        self.follower = TaskChangeFeed(database, self.store, clock, self._add_queue_position)
-        self.sessions = SessionService(SessionStore(database), clock)
-        self.monitor = Monitor(backend, clock)
-        self.presences = MembershipCache(backend, clock)
-        self.attendance = RunnerDetector()
-        self._hooks = HookService(HookStore(database, key_store.encryption), self.store, backend, settings)
-        self._lifecycle = ClusterLifecycle(
-            self.store, self.leases, backend, settings, clock, site=self.sites[1] if self.sites else ""
-        )
-        self.adoption = Adoption(self.store, backend, key_store.encryption, clock, settings, held=self.leases.hold)
-        self.diagnoses = DiagnosisService(self.store, backend, key_store.encryption, clock, settings)
-        self.admission = Admission(self.store, self.leases, backend, settings, clock, self.activities)
-        self.rebuilder = IndexRebuilder(self.admission)
-        objects = SnapshotObjectStore(database, key_store.encryption)
-        self.snapshots = SnapshotService(
-            SnapshotStore(database), objects, self.store, backend, clock, held=self.leases.hold
-        )
-        self.restores = RestoreService(self.store, objects, self.snapshots, backend, clock, held=self.leases.hold)
-        jobs = JobStore(database)
-        checker = UpgradeChecker(self.admission, self.snapshots)
-        self.upgrades = Upgrades(self.admission, self.adoption, checker, jobs, self.audit)
-        self.upgrade_paths = UpgradePaths(self.store, jobs, clock, self._control)
-        self.groups = Groups(self.store, jobs)
-        self.spare_hosts = SpareHosts(self.store, backend, key_store.encryption, self.leases.hold)
-        self._node_work = NodeMaintenance(
-            self.store, backend, settings, clock, self.adoption, self.spare_hosts, self.admission
-        )
-        self.rollbacks = RollbackService(self.store, backend, clock, self.leases.hold, self.activities)
-        self.comparisons = Comparisons(self.store, backend, clock, self.adoption, self.leases.owner)
-        self.repairs = Repairs(self.store, backend, self.leases.hold)
 
     @needs_permission(Permission.INTERNAL)
     def create_runner(self, kinds: Iterable[JobKind] = JobKind, **more: Any) -> Runner:
@@ -167,9 +70,9 @@ class Service:
         from shardlift.work.jobs import JobProcessor  # noqa: PLC0415 - slow to import, and most commands run no task
         from shardlift.work.runner import Runner  # noqa: PLC0415 - slow to import
 
-        stored = JobStore(self.store.database)
+        self.build_subsystems()
         private = self.comparisons.private
-        jobs = JobProcessor(frozenset(kinds), stored, self.admission, self.snapshots, self.audit, private)
+        jobs = JobProcessor(frozenset(kinds), self._jobs, self.admission, self.snapshots, self.audit, private)
         parts = {"backend": self.backend, "settings": self.settings, "clock": self.clock, "jobs": jobs, **more}
         return Runner(self.store, self.leases, **parts)
 
@@ -232,6 +135,8 @@ class Service:
     @needs_permission(Permission.CREATE_CLUSTERS)
     def start_cluster_creation(self, request: CreateClusterRequest) -> Operation:
         """Create a cluster in the background. Raises UsageError or NotFoundError if the request is invalid."""
+        from shardlift.service.clusters.creation import validate_create_request  # noqa: PLC0415 - slow to import
+
         validate_create_request(request)
         image = self.backend.get_image(request.image)
         set_audit_action("cluster.create", project_id=request.project_id, subject=request.name)
@@ -384,6 +289,8 @@ class Service:
     @needs_permission(Permission.RUN_TASKS)
     async def check_move(self, request: Move, project_id: str | None = None) -> CheckReport:
         """Check a zone migration, node replacement or restart without changing anything."""
+        from shardlift.work.checks.check import require_idle_for_check  # noqa: PLC0415 - slow to import
+
         cluster = await self.load_cluster(request.cluster_id, project_id)
         authorize_request_values(self.spare_hosts, cluster, request)
         require_idle_for_check(cluster)
@@ -442,9 +349,6 @@ class Service:
         changed = await self.follower.wait_for_task_change(task_id, after_revision, min(timeout_s, _WAIT_MAX_S), token)
         return changed or await self.load_task(task_id)
 
-    async def _add_queue_position(self, task: Task) -> Task:
-        return (await self._control.add_queue_positions((task,)))[0]
-
     @needs_permission(Permission.RUN_TASKS)
     async def pause(self, task_id: str, project_id: str | None = None) -> Task:
         return await self._apply_task_action("pause", self._control.pause, task_id, project_id)
@@ -460,9 +364,7 @@ class Service:
     @needs_permission(Permission.RUN_TASKS)
     async def reject(self, task_id: str, project_id: str | None = None) -> Task:
         """Reject the canary. The upgrade ends as FAILED, and a new task (`rejection_id`) reverts the node."""
-        return await self._apply_task_action(
-            "reject", RejectionService(self.store, self.backend).request_rejection, task_id, project_id
-        )
+        return await self._apply_task_action("reject", self._rejections.request_rejection, task_id, project_id)
 
     @needs_permission(Permission.RUN_TASKS)
     async def retry(self, task_id: str, project_id: str | None = None) -> Task:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import date, datetime
+from typing import TYPE_CHECKING
 
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.model import Cluster, Plan
@@ -21,7 +22,9 @@ from shardlift.summary.wording import (
     format_time_estimate,
     text,
 )
-from shardlift.work.checks.reports import CheckReport
+
+if TYPE_CHECKING:  # imports all rules, which a status does not need
+    from shardlift.work.checks.reports import CheckReport
 
 DOWNTIME = "Downtime"
 _DURATION = "Estimated duration"

@@ -1,4 +1,4 @@
-"""Entry points that select the right summary for a cluster, task or check, and load any extra data for it."""
+"""Entry points that select the right summary for a cluster or task, and load any extra data for it."""
 
 from __future__ import annotations
 
@@ -6,11 +6,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from shardlift.access.audit import ACCEPTED, format_actor
-from shardlift.model import Cluster, ReindexPlan, StepStatus, Task, TaskKind
-from shardlift.model.requests import Move
+from shardlift.model import Cluster, ReindexPlan, Task, TaskKind
 from shardlift.monitoring.monitor import STALE_S, ClusterReading
 from shardlift.service.service import Service
-from shardlift.summary.check_summary import build_move_verdict, build_upgrade_verdict
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.cluster_summary import (
     is_blocked_by_old_indices,
@@ -18,10 +16,7 @@ from shardlift.summary.cluster_summary import (
     summarize_idle_cluster,
     summarize_upgrade_path,
 )
-from shardlift.summary.comparison_summary import describe_last_comparison
 from shardlift.summary.data import AuditRecord, Fact, Summary
-from shardlift.summary.estimates import estimate_plan_costs
-from shardlift.summary.failure import get_short_failure_cause
 from shardlift.summary.logins import format_login_test_reminder
 from shardlift.summary.phase import Phase
 from shardlift.summary.recovery_options import describe_point_of_no_return
@@ -30,8 +25,6 @@ from shardlift.summary.state_loader import attach_recovery_task, find_target_ima
 from shardlift.summary.task_summary import summarize_task
 from shardlift.summary.unattended import describe_unattended_task, summarize_unattended_task
 from shardlift.summary.wording import join_text
-from shardlift.work.checks.reports import CheckReport
-from shardlift.work.checks.task_history import estimate_node_duration_s
 
 _RECORDS_MAX = 200
 
@@ -139,36 +132,6 @@ async def summarize_task_offline(service: Service, cluster: Cluster, task: Task)
     return await summarize_task_or_upgrade_path(
         service, await attach_recovery_task(service, cluster_state), may_act=True
     )
-
-
-async def summarize_upgrade_check(
-    service: Service, cluster: Cluster, hops: Sequence[CheckReport], *, snapshot: bool = False, named: bool = True
-) -> Summary:
-    """Summarize the checks of an upgrade's hops. See `build_upgrade_verdict` for the options."""
-    goal = service.backend.get_target_image(cluster, hops[-1].image_id)
-    causes = {}
-    if hops[0].plan is not None and any(node.repair for node in hops[0].plan.nodes):
-        last = (await service.load_latest_tasks([cluster.id])).get(cluster.id)
-        causes = {
-            row.node: get_short_failure_cause(row)
-            for row in (last.steps if last else ())
-            if row.status is StepStatus.FAILED
-        }
-    cost_facts = estimate_plan_costs(cluster, hops, await estimate_node_duration_s(service.store, cluster))
-    now = service.clock.now()
-    if service.backend.get_cluster_driver(cluster).inspects:
-        first = service.backend.get_target_image(cluster, hops[0].image_id)
-        cost_facts = (
-            *cost_facts,
-            describe_last_comparison(cluster, first, await service.comparisons.list_recent(cluster), now),
-        )
-    return build_upgrade_verdict(cluster, goal, hops, now, cost_facts, snapshot=snapshot, named=named, causes=causes)
-
-
-async def summarize_move_check(service: Service, cluster: Cluster, request: Move, report: CheckReport) -> Summary:
-    """Summarize the check of a restart, replacement or zone change."""
-    cost_facts = estimate_plan_costs(cluster, [report], await estimate_node_duration_s(service.store, cluster))
-    return build_move_verdict(cluster, request, report, service.clock.now(), cost_facts)
 
 
 async def load_task_audit_records(service: Service, task: Task) -> list[AuditRecord]:

@@ -1,22 +1,32 @@
-"""Tests that need a separate process: the imports of each command, and library logging."""
+"""Tests that need a separate process: the imports of each command, a whole upgrade, and library logging."""
 
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
+from pathlib import Path
 
 from shardlift.emulator.testing import emulator
+from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
 
 SLOW_LIBRARIES = {"alembic", "asyncio", "asyncssh", "cryptography", "fastapi", "httpx", "aiohttp", "pydantic"}
 SLOW_LIBRARIES |= {"sqlalchemy", "structlog"}
+_PRINT_MODULES = """
+import sys
+from shardlift.cli.main import run
+code = run(sys.argv[1:])
+print(*sys.modules, file=sys.stderr)
+sys.exit(code)
+"""
 
 
 def list_imported_modules(*arguments: str) -> set[str]:
     """Run a command in a subprocess and return the modules that it imported."""
-    code = "import sys; from shardlift.cli.main import run; run(sys.argv[1:]); print(*sys.modules, file=sys.stderr)"
-    command = [sys.executable, "-c", code, *arguments]
-    result = subprocess.run(command, capture_output=True, text=True, check=True, timeout=100)
+    command = [sys.executable, "-c", _PRINT_MODULES, *arguments]
+    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=100)
+    assert result.returncode == 0, result.stdout + result.stderr
     assert result.stdout
     return set(result.stderr.split())
 
@@ -45,6 +55,24 @@ def test_local_command_imports_only_required_routes(fast_home, monkeypatch):
     unused = {"shardlift.server.native.keys", "shardlift.server.css.upgrades", "shardlift.server.web"}
     assert loaded & (unused | {"alembic", "aiohttp", "asyncssh", "jgo", "jinja2", "prometheus_client"}) == set()
     assert loaded & {"cryptography.x509", "httpx", "psutil", "shardlift.execution.executor"} == set()
+
+
+def test_status_of_adopted_cluster_imports_no_driver_and_no_planner(shardlift):
+    cluster = RestCluster([RestNode(f"data-{at}") for at in range(3)], http_address="127.0.0.1:9")
+    with serve_cluster(cluster) as url:
+        assert shardlift("cluster", "adopt", "books", url)[0] == 0
+        loaded = list_imported_modules("status")
+    assert "shardlift.engine.rest" in loaded
+    unused = ("hosts.compose", "hosts.local", "hosts.ssh", "planning.rules.registry", "simulator", "work.admission")
+    assert loaded & {f"shardlift.{name}" for name in unused} == set()
+
+
+def test_new_interpreter_runs_whole_upgrade(books):
+    """Unlike a forked command, it has to import each subsystem when it needs it."""
+    command = [Path(sys.executable).with_name("shardlift"), "upgrade", "books", "--to", "3.4", "--watch", "--json"]
+    task = json.loads(subprocess.check_output(command, env=os.environ | {"SHARDLIFT_CLUSTER_LEASE_S": "600"}))
+    assert (task["status"], task["nodes_completed"]) == ("SUCCESS", 3)
+    assert [node["version"] for node in books("cluster", "show", "books", "--json")[1]["nodes"]] == ["3.4.0"] * 3
 
 
 def test_version_module_is_imported_only_for_version_option(fast_home, monkeypatch):

@@ -49,6 +49,7 @@ INTERNAL_ATTRIBUTES |= {"activities", "follower", "monitor", "presences", "atten
 
 
 def collect_service_methods(service: Service) -> dict[str, Callable[..., object]]:
+    service.build_subsystems()
     parts = [
         part for name, part in vars(service).items() if not name.startswith("_") and name not in INTERNAL_ATTRIBUTES
     ]

@@ -4,7 +4,7 @@
 ROUTE_MODULES = tuple(
     f"{__name__}.{name}"
     for name in (
-        "tasks", "status", "upgrades", "upgrade_paths", "images", "clusters", "operations", "existing", "moves",
+        "status", "tasks", "upgrades", "upgrade_paths", "images", "clusters", "operations", "existing", "moves",
         "reindexing", "snapshots", "projects", "keys", "sign_in_links", "nodes", "events", "groups", "reports",
         "rollback", "comparisons", "diagnoses",
     )

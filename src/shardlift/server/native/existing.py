@@ -15,11 +15,11 @@ from shardlift.model.values import addresses
 from shardlift.server.bodies import parse_native_body
 from shardlift.server.docs import build_body_spec
 from shardlift.server.native.access import CallerDep, ClusterDep, resolve_target_project
+from shardlift.server.native.check_summaries import attach_summary
 from shardlift.server.native.schemas.base import Document, ImageRef, RequestBody, make_nested_field
 from shardlift.server.native.schemas.checks import CheckAnswer, UpgradePathReportDocument
 from shardlift.server.native.schemas.clusters import ClusterDocument
 from shardlift.server.native.schemas.requests import RuleOptionsBody, Via
-from shardlift.server.native.summaries import attach_summary
 from shardlift.service.clusters.discovery import add_host_access
 from shardlift.service.clusters.spare_hosts import SpareHosts
 from shardlift.service.clusters.url_check import UrlCheckReport, check_cluster_by_url, detect_ongoing_restart

@@ -16,14 +16,14 @@ from shardlift.server.bodies import parse_native_body
 from shardlift.server.css.schemas import LenientBool
 from shardlift.server.docs import build_body_spec
 from shardlift.server.native.access import ClusterDep
+from shardlift.server.native.check_summaries import attach_summary, summarize_refusal
 from shardlift.server.native.policies import apply_request_policy
 from shardlift.server.native.schemas.base import RequestBody
 from shardlift.server.native.schemas.checks import CheckAnswer
 from shardlift.server.native.schemas.requests import PolicyBody
 from shardlift.server.native.schemas.tasks import TaskDocument
-from shardlift.server.native.summaries import attach_summary, summarize_refusal
 from shardlift.service.service import Service
-from shardlift.summary import summaries
+from shardlift.summary import check_loader
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}", tags=["native"])
 _AS_NODE_TYPE = BeforeValidator(lambda value: str(match_keyword(value, InstanceType)))
@@ -156,5 +156,5 @@ async def _start_task(caller: ClusterCaller, request: Move) -> TaskDocument:
 
 async def _run_checks(caller: ClusterCaller, request: Move) -> CheckAnswer:
     report = await caller.service.check_move(request, caller.scope)
-    summary = await summaries.summarize_move_check(caller.service, caller.cluster, request, report)
+    summary = await check_loader.summarize_move_check(caller.service, caller.cluster, request, report)
     return attach_summary(CheckAnswer.model_validate(report), summary)

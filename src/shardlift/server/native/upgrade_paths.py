@@ -12,15 +12,16 @@ from shardlift.model.requests import UpgradeKind
 from shardlift.server.bodies import parse_native_body
 from shardlift.server.docs import build_body_spec
 from shardlift.server.native.access import CheckClusterDep, ClusterDep
+from shardlift.server.native.check_summaries import attach_summary
 from shardlift.server.native.schemas.checks import UpgradePathReportDocument
 from shardlift.server.native.schemas.requests import StartResponse, UpgradePathBody
 from shardlift.server.native.schemas.tasks import UpgradePathDocument
-from shardlift.server.native.summaries import attach_summary, build_cluster_summary_document, build_live_status_document
+from shardlift.server.native.summaries import build_cluster_summary_document, build_live_status_document
 from shardlift.server.native.upgrades import build_upgrade_request
 from shardlift.service.service import Service
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
 from shardlift.service.tasks.upgrades import Upgrades
-from shardlift.summary import state_loader, summaries
+from shardlift.summary import check_loader, state_loader
 from shardlift.summary.recovery_options import list_snapshot_warnings
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}/route", tags=["native"])
@@ -62,7 +63,7 @@ async def check_route(caller: CheckClusterDep) -> UpgradePathReportDocument:
     body = parse_native_body(UpgradePathBody, caller.body)
     report = await caller.service.upgrades.check(build_upgrade_request(caller, body), kind=UpgradeKind.PATH)
     checks = [hop.check for hop in report.hops]
-    summary = await summaries.summarize_upgrade_check(caller.service, caller.cluster, checks, snapshot=body.snapshot)
+    summary = await check_loader.summarize_upgrade_check(caller.service, caller.cluster, checks, snapshot=body.snapshot)
     return body.add_ignored_fields(attach_summary(UpgradePathReportDocument.model_validate(report), summary))
 
 

@@ -14,15 +14,15 @@ from shardlift.server.auth.callers import ClusterCaller
 from shardlift.server.bodies import parse_native_body
 from shardlift.server.docs import build_body_spec
 from shardlift.server.native.access import CheckClusterDep, ClusterDep
+from shardlift.server.native.check_summaries import attach_summary, summarize_refusal
 from shardlift.server.native.policies import apply_request_policy
 from shardlift.server.native.schemas.base import Document, ImageRef, Text, make_nested_field
 from shardlift.server.native.schemas.checks import ActionDocument, CheckAnswer, RunbookAnswer
 from shardlift.server.native.schemas.requests import CheckBody, StartResponse, UpgradeBody, UpgradeResponse
 from shardlift.server.native.schemas.tasks import TaskDocument
-from shardlift.server.native.summaries import attach_summary, summarize_refusal
 from shardlift.service.service import Service
 from shardlift.service.tasks.upgrades import Upgrades
-from shardlift.summary import summaries
+from shardlift.summary import check_loader
 from shardlift.summary.recovery_options import list_snapshot_warnings
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}", tags=["native"])
@@ -65,7 +65,7 @@ async def check(caller: CheckClusterDep) -> UpgradeCheckAnswer:
     report = await service.check(build_upgrade_request(caller, body))
     named = bool(body.image)
     report = report if named else report.clear_findings_if_up_to_date()
-    summary = await summaries.summarize_upgrade_check(
+    summary = await check_loader.summarize_upgrade_check(
         service, caller.cluster, [report], snapshot=body.snapshot, named=named
     )
     return body.add_ignored_fields(attach_summary(UpgradeCheckAnswer.model_validate(report), summary))

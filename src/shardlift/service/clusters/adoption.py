@@ -20,9 +20,8 @@ from shardlift.model.access import ComposeProject
 from shardlift.model.cluster import HERE
 from shardlift.planning.advice.diagnose_commands import build_access_diagnose_command
 from shardlift.planning.allocation.limits import detect_zone_attribute
-from shardlift.service.clusters.creation import validate_adopted_cluster_name
-from shardlift.service.clusters.discovery import DiscoveredCluster
-from shardlift.service.clusters.url_check import build_observed_cluster
+from shardlift.service.clusters.discovery import DiscoveredCluster, build_observed_cluster
+from shardlift.service.clusters.names import validate_adopted_cluster_name
 from shardlift.store.encryption import Encryption, load_used_key_ids
 from shardlift.store.hooks import decrypt_connection_settings, encrypt_connection_settings
 from shardlift.store.journal import Journal

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import uuid
 from contextlib import suppress
 
@@ -17,6 +16,7 @@ from shardlift.hosts.kinds import get_cluster_type
 from shardlift.hosts.protocol import Provisioner, require_capability
 from shardlift.model import Cluster, ClusterStatus, EngineKind, Health, Image, InstanceType, Node, Simulation
 from shardlift.model.requests import CreateClusterRequest
+from shardlift.service.clusters.names import validate_cluster_name
 from shardlift.service.tasks.moves import ZONE
 from shardlift.simulator.clusters import plan_data_layout
 from shardlift.store.codec import decode_spare_node
@@ -30,9 +30,6 @@ from shardlift.text.remedy import advise
 
 _log = structlog.get_logger(__name__)
 
-_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,31}")
-_ADOPTED_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_.-]{0,31}")
-_NAME_LENGTH_MIN = 4  # The same minimum that CSS applies to new clusters.
 _DATA_NODE_TYPES = {InstanceType.ESS, InstanceType.COLD}
 _JOIN_POLL_S = 5.0
 _POLL_INTERVAL_S = 0.3
@@ -43,25 +40,6 @@ _NODE_NAMES = {
     InstanceType.CLIENT: "{}-ess-client-esn-{}-1",
     InstanceType.MASTER: "{}-ess-master-esn-{}-1",
 }
-
-
-def validate_cluster_name(name: str) -> None:
-    """Raise UsageError if the name is not valid for a cluster that Shardlift creates."""
-    if len(name) < _NAME_LENGTH_MIN or not _NAME.fullmatch(name):
-        raise _make_name_error(name, f"use {_NAME_LENGTH_MIN} to 32 letters, digits, - or _, starting with a letter")
-
-
-def validate_adopted_cluster_name(name: str) -> None:
-    """Raise UsageError if the name is not valid for an adopted cluster.
-
-    Short names such as `dev` and dotted names such as `search.prod` are allowed.
-    """
-    if not _ADOPTED_NAME.fullmatch(name):
-        raise _make_name_error(name, "use 1 to 32 letters, digits, - . or _, starting with a letter")
-
-
-def _make_name_error(name: str, remedy: str) -> UsageError:
-    return UsageError(f"{name!r} is not a valid cluster name", field="name", value=name, remedy=remedy)
 
 
 def validate_create_request(request: CreateClusterRequest) -> None:

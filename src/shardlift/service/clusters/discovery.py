@@ -3,11 +3,22 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from datetime import datetime
 
 from shardlift.errors import UsageError
-from shardlift.model import Access, ClusterSettings, ObservedNode, SshAccess
+from shardlift.model import (
+    Access,
+    Cluster,
+    ClusterSettings,
+    ClusterStatus,
+    InstanceType,
+    Node,
+    ObservedNode,
+    SshAccess,
+    Strategy,
+)
 from shardlift.model.access import DOCKER_CLIENT_VARIABLES, ComposeProject
 from shardlift.system.machine import read_machine_id
 
@@ -72,3 +83,48 @@ def _validate_variable(name: str, value: str) -> None:
     else:
         return
     raise UsageError(problem, field="--compose-env", value=name.partition("=")[0], remedy=remedy)
+
+
+def build_observed_cluster(
+    name: str, members: Sequence[ObservedNode], zone: str, at: datetime, image_of: Callable[[ObservedNode], str]
+) -> Cluster:
+    """Build a cluster record from observed nodes, without Shardlift IDs. `zone` is the name of the zone attribute."""
+    oldest = min(members, key=lambda node: node.release)
+    return Cluster(
+        id="",
+        project_id="",
+        name=name,
+        engine=oldest.engine,
+        version=oldest.version,
+        image_id=image_of(oldest),
+        driver="",
+        strategy=Strategy.AUTO,
+        status=ClusterStatus.AVAILABLE,
+        created_at=at,
+        updated_at=at,
+        heap_mib=0,
+        nodes=tuple(_build_node(member, image_of(member), zone) for member in members),
+    )
+
+
+def _build_node(seen: ObservedNode, image_id: str, attribute: str) -> Node:
+    address, _, port = seen.address.rpartition(":")
+    return Node(
+        id=seen.id,
+        cluster_id="",
+        name=seen.name,
+        instance_type=get_instance_type(seen),
+        roles=tuple(sorted(seen.roles)),
+        zone=seen.attributes.get(attribute, ""),
+        address=address.strip("[]"),
+        http_port=0,
+        transport_port=int(port),
+        image_id=image_id,
+    )
+
+
+def get_instance_type(seen: ObservedNode) -> InstanceType:
+    """Return the CSS instance type that corresponds to the node's roles."""
+    if seen.is_data_node:
+        return InstanceType.ESS
+    return InstanceType.MASTER if seen.is_master_eligible else InstanceType.CLIENT

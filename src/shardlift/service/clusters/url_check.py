@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from datetime import datetime
 from urllib.parse import urlsplit
 
 from shardlift.access.permissions import Permission, needs_permission
@@ -14,14 +12,10 @@ from shardlift.model import (
     ALLOCATION_ENABLE,
     Access,
     Cluster,
-    ClusterStatus,
     Forecast,
     Image,
-    InstanceType,
-    Node,
     Observation,
     ObservedNode,
-    Strategy,
     parse_size_setting,
 )
 from shardlift.model.requests import Intent, UpgradeRequest, build_upgrade_intent
@@ -34,6 +28,7 @@ from shardlift.planning.paths.upgrade_path import choose_next_release
 from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.releases.references import resolve_release_reference
+from shardlift.service.clusters.discovery import build_observed_cluster
 from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade
 from shardlift.system.clock import SystemClock
 from shardlift.system.machine import is_local_address
@@ -149,51 +144,6 @@ def detect_ongoing_restart(seen: Observation) -> str | None:
     if enable == "all" or not waiting:
         return None
     return f"{ALLOCATION_ENABLE} is {enable!r}; shard copies waiting for a missing node: {waiting}"
-
-
-def build_observed_cluster(
-    name: str, members: Sequence[ObservedNode], zone: str, at: datetime, image_of: Callable[[ObservedNode], str]
-) -> Cluster:
-    """Build a cluster record from observed nodes, without Shardlift IDs. `zone` is the name of the zone attribute."""
-    oldest = min(members, key=lambda node: node.release)
-    return Cluster(
-        id="",
-        project_id="",
-        name=name,
-        engine=oldest.engine,
-        version=oldest.version,
-        image_id=image_of(oldest),
-        driver="",
-        strategy=Strategy.AUTO,
-        status=ClusterStatus.AVAILABLE,
-        created_at=at,
-        updated_at=at,
-        heap_mib=0,
-        nodes=tuple(_build_node(member, image_of(member), zone) for member in members),
-    )
-
-
-def _build_node(seen: ObservedNode, image_id: str, attribute: str) -> Node:
-    address, _, port = seen.address.rpartition(":")
-    return Node(
-        id=seen.id,
-        cluster_id="",
-        name=seen.name,
-        instance_type=get_instance_type(seen),
-        roles=tuple(sorted(seen.roles)),
-        zone=seen.attributes.get(attribute, ""),
-        address=address.strip("[]"),
-        http_port=0,
-        transport_port=int(port),
-        image_id=image_id,
-    )
-
-
-def get_instance_type(seen: ObservedNode) -> InstanceType:
-    """Return the CSS instance type that corresponds to the node's roles."""
-    if seen.is_data_node:
-        return InstanceType.ESS
-    return InstanceType.MASTER if seen.is_master_eligible else InstanceType.CLIENT
 
 
 def _estimate_duration_s(seen: Observation, forecast: Forecast) -> tuple[float, float]:

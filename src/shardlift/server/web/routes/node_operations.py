@@ -30,7 +30,7 @@ from shardlift.server.web.views.nodes import build_plan_chart
 from shardlift.server.web.visitors import Visitor, VisitorDep
 from shardlift.service.permissions import authorize_request_values
 from shardlift.service.service import Service
-from shardlift.summary import check_summary, state_loader, summaries
+from shardlift.summary import check_loader, check_summary, state_loader
 from shardlift.work.checks.task_history import estimate_node_duration_s
 
 router = APIRouter()
@@ -83,7 +83,7 @@ async def _render_form(
             report = await service.check_move(request)
             node_s = await estimate_node_duration_s(service.store, cluster)
             values = {
-                "summary": await summaries.summarize_move_check(service, cluster, request, report),
+                "summary": await check_loader.summarize_move_check(service, cluster, request, report),
                 "to_know": check_summary.list_other_warnings(cluster, report.findings),
                 "picture": None
                 if report.plan is None

@@ -27,8 +27,8 @@ from shardlift.server.web.forms import Form
 from shardlift.server.web.routes.jobs import WebJob, track_job
 from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change
 from shardlift.service.clusters.adoption import ClusterNameConflictError
-from shardlift.service.clusters.discovery import add_host_access
-from shardlift.service.clusters.url_check import build_observed_cluster, check_cluster_by_url
+from shardlift.service.clusters.discovery import add_host_access, build_observed_cluster
+from shardlift.service.clusters.url_check import check_cluster_by_url
 from shardlift.service.home.profile import resolve_default_project
 from shardlift.service.service import Service
 from shardlift.summary import check_summary, state_loader

@@ -34,7 +34,7 @@ from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_ch
 from shardlift.service.permissions import authorize_check
 from shardlift.service.service import Service
 from shardlift.service.tasks.upgrades import Upgrades
-from shardlift.summary import check_summary, state_loader, summaries
+from shardlift.summary import check_loader, check_summary, state_loader
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.phase import Phase
 from shardlift.work.checks.reports import HopReport
@@ -136,7 +136,7 @@ async def _build_check_context(visit: Visitor, state: ClusterState, form: Form) 
     plan = hops[0].check.plan
     checks = [hop.check for hop in hops]
     return values | {
-        "summary": await summaries.summarize_upgrade_check(
+        "summary": await check_loader.summarize_upgrade_check(
             service, cluster, checks, snapshot=form["snapshot"] == "yes"
         ),
         "ready": not any(hop.blocking for hop in hops),

@@ -1,0 +1,229 @@
+"""The subsystems of the service, and their dependencies on each other."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from shardlift.access.agencies import AgencyService
+from shardlift.access.audit import AuditLog
+from shardlift.access.keys import KeyService
+from shardlift.access.permissions import Permission, needs_permission
+from shardlift.access.sessions import SessionService
+from shardlift.config.settings import Settings
+from shardlift.config.state_dir import load_state_dir_id
+from shardlift.execution.backend import ClusterBackend
+from shardlift.hosts.activity import Activities
+from shardlift.model import (
+    Task,
+)
+from shardlift.monitoring.membership import MembershipCache
+from shardlift.monitoring.monitor import Monitor
+from shardlift.monitoring.runner_detection import RunnerDetector
+from shardlift.monitoring.task_changes import TaskChangeFeed
+from shardlift.service.clusters.adoption import Adoption
+from shardlift.service.operations import Operations
+from shardlift.service.tasks.control import TaskControl
+from shardlift.service.tasks.upgrade_paths import UpgradePaths
+from shardlift.store.audit import AuditStore
+from shardlift.store.database import Database
+from shardlift.store.encryption import Encryption
+from shardlift.store.hooks import HookStore
+from shardlift.store.jobs import JobStore
+from shardlift.store.keys import KeyStore
+from shardlift.store.leases import Leases
+from shardlift.store.sessions import SessionStore
+from shardlift.store.snapshot_objects import SnapshotObjectStore
+from shardlift.store.snapshots import SnapshotStore
+from shardlift.store.store import Store
+from shardlift.system.clock import Clock
+
+if TYPE_CHECKING:
+    from shardlift.service.clusters.creation import ClusterLifecycle
+    from shardlift.service.clusters.diagnoses import DiagnosisService
+    from shardlift.service.clusters.hooks import HookService
+    from shardlift.service.clusters.repairs import Repairs
+    from shardlift.service.clusters.spare_hosts import SpareHosts
+    from shardlift.service.home.images import ImageFiles
+    from shardlift.service.tasks.comparisons import Comparisons
+    from shardlift.service.tasks.groups import Groups
+    from shardlift.service.tasks.node_maintenance import NodeMaintenance
+    from shardlift.service.tasks.reindexing import IndexRebuilder
+    from shardlift.service.tasks.rejection import RejectionService
+    from shardlift.service.tasks.rollback import RollbackService
+    from shardlift.service.tasks.upgrade_checks import UpgradeChecker
+    from shardlift.service.tasks.upgrades import Upgrades
+    from shardlift.work.admission import Admission
+    from shardlift.work.restores import RestoreService
+    from shardlift.work.snapshots import SnapshotService
+
+
+class Subsystems:
+    """The subsystems that handle requests.
+
+    Imports take most of the time of a command that runs without a server. A subsystem that `status` does not need is
+    therefore imported and built on first use.
+    """
+
+    def __init__(
+        self, database: Database, backend: ClusterBackend, settings: Settings, clock: Clock, owner: str
+    ) -> None:
+        self.settings = settings
+        self.store = Store(database)
+        self.backend = backend
+        self.clock = clock
+        self._encryption = Encryption(settings.master_key_path)
+        key_store = KeyStore(database, self._encryption)
+        self.keys = KeyService(key_store, clock)
+        self.agencies = AgencyService(key_store, clock)
+        self.audit = AuditLog(
+            AuditStore(database), clock, records_max=settings.audit_records_max, days=settings.audit_days
+        )
+        self.operations = Operations(self.audit, clock, self.store)
+        self.activities = Activities()
+        # If the database is not shared, all clusters belong to this state directory.
+        self.sites = (settings.site, load_state_dir_id(settings.home)) if database.shared else None
+        self.leases = Leases(
+            database,
+            clock,
+            owner,
+            settings.cluster_lease_s,
+            renew_s=settings.cluster_lease_renew_s,
+            project_max=settings.project_clusters_max,
+            sites=self.sites,
+        )
+        self._control = TaskControl(self.store, clock, settings.project_clusters_max, backend.get_image)
+        self.follower = TaskChangeFeed(database, self.store, clock, self._add_queue_position)
+        self.sessions = SessionService(SessionStore(database), clock)
+        self.monitor = Monitor(backend, clock)
+        self.presences = MembershipCache(backend, clock)
+        self.attendance = RunnerDetector()
+        self.adoption = Adoption(self.store, backend, self._encryption, clock, settings, held=self.leases.hold)
+        self._objects = SnapshotObjectStore(database, self._encryption)
+        self._jobs = JobStore(database)
+        self.upgrade_paths = UpgradePaths(self.store, self._jobs, clock, self._control)
+
+    @needs_permission(Permission.INTERNAL)
+    def build_subsystems(self) -> None:
+        """Build all subsystems now, so that no import blocks the event loop while it has cluster leases to renew."""
+        for name, member in vars(Subsystems).items():
+            if isinstance(member, cached_property):
+                getattr(self, name)
+
+    async def _add_queue_position(self, task: Task) -> Task:
+        return (await self._control.add_queue_positions((task,)))[0]
+
+    @cached_property
+    def image_files(self) -> ImageFiles:
+        from shardlift.service.home.images import ImageFiles
+
+        return ImageFiles(self.settings)
+
+    @cached_property
+    def _hooks(self) -> HookService:
+        from shardlift.service.clusters.hooks import HookService
+
+        return HookService(HookStore(self.store.database, self._encryption), self.store, self.backend, self.settings)
+
+    @cached_property
+    def _lifecycle(self) -> ClusterLifecycle:
+        from shardlift.service.clusters.creation import ClusterLifecycle
+
+        return ClusterLifecycle(
+            self.store, self.leases, self.backend, self.settings, self.clock, site=self.sites[1] if self.sites else ""
+        )
+
+    @cached_property
+    def diagnoses(self) -> DiagnosisService:
+        from shardlift.service.clusters.diagnoses import DiagnosisService
+
+        return DiagnosisService(self.store, self.backend, self._encryption, self.clock, self.settings)
+
+    @cached_property
+    def admission(self) -> Admission:
+        from shardlift.work.admission import Admission
+
+        return Admission(self.store, self.leases, self.backend, self.settings, self.clock, self.activities)
+
+    @cached_property
+    def rebuilder(self) -> IndexRebuilder:
+        from shardlift.service.tasks.reindexing import IndexRebuilder
+
+        return IndexRebuilder(self.admission)
+
+    @cached_property
+    def snapshots(self) -> SnapshotService:
+        from shardlift.work.snapshots import SnapshotService
+
+        return SnapshotService(
+            SnapshotStore(self.store.database),
+            self._objects,
+            self.store,
+            self.backend,
+            self.clock,
+            held=self.leases.hold,
+        )
+
+    @cached_property
+    def restores(self) -> RestoreService:
+        from shardlift.work.restores import RestoreService
+
+        return RestoreService(
+            self.store, self._objects, self.snapshots, self.backend, self.clock, held=self.leases.hold
+        )
+
+    @cached_property
+    def _checker(self) -> UpgradeChecker:
+        from shardlift.service.tasks.upgrade_checks import UpgradeChecker
+
+        return UpgradeChecker(self.admission, self.snapshots)
+
+    @cached_property
+    def upgrades(self) -> Upgrades:
+        from shardlift.service.tasks.upgrades import Upgrades
+
+        return Upgrades(self.admission, self.adoption, self._checker, self._jobs, self.audit)
+
+    @cached_property
+    def spare_hosts(self) -> SpareHosts:
+        from shardlift.service.clusters.spare_hosts import SpareHosts
+
+        return SpareHosts(self.store, self.backend, self._encryption, self.leases.hold)
+
+    @cached_property
+    def _node_work(self) -> NodeMaintenance:
+        from shardlift.service.tasks.node_maintenance import NodeMaintenance
+
+        return NodeMaintenance(
+            self.store, self.backend, self.settings, self.clock, self.adoption, self.spare_hosts, self.admission
+        )
+
+    @cached_property
+    def _rejections(self) -> RejectionService:
+        from shardlift.service.tasks.rejection import RejectionService
+
+        return RejectionService(self.store, self.backend)
+
+    @cached_property
+    def rollbacks(self) -> RollbackService:
+        from shardlift.service.tasks.rollback import RollbackService
+
+        return RollbackService(self.store, self.backend, self.clock, self.leases.hold, self.activities)
+
+    @cached_property
+    def comparisons(self) -> Comparisons:
+        from shardlift.service.tasks.comparisons import Comparisons
+
+        return Comparisons(self.store, self.backend, self.clock, self.adoption, self.leases.owner)
+
+    @cached_property
+    def repairs(self) -> Repairs:
+        from shardlift.service.clusters.repairs import Repairs
+
+        return Repairs(self.store, self.backend, self.leases.hold)
+
+    @cached_property
+    def groups(self) -> Groups:
+        from shardlift.service.tasks.groups import Groups
+
+        return Groups(self.store, self._jobs)
