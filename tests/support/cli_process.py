@@ -11,48 +11,45 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from multiprocessing.reduction import DupFd
+from operator import methodcaller
 from pathlib import Path
 from types import MappingProxyType
 
 _TIMEOUT_S = 300
 FORKS = multiprocessing.get_context("forkserver")
-# Everything that a server needs, and the commands that the tests run most.
-FORKS.set_forkserver_preload(
-    [
-        "tests.support.engine.crashing_serve",
-        "aiosqlite",
-        "alembic.command",
-        "shardlift.cli.connection.in_process",
-        "shardlift.cli.commands.clusters",
-        "shardlift.cli.commands.web_ui",
-        "shardlift.cli.commands.serve",
-        "shardlift.cli.commands.tasks",
-        "shardlift.cli.commands.upgrades",
-        "shardlift.simulator.backend",
-    ]
-)
+FORKS.set_forkserver_preload(["tests.support.preload"])
 
 
-class ShardliftProcess:
+class _InheritedDescriptor:
+    """A file descriptor that is passed to the child, where it is unpickled as its new number."""
+
+    def __init__(self, number: int) -> None:
+        self._number = number
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return methodcaller("detach"), (DupFd(self._number),)
+
+
+class ForkedCommand:
     """A CLI command in a separate process, with an interface like `subprocess.Popen`.
 
-    The process writes to the file `output`. `settings` are added to its environment.
+    `streams`: the descriptors that become its stdin (0), stdout (1) and stderr (2). The caller closes its own copies.
+    `prepare`: a function that the child calls before the command.
     """
 
     def __init__(
         self,
-        home: Path,
-        *words: str,
-        output: Path,
-        errors: Path | None = None,
-        settings: Mapping[str, str] = MappingProxyType({}),
+        words: Sequence[str],
+        environment: Mapping[str, str],
+        streams: Mapping[int, int],
+        prepare: Callable[[], object] | None = None,
     ) -> None:
-        environment = {**os.environ, "SHARDLIFT_HOME": str(home), **settings}
-        self.errors = errors or output
         network = Path(f"/proc/{os.getpid()}/task/{threading.get_native_id()}/ns/net")
-        arguments = (environment, words, output, self.errors, network)
+        inherited = {stream: _InheritedDescriptor(number) for stream, number in streams.items()}
+        arguments = (words, environment, inherited, prepare, network)
         self._process = FORKS.Process(target=_run_in_child, args=arguments, daemon=True)
         self._process.start()
         assert self._process.pid is not None
@@ -75,16 +72,35 @@ class ShardliftProcess:
         if self._process.exitcode is None:
             os.kill(self.pid, number)
 
+    def kill(self) -> None:
+        self.send_signal(signal.SIGKILL)
+
+
+class ShardliftProcess(ForkedCommand):
+    """A CLI command that appends to the file `output`. `settings` are added to its environment."""
+
+    def __init__(
+        self,
+        home: Path,
+        *words: str,
+        output: Path,
+        errors: Path | None = None,
+        settings: Mapping[str, str] = MappingProxyType({}),
+    ) -> None:
+        self.errors = errors or output
+        for file in (output, self.errors):
+            file.touch(0o600)
+        environment = {**os.environ, "SHARDLIFT_HOME": str(home), **settings}
+        with output.open("ab") as stdout, self.errors.open("ab") as stderr:
+            super().__init__(words, environment, {1: stdout.fileno(), 2: stderr.fileno()})
+
     def wait_for_message(self, text: str) -> None:
         """Wait until the given text appears on the process's stderr."""
         deadline_s = time.monotonic() + _TIMEOUT_S
-        while text not in (stderr := self.errors.read_text() if self.errors.exists() else ""):
+        while text not in (stderr := self.errors.read_text()):
             assert self.poll() is None, f"the command exited without {text!r}:\n{stderr}"
             assert time.monotonic() < deadline_s, f"no message contains {text!r}:\n{stderr}"
             time.sleep(0.02)
-
-    def kill(self) -> None:
-        self.send_signal(signal.SIGKILL)
 
 
 @contextmanager
@@ -112,17 +128,22 @@ def run_cli_command(home: Path, *words: str, code: int = 0, timeout_s: float = _
 
 
 def _run_in_child(
-    environment: Mapping[str, str], words: tuple[str, ...], output: Path, errors: Path, network: Path
+    words: Sequence[str],
+    environment: Mapping[str, str],
+    streams: Mapping[int, int],
+    prepare: Callable[[], object] | None,
+    network: Path,
 ) -> None:
     from shardlift.cli.main import main  # noqa: PLC0415  (preloaded by the fork server; the tests do not need it)
 
     _join_network(network)
     os.environ.clear()
     os.environ.update(environment)
-    for stream, path in ((sys.stdout, output), (sys.stderr, errors)):
-        sink = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
-        os.dup2(sink, stream.fileno())
-        os.close(sink)
+    for stream, number in streams.items():
+        os.dup2(number, stream)
+        os.close(number)
+    if prepare:
+        prepare()
     sys.argv[1:] = words
     main()
 

@@ -8,7 +8,6 @@ import pty
 import re
 import select
 import struct
-import subprocess
 import sys
 import termios
 from collections.abc import Iterator, Mapping, Sequence
@@ -17,6 +16,8 @@ from pathlib import Path
 
 from rich.cells import cell_len
 from rich.text import Text
+
+from tests.support.cli_process import ForkedCommand
 
 # A live view moves the cursor up and erases lines before it draws them again.
 _REDRAWN = re.compile(r"((?:\r?\x1b\[(?:1A|2K))+)")
@@ -52,7 +53,7 @@ def split_screens(received: bytes) -> list[str]:
 class TerminalSession:
     """A command that is running in a pseudo-terminal."""
 
-    def __init__(self, process: subprocess.Popen[bytes], side: int) -> None:
+    def __init__(self, process: ForkedCommand, side: int) -> None:
         self.process = process
         self._master_fd = side
         self.received = b""
@@ -108,10 +109,8 @@ def run_in_terminal(
     fcntl.ioctl(child_fd, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
     environment = {name: value for name, value in os.environ.items() if name not in {"COLUMNS", "LINES", "NO_COLOR"}}
     environment |= {"SHARDLIFT_HOME": str(home), "TERM": "xterm-256color", "LC_ALL": "C.UTF-8"}
-    program = ["setsid", "--ctty", sys.executable, "-m", "shardlift", *arguments]
-    process = subprocess.Popen(
-        program, stdin=child_fd, stdout=child_fd, stderr=child_fd, env=environment | dict(env or {})
-    )
+    streams = dict.fromkeys(range(3), child_fd)
+    process = ForkedCommand(arguments, environment | dict(env or {}), streams, _attach_terminal)
     os.close(child_fd)
     try:
         yield TerminalSession(process, master_fd)
@@ -119,3 +118,12 @@ def run_in_terminal(
         process.kill()
         process.wait()
         os.close(master_fd)
+
+
+def _attach_terminal() -> None:
+    """Make stdin the controlling terminal, and open the streams as an interpreter that starts in it does."""
+    os.setsid()
+    fcntl.ioctl(0, termios.TIOCSCTTY, 0)
+    sys.stdin = os.fdopen(0, closefd=False)
+    sys.stdout = os.fdopen(1, "w", encoding="utf-8", closefd=False)
+    sys.stderr = os.fdopen(2, "w", encoding="utf-8", errors="backslashreplace", closefd=False)

@@ -47,8 +47,8 @@ def test_serve_locks_state_dir_hides_secrets_and_exports_audit_log(
             assert time.monotonic() < end, "the record is not in the file"
             time.sleep(0.05)
         first.send_signal(signal.SIGTERM)
-        lines += first.communicate(timeout=60)[1].splitlines()
-    assert first.returncode == 0
+        lines += first.stderr.readlines()
+        assert first.wait(60) == 0
     assert not (fast_home / "serve.json").exists()
     written = [json.loads(line) for line in file.read_text().splitlines()]
     assert ("project.create", "one", "accepted") in {
@@ -70,7 +70,7 @@ def test_serve_restarts_after_kill_and_prints_plain_text_on_terminal(fast_home: 
         first.kill()
         first.wait(10)
     main, terminal = pty.openpty()
-    with os.fdopen(main) as screen, spawn_server(fast_home, stderr=terminal, host="127.0.0.2"):
+    with os.fdopen(main) as screen, spawn_server(fast_home, terminal=terminal, host="127.0.0.2"):
         os.close(terminal)
         lines = [screen.readline()]
         while "Ctrl-C to stop" not in lines[-1]:
