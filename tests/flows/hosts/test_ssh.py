@@ -398,11 +398,18 @@ async def test_command_can_exit_without_reading_stdin(site: SshEnvironment, tmp_
 
 async def test_paused_task_starts_no_command_until_resumed(site: SshEnvironment, tmp_path: Path) -> None:
     host, started, second, resumed = site.open_host(), tmp_path / "started", tmp_path / "second", asyncio.Event()
+    paused = asyncio.Event()
     gate: PauseGate
+
+    class ObservedGate(PauseGate):
+        def add_waiter(self) -> asyncio.Future[None]:
+            if asyncio.current_task() is self.owner:
+                paused.set()
+            return super().add_waiter()
 
     async def run_two_commands() -> bytes:
         nonlocal gate
-        gate = PauseGate(lambda: resumed.is_set() or not started.exists(), lambda: False, pytest.fail)
+        gate = ObservedGate(lambda: resumed.is_set() or not started.exists(), lambda: False, pytest.fail)
         with gate.activate():
             done = await host.run(["sh", "-c", f"touch {started}; echo first"], timeout_s=TIMEOUT_S)
             await host.run(["touch", str(second)], timeout_s=TIMEOUT_S)
@@ -410,10 +417,7 @@ async def test_paused_task_starts_no_command_until_resumed(site: SshEnvironment,
 
     enable_pausing()
     working = asyncio.create_task(run_two_commands())
-    async with asyncio.timeout(TIMEOUT_S):
-        while not started.exists():  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
-    await asyncio.sleep(0.3)
+    await asyncio.wait_for(paused.wait(), TIMEOUT_S)
     assert (await host.run(["true"], timeout_s=TIMEOUT_S)).code == 0, "other work can use the connection"
     assert not second.exists()
     resumed.set()

@@ -305,11 +305,11 @@ async def test_concurrent_master_key_rotation_fails_fast(fast_home: Path) -> Non
     """
     async with open_api(fast_home) as api:
         await api.service.create_project("one")
-        with Encryption(fast_home / "master.key").lock():
-            start_s = time.monotonic()
+        # The lock library sleeps between its attempts, which would block the event loop.
+        with Encryption(fast_home / "master.key").lock(), pytest.MonkeyPatch.context() as patch:
+            patch.setattr(time, "sleep", lambda _seconds: pytest.fail("the rotation waits for the lock"))
             with pytest.raises(BusyError):
                 await api.service.keys.rotate_master_key()
-            assert time.monotonic() - start_s < api.service.settings.cluster_lease_s
 
 
 async def test_keys_survive_interrupted_master_key_rotation(fast_home: Path) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import ssl
 import time
 from datetime import timedelta
@@ -109,12 +108,10 @@ async def test_timeout_error_lists_failure_of_each_node() -> None:
 
 
 async def test_fails_immediately_if_all_nodes_are_down(wording) -> None:
-    loop = asyncio.get_running_loop()
-    start = loop.time()
-    error = await expect_engine_error({"a": await find_unused_url(), "b": await find_unused_url()}, timeout_s=600)
+    """A transport that retried until its timeout would never return."""
+    error = await expect_engine_error({"a": await find_unused_url(), "b": await find_unused_url()}, timeout_s=1e6)
     assert error.status is None
     assert error.message == wording
-    assert loop.time() - start < 300
 
 
 async def test_unresponsive_node_error_includes_per_node_timeout() -> None:
