@@ -25,7 +25,7 @@ class TrialInterceptor:
         self._process = process
         self._invariants = invariants
         self._rng = dice
-        self.failure_rates = rest
+        self._failure_rates = rest
         self.busy_until_s = 0.0
         self._response_lost = False
 
@@ -39,7 +39,7 @@ class TrialInterceptor:
         if effect:
             self._process.record_crash_point(f"before {call} {where}")
         if call.startswith(_HOST):
-            if effect and self._rng.random() < self.failure_rates.host_failure:
+            if effect and self._rng.random() < self._failure_rates.host_failure:
                 self._invariants.log_event(f"host: {call} {where} fails")
                 raise DriverError(f"{call} of {where} failed: input/output error")
         else:
@@ -65,15 +65,15 @@ class TrialInterceptor:
             status = self._rng.choice((_BUSY, _UNAVAILABLE))
             raise EngineError(f"{call}: no node could answer: {status}", status=status)
         roll = self._rng.random()
-        if roll < self.failure_rates.refused:
+        if roll < self._failure_rates.refused:
             raise EngineError(f"{call}: no node could answer: {_UNAVAILABLE}", status=_UNAVAILABLE)
-        roll -= self.failure_rates.refused
-        if roll < self.failure_rates.lost_request:
+        roll -= self._failure_rates.refused
+        if roll < self._failure_rates.lost_request:
             self._invariants.log_event(f"network: the request {call} {where} is lost")
             await self._process.clock.sleep(_TIMEOUT_S)
             self._require_alive()
             raise EngineError(f"{call}: no node could answer: no answer within {_TIMEOUT_S:.0f} s")
-        self._response_lost = roll - self.failure_rates.lost_request < self.failure_rates.lost_answer
+        self._response_lost = roll - self._failure_rates.lost_request < self._failure_rates.lost_answer
 
     def _require_alive(self) -> None:
         if not self._process.is_alive:

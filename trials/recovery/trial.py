@@ -19,7 +19,7 @@ from trials.faults import PIN, inject_fault
 from trials.interceptors import TrialInterceptor
 from trials.recovery.invariants import RecoveryInvariants
 from trials.recovery.scenario import RecoveryScenario, RequestedAction
-from trials.scenario import Rest, ScenarioFault
+from trials.scenario import ScenarioFault
 from trials.triggered_faults import TriggeredFaultTrial
 
 _TRIAL_TIMEOUT_S = 3600.0
@@ -207,15 +207,12 @@ class RecoveryTrial(TriggeredFaultTrial):
         if not task.aborting and not any(row.status is StepStatus.FAILED for row in task.steps):
             invariants.report_violation(f"the {invariants.action} has failed, but none of its sub-steps")
         gives_up = (scenario.gives_up and invariants.action is RequestedAction.UPGRADE) or failures % 3 == 0
-        if failures > _TRIES_MAX // 2:  # lost requests can end each attempt before it reports the real cause
-            invariants.log_event("the operator repairs the network")
-            for interceptor in self.interceptors:
-                interceptor.failure_rates = Rest()
         if invariants.changed and (task.aborting or gives_up):
             await self._request_until_accepted(RequestedAction.ROLLBACK)
         else:
             await self._repair_hosts(start=scenario.meddles or not invariants.changed)
-            self._stop_nodes_as_advised(task)
+            if failures > _TRIES_MAX // 2:  # plain retries come first, because they test more of Shardlift
+                self._stop_nodes_as_advised(task)
             await self._send_request("retry the task", lambda service: service.retry(task.id))
 
     def _stop_nodes_as_advised(self, task: Task) -> None:
