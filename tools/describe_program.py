@@ -118,6 +118,15 @@ snapshot list blog
 check blog --to 3.4 --downtime --backup-check
 snapshot rotate blog
 compare blog --to 3.4 --fail-on application
+cluster create wiki --driver sim --image opensearch:2.19.4 --data 1MiB --indices 1 --speed 5000
+reindex wiki --for 3.4 --system-indices --check
+upgrade wiki --to 3.4 --until approval
+upgrade wiki --to 3.4 --if-needed --canary --watch --until approval
+task watch wiki --timeout 1s
+task approve wiki --watch
+upgrade wiki --to 3.4 --if-needed
+diagnose
+diagnose wiki
 """
 
 

@@ -55,6 +55,26 @@ async def queue():
 
 asyncio.run(queue())
 """
+# Simulated indices have no documents, so this script makes the calls with which a rebuild saves a system index.
+_SAVE_INDEX_SCRIPT = """
+import asyncio
+from shardlift.config.settings import Settings
+from shardlift.model import IndexBody
+from shardlift.model.system_indices import DocumentSet, IndexDocument, SavedIndex
+from shardlift.server.backends import open_home_service
+from shardlift.store.encryption import Encryption
+from shardlift.store.saved_indices import SavedIndexJournal
+
+async def save():
+    async with open_home_service(Settings()) as service:
+        cluster, encryption = await service.load_cluster("saved-index"), Encryption(service.settings.master_key_path)
+        async with service.leases.hold(cluster.id) as lease:
+            journal = SavedIndexJournal(service.store.database, lease, encryption, cluster.project_id, "cluster-uuid")
+            await journal.save_page(".kibana_1", 1, [IndexDocument("config", {"theme": "dark"})])
+            await journal.save_state(SavedIndex(IndexBody(".kibana_1"), False, DocumentSet("index-uuid", (1,), 1)))
+
+asyncio.run(save())
+"""
 
 
 class ReleaseRunner:
@@ -136,6 +156,8 @@ def populate_state_dir(release: ReleaseRunner) -> None:
     release.run_and_kill(f"upgrade half-built-hop --to {_OS_3} --reindex --yes --watch", is_copying)
     create_recovery_states(release)
     create_unsafe_repository(release)
+    release.create_cluster("saved-index", _OS_2)
+    release.run_python("-c", _SAVE_INDEX_SCRIPT)
     cluster = RestCluster([RestNode(f"data-{at}") for at in range(3)])
     with serve_cluster(cluster) as url:
         cluster.http_address = url.removeprefix("http://")

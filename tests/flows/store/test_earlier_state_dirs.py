@@ -31,16 +31,22 @@ from shardlift.model.values.renaming import RenamePattern
 from shardlift.server.backends import open_home_service
 from shardlift.service.home.profile import read_credentials
 from shardlift.service.service import Service
+from shardlift.store.encryption import Encryption
 from shardlift.store.jobs import JobStore
+from shardlift.store.saved_indices import SavedIndexJournal
+from shardlift.store.snapshots import SnapshotStore
 from tests.support.databases.old_state_dirs import STATE_DIR_ARCHIVES, unpack_state_dir
+
+pytestmark = pytest.mark.slow
 
 STRATEGIES = ("auto", "in-place", "drain", "surge")
 OS_2, OS_3 = "opensearch:2.19.4", "opensearch:3.4.0"
 RUNNING, SUCCESS, FAILED = TaskStatus.RUNNING, TaskStatus.SUCCESS, TaskStatus.FAILED
 DOCUMENTS = 3 * (2**30 // 3 // 1024)  # in the partially rebuilt index: 1 GiB in three shards
-SCHEMAS = {"3e474f9c": "0017", "1f3a1b29": "0022", "46806acb": "0023"}
+SCHEMAS = {"3e474f9c": "0017", "1f3a1b29": "0022", "46806acb": "0023", "d123409e": "0025"}
 WITH_PATHS = pytest.mark.parametrize("commit", SCHEMAS)
-WITH_RECOVERIES = pytest.mark.parametrize("commit", ["1f3a1b29", "46806acb"])
+WITH_RECOVERIES = pytest.mark.parametrize("commit", ["1f3a1b29", "46806acb", "d123409e"])
+WITH_SNAPSHOTS = ("46806acb", "d123409e")
 RECOVERIES = {"rollback-data": [SUCCESS], "failed-rollback": [SUCCESS, FAILED], "waiting-canary": [RUNNING]}
 
 
@@ -163,7 +169,8 @@ async def test_all_recorded_clusters_tasks_and_paths_are_loaded(commit: str, fas
         "half-built-hop": ([SUCCESS], (2, WaitKind.OTHER if commit == "3e474f9c" else None, True, False)),
         "spare-hosts": ([], None),
         **{name: (tasks, None) for name, tasks in RECOVERIES.items() if commit != "3e474f9c"},
-        **({"unsafe-repository": ([SUCCESS, SUCCESS], None)} if commit == "46806acb" else {}),
+        **({"unsafe-repository": ([SUCCESS, SUCCESS], None)} if commit in WITH_SNAPSHOTS else {}),
+        **({"saved-index": ([], None)} if commit == "d123409e" else {}),
     }
 
 
@@ -288,8 +295,9 @@ async def test_waiting_canary_can_be_rejected(commit: str, fast_home: Path) -> N
         await _assert_recovered(service, "waiting-canary", [FAILED, SUCCESS])
 
 
-async def test_repository_stays_unsafe_after_rollback_until_rotated(fast_home: Path) -> None:
-    async with open_recorded_state_dir("46806acb", fast_home) as service:
+@pytest.mark.parametrize("commit", WITH_SNAPSHOTS)
+async def test_repository_stays_unsafe_after_rollback_until_rotated(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
         cluster = await service.load_cluster("unsafe-repository")
         await service.snapshots.create(cluster, "latest")
         listed = await service.snapshots.list(cluster)
@@ -301,10 +309,29 @@ async def test_repository_stays_unsafe_after_rollback_until_rotated(fast_home: P
         assert len(await service.snapshots.rotate(cluster)) == 1
 
 
-async def test_objects_saved_with_snapshot_can_be_decrypted(fast_home: Path) -> None:
-    async with open_recorded_state_dir("46806acb", fast_home) as service:
+@pytest.mark.parametrize("commit", WITH_SNAPSHOTS)
+async def test_objects_saved_with_snapshot_can_be_decrypted(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
         cluster = await service.load_cluster("unsafe-repository")
         started = await service.restores.start_restore(
             cluster, "older", renaming=RenamePattern.from_template("restored-*")
         )
         assert (len(started.plan.indices), started.report.warnings) == (1, ())
+
+
+async def test_repository_verification_is_loaded(fast_home: Path) -> None:
+    async with open_recorded_state_dir("d123409e", fast_home) as service:
+        cluster = await service.load_cluster("unsafe-repository")
+        (result,) = (await SnapshotStore(service.store.database).load_verifications(cluster.id)).results.values()
+    assert result.location
+    assert not result.failure
+
+
+async def test_saved_system_index_can_be_decrypted(fast_home: Path) -> None:
+    async with open_recorded_state_dir("d123409e", fast_home) as service:
+        cluster, encryption = await service.load_cluster("saved-index"), Encryption(service.settings.master_key_path)
+        async with service.leases.hold(cluster.id) as lease:
+            journal = SavedIndexJournal(service.store.database, lease, encryption, cluster.project_id, "cluster-uuid")
+            (page,) = (await journal.load_state(".kibana_1")).pages
+            (document,) = await journal.load_page(".kibana_1", page)
+    assert (document.id, document.source) == ("config", {"theme": "dark"})

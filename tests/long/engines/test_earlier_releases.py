@@ -7,7 +7,6 @@ import json
 import os
 import signal
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -28,10 +27,10 @@ from tests.support.engine.sdk_upgrade import (
     fetch_cluster_settings,
     fetch_node_processes,
 )
+from tests.support.real_hosts.earlier_releases import find_crashing_server, install_earlier_release
 
 pytestmark = [pytest.mark.timeout(1800), pytest.mark.needs("git")]
 
-_TOOL = Path(__file__).parents[3] / "tools" / "earlier_release.py"
 _OLD, _NEW, _DOCUMENTS = "opensearch:2.19.4", "opensearch:3.4.0", 3000
 
 
@@ -40,7 +39,7 @@ def create_interrupted_task(commit: str, home: Path, strategy: str, last: SubSte
 
     The crash happens after the sub-step `last` takes effect, but before it is recorded.
     """
-    tree = subprocess.run([sys.executable, _TOOL, commit], check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
+    tree = install_earlier_release(commit)
 
     def run(*words: str, code: int = 0) -> str:
         environment = {**os.environ, "SHARDLIFT_HOME": str(home)}
@@ -55,8 +54,7 @@ def create_interrupted_task(commit: str, home: Path, strategy: str, last: SubSte
     task = json.loads(run("shardlift", "upgrade", "books", "--to", _NEW, "--json"))
     second = [*dict.fromkeys(step["node"] for step in task["steps"])][1]
     (home / "points.json").write_text(json.dumps([["acted", second, last]]))
-    # The module comes from the earlier release's checkout, which has it at this path.
-    run("tests.engine.crashing_serve", str(home), str(home / "points.json"), code=-signal.SIGKILL)
+    run(find_crashing_server(commit), str(home), str(home / "points.json"), code=-signal.SIGKILL)
     return task["task_id"]
 
 
@@ -74,6 +72,7 @@ async def load_test_data(home: Path, urls: list[str]) -> None:
         ("5a164b9", "surge", SubStep.NODE_SHUTDOWN),
         ("1f3a1b29", "drain", SubStep.NODE_SHUTDOWN),
         ("46806acb", "in_place", SubStep.NODE_REPLACEMENT),
+        ("d123409e", "in_place", SubStep.NODE_SHUTDOWN),
     ],
 )
 async def test_upgrade_started_by_earlier_release_is_resumed(commit: str, strategy: str, last: SubStep) -> None:

@@ -19,7 +19,7 @@ from tests.support.real_hosts.books import HOSTS
 from tests.support.real_hosts.rack import PROJECT
 from tests.support.real_hosts.upgrades import UPGRADE_TIMEOUT_S
 
-COMMITS = ("3e474f9c", "1f3a1b29", "46806acb")
+COMMITS = ("3e474f9c", "1f3a1b29", "46806acb", "d123409e")
 
 
 @cache
@@ -32,6 +32,13 @@ def install_earlier_releases() -> None:
     """Install all releases in advance. The first installation needs a network, which the hosts do not have."""
     for commit in COMMITS:
         install_earlier_release(commit)
+
+
+def find_crashing_server(commit: str) -> str:
+    """Return the module name of `crashing_serve.py` in the release's own checkout."""
+    tree = Path(install_earlier_release(commit))
+    (file,) = tree.glob("tests/**/crashing_serve.py")
+    return ".".join(file.relative_to(tree).with_suffix("").parts)
 
 
 @dataclass(frozen=True)
@@ -57,8 +64,7 @@ class EarlierRelease:
         """Run the current task until this sub-step has taken effect on one node, but is not yet recorded."""
         points = self.home / "crashes.json"
         points.write_text(json.dumps([["acted", host, step] for host in HOSTS]))
-        # The module comes from the earlier release's checkout, which has it at this path.
-        self._run_module("tests.engine.crashing_serve", str(self.home), str(points), code=-signal.SIGKILL)
+        self._run_module(find_crashing_server(self.commit), str(self.home), str(points), code=-signal.SIGKILL)
 
     def _run_module(self, *arguments: str, code: int) -> str:
         with self._start_process(*arguments) as process:

@@ -68,5 +68,11 @@ async def test_protocol_3_agent_can_move_data_and_back_up_config_but_not_verify_
     assert host.calls == [["empty", KEY, UNIT], ["backup", KEY, UNIT]]
 
 
+async def test_protocol_5_agent_can_verify_restore():
+    host = RestrictedHost("digest\tof d123409e\nprotocol\t5\n")
+    await HostAgent(host).require_restorable(UNIT, "2.19.4")
+    assert [call[1:] for call in host.calls] == [["2.19.4", "restorable", UNIT]]
+
+
 def test_agent_reports_current_protocol_version():
     assert f"\nPROTOCOL={PROTOCOL} ".encode() in build_agent_script()
