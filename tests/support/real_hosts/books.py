@@ -142,21 +142,21 @@ class BooksCluster:
 
     def reset(self) -> None:
         """Boot the hosts from their initial disks, discarding all data and changes."""
-        self.boot(saved=True)
+        self.boot(saved=True, others=True)
         self.wait_until_ready()
 
-    def boot(self, *, saved: bool) -> None:
+    def boot(self, *, saved: bool, others: bool = False) -> None:
         """Boot the hosts with fresh disks.
 
-        If `saved` is true, the hosts that run a node start from the cluster's saved disks. Otherwise, the hosts without
-        a node stay powered off.
+        If `saved` is true, the hosts that run a node start from the cluster's saved disks. The hosts without a node
+        stay powered off, unless `others` is true.
         """
         wipe_spare_host(self.rack)
         names = [name for name in HOSTS if (self.rack.home / name).exists()]
         for name in names:
             self.rack.join(name)
             self.rack.reset_disk(name, self.saved / name if saved and name in self.hosts else None)
-        names = names if saved else list(self.hosts)
+        names = names if others else list(self.hosts)
         for name in names:
             self.rack.boot(name, wait=False)
         for name in names:
@@ -187,11 +187,16 @@ def open_books_cluster(rack: Rack) -> BooksCluster:
 
     This process must be on the hosts' network.
     """
-    sources = [*packages.SOURCES, *(Path(str(module.__file__)) for module in (base, roles, sys.modules[__name__]))]
-    month = f"{datetime.now(UTC):%Y-%m}"  # the certificates are valid for 90 days
-    books = BooksCluster(rack, base.build_cached_dir(f"books-{month}", sources, partial(_populate_cache, rack)))
+    books = BooksCluster(rack, build_cached_disks("books", partial(_populate_cache, rack)))
     books.ensure_pristine()
     return books
+
+
+def build_cached_disks(name: str, make: Callable[[Path], None]) -> Path:
+    """Return a cached directory with disks and certificates, calling `make` to build it if it is out of date."""
+    sources = [*packages.SOURCES, *(Path(str(module.__file__)) for module in (base, roles, sys.modules[__name__]))]
+    month = f"{datetime.now(UTC):%Y-%m}"  # the certificates are valid for 90 days
+    return base.build_cached_dir(f"{name}-{month}", sources, make)
 
 
 def _populate_cache(rack: Rack, directory: Path) -> None:
@@ -200,6 +205,12 @@ def _populate_cache(rack: Rack, directory: Path) -> None:
 
 def provision_cluster(books: BooksCluster, install: Install, java: str = JVM_OPTIONS) -> None:
     """Issue certificates, install the cluster on fresh hosts, and wait until it is ready."""
+    install_nodes(books, install, java)
+    books.wait_until_ready()
+
+
+def install_nodes(books: BooksCluster, install: Install, java: str = JVM_OPTIONS) -> None:
+    """Issue certificates, and call `install` for each host."""
     rack, certs = books.rack, books.saved / "certs"
     certs.mkdir()
     ca = CertificateAuthority(certs)
@@ -210,7 +221,6 @@ def provision_cluster(books: BooksCluster, install: Install, java: str = JVM_OPT
         ca.issue_certificate(f"{name}-expired", datetime.now(UTC) - timedelta(days=1), address=get_host_address(name))
     for name in books.hosts:
         install(rack, name, certs, java)
-    books.wait_until_ready()
 
 
 def build_cluster_disks(books: BooksCluster, install: Install) -> None:
@@ -227,8 +237,7 @@ def build_cluster_disks(books: BooksCluster, install: Install) -> None:
         rack.run(name, stop)
         # The class archive exists now, so stop recreating it.
         rack.run(name, f"sudo sed -i /AutoCreate/d /etc/{books.engine}/jvm.options.d/heap.options")
-        rack.kill(name)
-        subprocess.run(["mv", rack.home / name / "disk", directory / name], check=True)
+        rack.save_disk(name, directory / name)
 
 
 def install_opensearch_node(

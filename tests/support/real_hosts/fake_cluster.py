@@ -2,12 +2,22 @@
 
 from __future__ import annotations
 
+import hashlib
+import shutil
 from collections.abc import Mapping
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 from tests.support.cli_process import run_cli_command
-from tests.support.real_hosts.books import HOSTS, VERSION, BooksCluster, install_opensearch_node, provision_cluster
+from tests.support.real_hosts.books import (
+    HOSTS,
+    VERSION,
+    BooksCluster,
+    build_cached_disks,
+    install_nodes,
+    install_opensearch_node,
+)
 from tests.support.real_hosts.fake_engine import FAILING_VERSION
 from tests.support.real_hosts.fake_release import PLUGIN
 from tests.support.real_hosts.packages import build_fake_releases, format_archive_name
@@ -37,7 +47,6 @@ sudo sed -i "s,/srv/share/rpm,$releases," /etc/yum.repos.d/local.repo
 sudo dnf -qy install opensearch-{VERSION}
 """,
     "archive": f"""
-home=/opt/opensearch
 sudo useradd --system --user-group --no-create-home --shell /usr/sbin/nologin opensearch
 sudo tar -xzf $releases/{format_archive_name("opensearch", VERSION)} -C /opt --no-same-owner
 sudo ln -s opensearch-{VERSION} $home
@@ -57,15 +66,11 @@ sudo ln -sfn opensearch-{TARGET} /opt/opensearch
 """,
 }
 _SCRIPT = """
-set -e
-releases=/srv/share/{releases} home=/usr/share/opensearch
 sudo mkdir /etc/opensearch
 sudo tar x -C /etc/opensearch
 {install}
 sudo find /etc/opensearch '(' -name '*.dpkg-dist' -o -name '*.rpmnew' ')' -delete
 sudo chown -R opensearch:opensearch /etc/opensearch; sudo chmod -R go= /etc/opensearch
-{prepare}
-sudo systemctl enable -q --now --no-block opensearch
 """
 
 
@@ -78,17 +83,34 @@ def create_fake_cluster(
     settings: Mapping[str, object] | None = None,
     prepare: str = "",
 ) -> BooksCluster:
-    """Create the cluster on the first `count` hosts, with new disks. `directory` receives its certificates.
+    """Create the cluster on the first `count` hosts, from saved disks. `directory` receives its certificates.
 
     `prepare` is a script that runs on each host before the first start. It can use `$home` and `$releases`.
     """
     books = BooksCluster(rack, directory, hosts=HOSTS[:count])
-    script = _SCRIPT.format(releases=build_fake_releases().name, install=_INSTALL[kind], prepare=prepare)
-    books.boot(saved=False)
-    provision_cluster(
-        books, partial(install_opensearch_node, more={**books.discovery_settings, **(settings or {})}, script=script)
-    )
+    home = "/opt/opensearch" if kind == "archive" else "/usr/share/opensearch"
+    preamble = f"set -e\nreleases=/srv/share/{build_fake_releases().name} home={home}\n"
+    script = preamble + _SCRIPT.format(install=_INSTALL[kind])
+    saved = _build_installed_disks(books, script, {**books.discovery_settings, **(settings or {})})
+    shutil.copytree(saved / "certs", directory / "certs")
+    replace(books, saved=saved).boot(saved=True)
+    for host in books.hosts:
+        rack.run(host, f"{preamble}{prepare}\nsudo systemctl enable -q --now --no-block opensearch")
+    books.wait_until_ready()
     return books
+
+
+def _build_installed_disks(books: BooksCluster, script: str, settings: Mapping[str, object]) -> Path:
+    """Return the cached certificates and disks of hosts on which the node is installed, but has never started."""
+
+    def install(directory: Path) -> None:
+        books.boot(saved=False)
+        install_nodes(replace(books, saved=directory), partial(install_opensearch_node, more=settings, script=script))
+        for host in books.hosts:
+            books.rack.save_disk(host, directory / host)
+
+    inputs = repr((script, settings, (books.rack.home / "system").resolve()))
+    return build_cached_disks(f"fake-{hashlib.sha256(inputs.encode()).hexdigest()[:12]}", install)
 
 
 def add_fake_images(home: Path) -> None:

@@ -222,6 +222,11 @@ class Rack:
         for file in (_HOST_KEY, f"{_HOST_KEY}.pub"):
             shutil.copy(home / file, home / "disk/etc/ssh")
 
+    def save_disk(self, name: str, target: Path) -> None:
+        """Power off the host and move its disk to `target`, from which `reset_disk` can initialize new disks."""
+        self.kill(name)
+        subprocess.run(["mv", self.home / name / "disk", target], check=True)
+
     def boot(self, name: str, *, wait: bool = True) -> None:
         """Power on a host. If `wait` is true, wait until it accepts SSH connections."""
         if _list_cgroup_pids(self._cgroup / name):

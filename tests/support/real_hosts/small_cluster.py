@@ -55,7 +55,7 @@ def open_small_cluster(rack: Rack, engine: str, count: int, role: Mapping[str, o
         name, [Path(str(module.__file__)) for module in modules], partial(_populate_cache, cluster)
     )
     cluster = replace(cluster, saved=saved)
-    cluster.boot(saved=True)
+    cluster.boot(saved=True, others=True)
     for entry in (rack.home / "backups").iterdir():
         shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
     role = role or build_role(EngineKind(engine), upgrades=True)
