@@ -11,9 +11,9 @@ from tests.support.engine.fixtures import quick_boots
 
 __all__ = ["browser", "context", "quick_boots", "site"]
 
-_LONGEST = Path(__file__).parent / "test_rollback.py"
+_LONGEST = Path(__file__).parent / "test_filtered_accounts.py"
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the slow rollback test first. It mostly waits for its node, so other tests can run in parallel."""
+    """Run the longest test first. It mostly waits for its nodes, so other tests can run in parallel."""
     items.sort(key=lambda item: item.path != _LONGEST)

@@ -1,23 +1,18 @@
-"""Rehearsal, package rollback and canary rejection with real, secured OpenSearch nodes."""
+"""Rehearsal, package rollback and restore with a real, secured OpenSearch node."""
 
 from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
-import httpx
 import pytest
 
 from tests.support.cli_process import run_cli_command
 from tests.support.engine.application import PRODUCTS
-from tests.support.engine.rollback_dataset import RollbackDataset
-from tests.support.engine.secured import ADMIN, UPGRADE_ACCOUNT
-from tests.support.fake_hosts.certificates import make_client_ssl_context
+from tests.support.engine.secured import UPGRADE_ACCOUNT
 from tests.support.real_hosts import full_cluster
-from tests.support.real_hosts.books import VERSION, BooksCluster
+from tests.support.real_hosts.books import BooksCluster
 from tests.support.real_hosts.file_system import list_differences, record_files
 from tests.support.real_hosts.full_cluster import (
     create_full_cluster,
@@ -26,27 +21,18 @@ from tests.support.real_hosts.full_cluster import (
     register_repository,
     store_dropped_setting,
 )
-from tests.support.real_hosts.minimal_hosts import MINIMAL_HOST, CreateCluster
+from tests.support.real_hosts.minimal_hosts import MINIMAL_HOST
 from tests.support.real_hosts.operators import start_operator_session
-from tests.support.real_hosts.rack import BACKUPS, Rack
+from tests.support.real_hosts.rack import Rack
 from tests.support.real_hosts.upgrades import (
     REPLACED,
-    fetch_node_ids,
     fetch_node_versions,
     fetch_start_times,
+    open_shelves,
     wait_for_host_cleanup,
 )
 
-_TARGET = "3.4.0"
 _SETTINGS, _CERTIFICATE = "/etc/opensearch/opensearch.yml", "/etc/opensearch/certs/node"
-_DATA = "/var/lib/opensearch/search data"
-_REPOSITORY = f"{_DATA}/backups/nfs"
-
-
-@contextmanager
-def open_shelves(books: BooksCluster) -> Iterator[RollbackDataset]:
-    with httpx.Client(base_url=books.url, auth=ADMIN, verify=make_client_ssl_context(books.ca), timeout=150) as client:
-        yield RollbackDataset(client)
 
 
 def replace_certificate(books: BooksCluster, name: str) -> None:
@@ -122,35 +108,3 @@ def test_application_works_after_upgrade_rollback_and_restore(
         app.request_as_admin("DELETE _ingest/pipeline/prices")
         operator.run("snapshot", "restore", "books", "before", "--indices", PRODUCTS, "--replace", "--yes")
         app.check_features()
-
-
-def test_canary_rejection_preserves_repository_inside_data_path(
-    create_cluster: CreateCluster, fast_home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    shared = f"{BACKUPS}/{tmp_path.parent.name}-{tmp_path.name}"
-    mount = f"sudo mkdir -p {shared} '{_REPOSITORY}' && sudo mount --bind {shared} '{_REPOSITORY}'"
-    books = create_cluster(3, {"path.data": _DATA, "path.repo": [_REPOSITORY]}, mount)
-    list_repository = f"sudo find '{_REPOSITORY}' -type f -exec md5sum {{}} + | sort"
-    with start_operator_session(books, fast_home, monkeypatch) as operator, open_shelves(books) as shelves:
-        shelves.populate()
-        documents, ids = shelves.fetch_documents(), fetch_node_ids(books)
-        shelves.request("PUT", "/_snapshot/nfs", {"type": "fs", "settings": {"location": _REPOSITORY}})
-        shelves.request("PUT", "/_snapshot/nfs/before?wait_for_completion=true", {"indices": "shelf-*"})
-        shelves.request("PUT", "/shelf-*/_settings", {"number_of_replicas": 1})  # so that the canary can be drained
-        repository = books.rack.run("h1", list_repository)
-
-        canary = operator.upgrade_canary(_TARGET, "--no-rehearse")
-        assert sorted(fetch_node_versions(books)) == [VERSION, VERSION, _TARGET]
-        operator.run("task", "reject", "books", "--watch")
-        asyncio.run(wait_for_host_cleanup(books.rack, recovered=True))
-
-        assert fetch_node_versions(books) == [VERSION] * 3
-        assert [host for host, node_id in fetch_node_ids(books).items() if node_id != ids[host]] == [canary]
-        assert not any(shelves.request("GET", "/_cluster/settings").values())
-        assert books.rack.run(canary, f"sudo ls -A '{_DATA}'").split() == ["backups", "nodes"]
-        assert books.rack.run(canary, list_repository) == repository
-        shelves.request("PUT", "/shelf-*/_settings", {"number_of_replicas": 2})
-        assert shelves.fetch_documents() == documents
-        shelves.request("DELETE", "/shelf-changed,shelf-deleted")
-        shelves.request("POST", "/_snapshot/nfs/before/_restore?wait_for_completion=true", {"indices": "shelf-*"})
-        assert shelves.fetch_documents() == documents

@@ -22,15 +22,20 @@ from tests.support.real_hosts.recovery_contract import (
 )
 from tests.support.real_hosts.upgrades import REPLACED, fetch_node_ids, fetch_node_versions
 
-pytestmark = pytest.mark.parametrize("kind", KINDS)
-
 _SETTINGS = f"{CONFIG}/opensearch.yml"
+
+
+def for_each_kind(*, in_ci: str) -> pytest.MarkDecorator:
+    """Run a test for each installation type. CI runs each type and each recovery method once."""
+    kinds = [pytest.param(kind, marks=() if kind == in_ci else pytest.mark.long) for kind in KINDS]
+    return pytest.mark.parametrize("kind", kinds)
 
 
 def assert_option_set_aside(books: BooksCluster, host: str) -> None:
     assert "jvm.options" in books.rack.run(host, f"sudo grep -rlFe {_NEW_OPTION} {REPLACED}")
 
 
+@for_each_kind(in_ci="deb")
 def test_revert_preserves_node_data(
     kind: str, rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -51,6 +56,7 @@ def test_revert_preserves_node_data(
     assert fetch_node_ids(books) == ids
 
 
+@for_each_kind(in_ci="archive")
 def test_rejection_clears_canary_data(
     kind: str, rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -75,6 +81,7 @@ def test_rejection_clears_canary_data(
     assert rack.run(canary, show_permissions) == permissions
 
 
+@for_each_kind(in_ci="rpm")
 def test_rollback_restores_node_data(
     kind: str, rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -8,11 +8,12 @@ import shutil
 import subprocess
 import tempfile
 import time
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 
 from shardlift.cli.connection.client import NativeApiClient
@@ -20,8 +21,10 @@ from shardlift.cli.connection.local_server import find_local_server
 from shardlift.errors import ShardliftError
 from shardlift.model import SubStep
 from tests.support.cli_process import run_cli_command
-from tests.support.engine.secured import UPGRADE_ACCOUNT
+from tests.support.engine.rollback_dataset import RollbackDataset
+from tests.support.engine.secured import ADMIN, UPGRADE_ACCOUNT
 from tests.support.engine.server import KillableServer, generate_traffic
+from tests.support.fake_hosts.certificates import make_client_ssl_context
 from tests.support.real_hosts.books import HOSTS, BooksCluster
 from tests.support.real_hosts.packages import build_opensearch_rpms
 from tests.support.real_hosts.rack import Rack, get_host_address
@@ -170,6 +173,12 @@ def fetch_start_times(books: BooksCluster) -> dict[str, int]:
     """Return the start time of each running node. Equal results prove that no node was restarted in between."""
     nodes = books.request("GET", "/_nodes/jvm").raise_for_status().json()["nodes"]
     return {node["name"]: node["jvm"]["start_time_in_millis"] for node in nodes.values()}
+
+
+@contextmanager
+def open_shelves(books: BooksCluster) -> Iterator[RollbackDataset]:
+    with httpx.Client(base_url=books.url, auth=ADMIN, verify=make_client_ssl_context(books.ca), timeout=150) as client:
+        yield RollbackDataset(client)
 
 
 def export_credentials(books: BooksCluster, monkeypatch: pytest.MonkeyPatch) -> None:
