@@ -48,6 +48,7 @@ pytest.register_assert_rewrite(
 pytest_plugins = (
     "tests.support.cpu_time",  # --cpu-times lists the most expensive tests
     "tests.support.needs",  # skips tests that this machine cannot run, and lists them at the end
+    "tests.support.resume",  # --resume runs a long suite in parts
     "tests.support.wording",  # compares messages with snapshots
 )
 

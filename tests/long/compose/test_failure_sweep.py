@@ -12,6 +12,7 @@ from tests.support.compose.examples import FAKE_NEW, FAKE_OLD, start_fake_node, 
 from tests.support.compose.projects import NAME, SampleProject
 from tests.support.compose.wrapped_docker import WrappedDocker
 from tests.support.real_hosts.sweep import FailureSweep
+from tests.support.resume import Checkpoint
 
 _UPGRADE = ("upgrade", NAME, "--to", FAKE_NEW, "--downtime", "--no-rehearse", "--watch")
 
@@ -27,11 +28,12 @@ class ComposeSweep(FailureSweep):
             SimpleNamespace(home=project.home, run=project.run, wait_for=project.wait_for_task), docker, ""
         )
 
-    def run_sweep(self) -> None:
+    def run_sweep(self, checkpoint: Checkpoint) -> None:
         """Fail each call in turn. The Docker wrapper selects the calls, so retries and recoveries are covered too."""
         self.prepare()
         self.project.run(*self.words)
         self.finish()
+        self.agent.restore_progress(checkpoint.load())
         for permanent in (True, False):
             is_complete = False
             while not is_complete:
@@ -41,6 +43,8 @@ class ComposeSweep(FailureSweep):
                 if permanent and failures == 1:  # a transient failure would repeat the same run
                     self.agent.skip_transient_fault()
                 print("====", time.strftime("%X"), self.agent.list_injection_points()[-1])
+                if not is_complete:
+                    self.save_progress(checkpoint, self.agent.read_progress())
         self.finish()
         print("==== faults:", len(self.agent.list_injection_points()))
         assert {"stop", "start"} <= {point.split()[-1] for point in self.agent.list_injection_points()}
@@ -100,7 +104,7 @@ class ComposeRejectionSweep(ComposeSweep):
     ids=["downtime", "rollback", "rejection"],
 )
 def test_node_is_recoverable_after_any_failed_docker_call(
-    kind: type[ComposeSweep], project: SampleProject, monkeypatch: pytest.MonkeyPatch
+    kind: type[ComposeSweep], project: SampleProject, monkeypatch: pytest.MonkeyPatch, checkpoint: Checkpoint
 ) -> None:
     if kind.node_count == 1:
         start_fake_node(project)
@@ -110,4 +114,4 @@ def test_node_is_recoverable_after_any_failed_docker_call(
     docker = WrappedDocker(project)
     docker.install(monkeypatch)
     with project.run_server():
-        kind(project, docker).run_sweep()
+        kind(project, docker).run_sweep(checkpoint)

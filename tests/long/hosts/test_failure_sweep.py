@@ -18,6 +18,7 @@ from tests.support.real_hosts.operators import CliOperator
 from tests.support.real_hosts.rack import Rack
 from tests.support.real_hosts.sweep import FailureSweep
 from tests.support.real_hosts.upgrades import export_credentials, fetch_node_versions, wait_for_host_cleanup
+from tests.support.resume import Checkpoint
 
 # A rejection removes this setting. Without it, the next rejection would make fewer calls.
 _ADD_INITIAL_MASTERS = """
@@ -72,7 +73,13 @@ class HostRejectionSweep(HostSweep):
 
 @pytest.mark.parametrize("kind", [HostUpgradeSweep, HostRejectionSweep], ids=["downtime", "rejection"])
 def test_node_is_recoverable_after_any_failed_agent_call(
-    kind: type[HostSweep], rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+    kind: type[HostSweep],
+    rack: Rack,
+    tmp_path: Path,
+    *,
+    fast_home: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    checkpoint: Checkpoint,
 ) -> None:
     books = create_fake_cluster(rack, tmp_path, count=kind.node_count, prepare=ADD_FOREIGN_FILES + MOUNT_REPOSITORY)
     export_credentials(books, monkeypatch)
@@ -80,6 +87,6 @@ def test_node_is_recoverable_after_any_failed_agent_call(
     server = KillableServer(fast_home)
     server.start()
     try:
-        kind(books, fast_home).run_sweep()
+        kind(books, fast_home).run_sweep(checkpoint)
     finally:
         server.kill()

@@ -131,6 +131,16 @@ class WrappedDocker:
         with (self._state_dir / "skipped").open("a") as file:
             file.write(self.list_injection_points()[-1].replace("permanent", "once") + "\n")
 
+    def read_progress(self) -> dict[str, str]:
+        """Return the records of the injection points that need no further test."""
+        files = (self._state_dir / name for name in ("places", "skipped"))
+        return {file.name: file.read_text() for file in files if file.exists()}
+
+    def restore_progress(self, progress: dict[str, str]) -> None:
+        for name, text in progress.items():
+            (self._state_dir / name).write_text(text)
+            (self._state_dir / name).chmod(0o666)
+
     def _set_fault(self, fault: str) -> None:
         for name in ("changes", "failed"):
             (self._state_dir / name).unlink(missing_ok=True)

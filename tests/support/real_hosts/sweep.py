@@ -3,13 +3,12 @@
 Every run must end with all nodes serving, or print a command that achieves that. Unrelated files must not change.
 
 The list of calls comes from a run without faults. To save time, the printed command runs with the next fault already
-injected, so one task encounters many faults before it must succeed. `SWEEP_FROM=20` skips the first 20 calls.
+injected, so one task encounters many faults before it must succeed. Between tasks, the sweep saves a checkpoint.
 """
 
 from __future__ import annotations
 
 import json
-import os
 import re
 import subprocess
 import time
@@ -25,6 +24,7 @@ from tests.support.cli_process import ShardliftProcess
 from tests.support.real_hosts.installed_agent import INJECTED
 from tests.support.real_hosts.operators import Task
 from tests.support.real_hosts.upgrades import fetch_task_from_server
+from tests.support.resume import Checkpoint
 
 _TIMEOUT_S = 180
 _RECOVERY_COMMAND = re.compile(r"^ +shardlift (task retry .*)", re.MULTILINE)
@@ -80,13 +80,27 @@ class FailureSweep(ABC):
     def assert_restored(self) -> None:
         """Assert that the cluster and its hosts are in their starting state."""
 
-    def run_sweep(self) -> None:
+    def run_sweep(self, checkpoint: Checkpoint) -> None:
         calls = self.discover_calls()
         print("==== calls:", *calls)
         assert {"stop", "start"} <= {*calls}
-        repeated = self.fail_each_call(calls, range(int(os.environ.get("SWEEP_FROM", "0")), len(calls)), permanent=True)
-        self.fail_each_call(calls, repeated, permanent=False)  # for other calls, this would repeat the same run
+        progress = checkpoint.load()
+        self._task_start = progress.get("task_start", 0)
+        failures = progress.get("failures", {})
+        for permanent in (True, False):
+            for position, call in enumerate(calls):
+                fault = f"{position} {call} {permanent}"
+                # If a permanent fault has failed only one call, a transient one would repeat the same run.
+                if fault not in failures and (permanent or failures[f"{position} {call} True"] > 1):
+                    failures[fault] = self.fail_position(calls, position, permanent=permanent)
+                    self.save_progress(checkpoint, {"task_start": self._task_start, "failures": failures})
+            self.finish()
         assert self.hidden_causes == [], "the output must show the agent's error"
+
+    def save_progress(self, checkpoint: Checkpoint, progress: dict[str, Any]) -> None:
+        """Save a checkpoint, unless a failed task has yet to recover, or the sweep is going to fail."""
+        if not self._printed_command and not self.hidden_causes:
+            checkpoint.save(progress)
 
     def list_versions(self) -> list[str]:
         return self.request("GET", "/_cat/nodes?h=version").text.split()
@@ -100,22 +114,17 @@ class FailureSweep(ABC):
         self.finish()
         return calls
 
-    def fail_each_call(self, calls: list[str], positions: Sequence[int], *, permanent: bool) -> list[int]:
-        """Inject a failure at each position. Return the positions at which the same verb failed more than once."""
-        repeated = []
-        for position in positions:
-            print(f"==== {time.strftime('%X')} call {position}, {calls[position]}, {permanent=}")
-            for _ in range(2):  # if a retry skips the call and succeeds, start a new task
-                start = self._task_start if self._printed_command else 0
-                if failures := self._fail_call(find_trigger(calls[start:], position - start), permanent=permanent):
-                    break
-            assert failures, f"call {position} did not occur"
-            if self._printed_command and not self._task_start:
-                self._task_start = position
-            if failures > 1:
-                repeated.append(position)
-        self.finish()
-        return repeated
+    def fail_position(self, calls: list[str], position: int, *, permanent: bool) -> int:
+        """Inject a failure at the position, and return the number of failed calls."""
+        print(f"==== {time.strftime('%X')} call {position}, {calls[position]}, {permanent=}")
+        for _ in range(2):  # if a retry skips the call and succeeds, start a new task
+            start = self._task_start if self._printed_command else 0
+            if failures := self._fail_call(find_trigger(calls[start:], position - start), permanent=permanent):
+                break
+        assert failures, f"call {position} did not occur"
+        if self._printed_command and not self._task_start:
+            self._task_start = position
+        return failures
 
     def _fail_call(self, trigger: list[str], *, permanent: bool) -> int:
         """Start or continue the task with a fault. Return the number of failed calls."""
