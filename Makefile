@@ -20,15 +20,18 @@ NEWEST := .cache/python-$(NEWEST_PYTHON)
 UV := $(BIN)/python tools/uv.py pip install --quiet --python $(LOWEST)/bin/python
 CORES := $(shell nproc 2>/dev/null || echo 2)
 
-LONG_SUITES := lowest trials alerts engines moves hops adopted workers hosts compose clients
+# A long suite omits the tests that have passed on this commit. A part starts no further test after PART_S seconds.
+LONG_SUITES := lowest newest-unit trials alerts engines moves hops adopted workers repeats hosts compose old-compose clients
+RESUME = --resume $@
+PART_S := 600
 BENCHMARKS := api check check-url compare compose downtime emulator hosts large many-hosts moves pages workers
 # $(call choose,VARIABLE,CHOICES) returns the variable's value, or stops make unless it is exactly one of the choices.
 choose = $(or $(and $(filter 1,$(words $($(1)))),$(filter $(2),$($(1)))),$(error $(1) must be one of: $(2) (got "$($(1))")))
 
 .DEFAULT_GOAL := help
 .PHONY: help setup demo check serve sim docs pictures screens wheel bundle release-notes lock clean try-new-systems
-.PHONY: test test-unit test-newest test-flows test-docs test-real test-page test-ssh test-docker test-safety
-.PHONY: test-long $(LONG_SUITES:%=test-%) bench $(BENCHMARKS:%=bench-%)
+.PHONY: test test-slow test-unit test-newest test-flows test-docs test-real test-page test-ssh test-docker test-safety
+.PHONY: setup-newest test-part test-long $(LONG_SUITES:%=test-%) bench $(BENCHMARKS:%=bench-%)
 
 help:
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1|\2/p' Makefile | while IFS='|' read -r name text; do printf '%-17s %s\n' "$$name" "$$text"; done
@@ -52,19 +55,26 @@ demo: $(STAMP) ## upgrade a real three-node cluster under load, and verify that 
 	@echo "== demo: a real cluster on 127.x addresses, loaded, upgraded, checked, removed"
 	@$(BIN)/shardlift demo --docs 8000 $(ARGS)
 
-test: $(STAMP) ## the tests that every change must pass: at most ten minutes on two cores
-	@$(PROGRAMS) git openssl postgresql ssh
+test: $(STAMP) ## the fast tests, which need only Python: about three minutes on two cores
 	@echo "== test: rules, whole simulated upgrades, commands and servers"
-	@$(PYTEST) tests/unit tests/flows --postgresql -n $$(($(CORES) + 2)) --dist worksteal $(COSTS) $(ARGS)
+	@$(PYTEST) tests/unit tests/flows -m "not slow" -n $(CORES) --dist worksteal $(ARGS)
 
-test-unit: $(STAMP) ## the quick tests: rules, plans, formats, the database; no processes
+test-slow: $(STAMP) ## the tests marked `slow`; as root, this installs PostgreSQL and creates system users
+	@$(PROGRAMS) git openssl postgresql ssh
+	@$(PYTEST) tests/unit tests/flows -m slow --postgresql -n $$(($(CORES) + 2)) --dist worksteal $(COSTS) $(ARGS)
+
+# both tiers of tests/unit
+test-unit: $(STAMP)
 	@$(PYTEST) tests/unit -n auto $(ARGS)
 
-# the unit tests on the newest supported Python
-test-newest: $(STAMP)
+setup-newest: $(STAMP)
 	@test -x $(NEWEST)/bin/python || $(BIN)/python -m tests.support.conda python=$(NEWEST_PYTHON) $(NEWEST)
 	@PYTHON=$(abspath $(NEWEST))/bin/python tools/setup $(NEWEST)-venv
-	@$(NEWEST)-venv/bin/python -m pytest tests/unit -n auto --dist worksteal $(ARGS)
+
+ON_NEWEST := $(addprefix tests/unit/,comparison model planning releases system text project/test_imports.py)
+# on the newest supported Python: every import, the fast tests of pure code, and a whole upgrade
+test-newest: setup-newest
+	@$(NEWEST)-venv/bin/python -m pytest $(ON_NEWEST) tests/flows/cli/test_cli_process.py -m "not slow" $(ARGS)
 
 # whole simulated tasks, commands and servers
 test-flows: $(STAMP)
@@ -74,7 +84,7 @@ test-flows: $(STAMP)
 test-docs: $(STAMP)
 	@$(PYTEST) tests/manual -n $$(($(CORES) + 1)) --dist worksteal $(COSTS) $(ARGS)
 
-# tests with real programs: a node rollback, PostgreSQL, attacks, the wheel, and test-page
+# tests with real programs: an index rebuild, PostgreSQL, attacks, the wheel, and test-page
 test-real: $(STAMP)
 	@$(PROGRAMS) git openssl postgresql chromium
 	@echo "== test-real: the first run downloads the engines"
@@ -104,7 +114,7 @@ UNDER_CLIENT := tests/real/hosts/test_upgrade.py
 # real hosts over SSH: comparison, rehearsal, upgrade under crashes, and each kind of recovery; needs root
 test-ssh: $(STAMP)
 	@echo "== test-ssh: the first run creates three hosts and their packages, which takes minutes"
-	@$(PYTEST) tests/real/hosts --ignore $(UNDER_CLIENT) -n 2 --dist worksteal --timeout 3600 --durations 20 $(ARGS) $(OR_NO_TESTS)
+	@$(PYTEST) tests/real/hosts --ignore $(UNDER_CLIENT) -m "not long" -n 2 --dist worksteal --timeout 3600 --durations 20 $(ARGS) $(OR_NO_TESTS)
 	@$(PYTEST) $(UNDER_CLIENT) -n 0 --timeout 3600 $(ARGS) $(OR_NO_TESTS)
 
 # real nodes in Compose projects are upgraded and rolled back, and Shardlift's own image runs; needs root
@@ -127,53 +137,66 @@ else
 	@$(MAKE) sim SEEDS=500 ARGS="--first 3000000"
 endif
 
+test-part: ## the next part of a long suite (SUITE=hosts); repeat it until all tests have passed
+	@$(MAKE) --no-print-directory test-$(call choose,SUITE,$(LONG_SUITES)) RESUME='--resume $$@ --session-timeout $(PART_S)'
+
+# all unit tests on the newest supported Python
+test-newest-unit: setup-newest
+	@$(NEWEST)-venv/bin/python -m pytest tests/unit -n auto --dist worksteal $(RESUME) $(ARGS)
+
+# the cases of test-ssh that are marked `long`: other package types, and a real engine instead of the fake; needs root
+test-repeats: $(STAMP)
+	@$(PYTEST) tests/real/hosts -m long -n 2 --dist worksteal --timeout 3600 $(RESUME) $(ARGS)
+
 # injected bugs, API fuzzing, and crashes with local nodes
 test-trials: $(STAMP)
-	@$(PYTEST) tests/long/trials -n auto $(ARGS)
+	@$(PYTEST) tests/long/trials -n auto $(RESUME) $(ARGS)
 
 # each alert fires in its own state of a simulated upgrade, and only then
 test-alerts: $(STAMP)
-	@$(PYTEST) tests/long/alerts -n auto $(ARGS)
+	@$(PYTEST) tests/long/alerts -n auto $(RESUME) $(ARGS)
 
 # real nodes under faults: snapshots, remedies, pauses, rebuilt indices
 test-engines: $(STAMP)
 	@$(PROGRAMS) git slapd
-	@$(PYTEST) tests/long/engines -n 0 $(ARGS)
+	@$(PYTEST) tests/long/engines -n 0 $(RESUME) $(ARGS)
 
 # zones, replacement, masters, batches and HAProxy on up to six real nodes (ARGS="-k haproxy")
 test-moves: $(STAMP)
 	@$(PROGRAMS) haproxy
-	@$(PYTEST) tests/long/moves -n 0 $(ARGS)
+	@$(PYTEST) tests/long/moves -n 0 $(RESUME) $(ARGS)
 
 # each hop between engines and releases on real nodes, and Elasticsearch 6.8 to OpenSearch 3.4 on one cluster
 test-hops: $(STAMP)
-	@$(PYTEST) tests/long/hops -n 0 $(ARGS)
+	@$(PYTEST) tests/long/hops -n 0 $(RESUME) $(ARGS)
 
 # existing secured clusters, upgraded by hand and by an Ansible playbook, under a probing client
 test-adopted: $(STAMP)
-	@$(PYTEST) tests/long/adopted -n 0 $(ARGS)
+	@$(PYTEST) tests/long/adopted -n 0 $(RESUME) $(ARGS)
 
 # three workers on PostgreSQL upgrade 200 simulated and 3 real clusters under faults
 test-workers: $(STAMP)
 	@$(PROGRAMS) postgresql
-	@$(PYTEST) tests/long/workers -n 0 -s $(ARGS)
+	@$(PYTEST) tests/long/workers -n 0 -s $(RESUME) $(ARGS)
 
 # real hosts under faults, with systemd, SSH, apt, dnf and archives; needs root
 test-hosts: bundle
 	@$(PROGRAMS) chromium
-	@$(PYTEST) tests/long/hosts -n 0 --timeout 3600 $(ARGS)
+	@$(PYTEST) tests/long/hosts -n 0 --timeout 3600 $(RESUME) $(ARGS)
 
-# Distributions ship Compose 2, which treats profiles and dependencies differently.
-ON_COMPOSE_2 := tests/real/compose/test_resolved_edits.py $(addprefix tests/long/compose/,test_other_services.py test_version_variable.py)
 # Compose projects with both engines, under faults, and each refusal; needs root
 test-compose: $(STAMP)
-	@$(PYTEST) tests/long/compose -n 0 --timeout 7200 $(ARGS) $(OR_NO_TESTS)
-	@COMPOSE_TEST_VERSION=2.29.7 $(PYTEST) $(ON_COMPOSE_2) -n 0 $(ARGS) $(OR_NO_TESTS)
+	@$(PYTEST) tests/long/compose -n 0 --timeout 7200 $(RESUME) $(ARGS)
+
+ON_COMPOSE_2 := tests/real/compose/test_resolved_edits.py $(addprefix tests/long/compose/,test_other_services.py test_version_variable.py)
+# Compose 2, which distributions ship, and which treats profiles and dependencies differently; needs root
+test-old-compose: $(STAMP)
+	@COMPOSE_TEST_VERSION=2.29.7 $(PYTEST) $(ON_COMPOSE_2) -n 0 $(RESUME) $(ARGS)
 
 # the SDKs of Python, Go and Node and otcextensions on real hosts; needs root (except with ARGS="-k simulated")
 test-clients: $(STAMP)
 	@$(PROGRAMS) go node
-	@$(PYTEST) tests/long/clients -n 0 -s --timeout 7200 $(ARGS)
+	@$(PYTEST) tests/long/clients -n 0 -s --timeout 7200 $(RESUME) $(ARGS)
 
 # the unit tests with the lowest dependency versions that pyproject.toml allows
 test-lowest: $(STAMP)
@@ -181,7 +204,7 @@ test-lowest: $(STAMP)
 	@$(BIN)/python -m venv --without-pip $(LOWEST)
 	@$(UV) --resolution lowest-direct --all-extras -r pyproject.toml
 	@$(UV) --group test
-	@PYTHONPATH=src $(LOWEST)/bin/python -m pytest tests/unit -n auto $(ARGS)
+	@PYTHONPATH=src $(LOWEST)/bin/python -m pytest tests/unit -n auto $(RESUME) $(ARGS)
 
 # make demo and make test on new Debian 12 and 13 systems, as an ordinary user and as root; needs root
 try-new-systems:

@@ -49,6 +49,7 @@ pytest_plugins = (
     "tests.support.cpu_time",  # --cpu-times lists the most expensive tests
     "tests.support.needs",  # skips tests that this machine cannot run, and lists them at the end
     "tests.support.resume",  # --resume runs a long suite in parts
+    "tests.support.tiers",  # keeps the tests of `make test` free of prerequisites
     "tests.support.wording",  # compares messages with snapshots
 )
 
@@ -87,7 +88,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     marker = metafunc.definition.get_closest_marker
     if metafunc.config.getoption("postgresql") and marker("databases") is not None and marker("sqlite") is None:
-        metafunc.parametrize("on_database", ["sqlite", "postgresql"], indirect=True)
+        databases = ["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)]
+        metafunc.parametrize("on_database", databases, indirect=True)
 
 
 @pytest.fixture(autouse=True)

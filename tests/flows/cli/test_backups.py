@@ -18,6 +18,8 @@ from shardlift.service.home.backups import RestoredBackup, create_backup, restor
 from tests.support.clusters.worlds import Crash, SimulationLab, trigger_once
 from tests.support.databases.postgresql import get_test_database_url
 
+pytestmark = pytest.mark.slow
+
 VIRTUAL_TIME = True
 
 

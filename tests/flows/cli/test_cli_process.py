@@ -8,6 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from shardlift.emulator.testing import emulator
 from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
 
@@ -31,6 +33,7 @@ def list_imported_modules(*arguments: str) -> set[str]:
     return set(result.stderr.split())
 
 
+@pytest.mark.slow
 def test_help_does_not_import_slow_libraries():
     """These libraries take longer to import than everything else that `shardlift --help` does."""
     loaded = list_imported_modules("--help")
@@ -38,6 +41,7 @@ def test_help_does_not_import_slow_libraries():
     assert loaded & (SLOW_LIBRARIES | {"shardlift.model", "shardlift.service", "shardlift.simulator"}) == set()
 
 
+@pytest.mark.slow
 def test_remote_command_does_not_import_slow_libraries(monkeypatch):
     with emulator(speed=2000) as css:
         monkeypatch.setenv("SHARDLIFT_TOKEN", css.token)
@@ -47,6 +51,7 @@ def test_remote_command_does_not_import_slow_libraries(monkeypatch):
         assert loaded & (SLOW_LIBRARIES | {"shardlift.service"}) == set()
 
 
+@pytest.mark.slow
 def test_local_command_imports_only_required_routes(fast_home, monkeypatch):
     monkeypatch.setenv("SHARDLIFT_HOME", str(fast_home))
     list_imported_modules("cluster", "list", "--json")  # creates the database
@@ -57,6 +62,7 @@ def test_local_command_imports_only_required_routes(fast_home, monkeypatch):
     assert loaded & {"cryptography.x509", "httpx", "psutil", "shardlift.execution.executor"} == set()
 
 
+@pytest.mark.slow
 def test_status_of_adopted_cluster_imports_no_driver_and_no_planner(shardlift):
     cluster = RestCluster([RestNode(f"data-{at}") for at in range(3)], http_address="127.0.0.1:9")
     with serve_cluster(cluster) as url:
@@ -75,6 +81,7 @@ def test_new_interpreter_runs_whole_upgrade(books):
     assert [node["version"] for node in books("cluster", "show", "books", "--json")[1]["nodes"]] == ["3.4.0"] * 3
 
 
+@pytest.mark.slow
 def test_version_module_is_imported_only_for_version_option(fast_home, monkeypatch):
     monkeypatch.setenv("SHARDLIFT_HOME", str(fast_home))
     assert "shardlift.version" in list_imported_modules("--version")
@@ -83,6 +90,7 @@ def test_version_module_is_imported_only_for_version_option(fast_home, monkeypat
     )
 
 
+@pytest.mark.slow
 def test_library_log_records_appear_in_json_log() -> None:
     code = """
 import logging

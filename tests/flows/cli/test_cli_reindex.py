@@ -27,6 +27,7 @@ def backdate_indices_on_disk(state_dir: Path) -> None:
     file.write_text(file.read_text().replace('"created_on":"2.19.4"', '"created_on":"1.3.20"'))
 
 
+@pytest.mark.slow
 def test_reindex_shows_plan_and_rebuilds_after_confirmation(books, fast_home: Path, wording) -> None:
     target = ("--for", "opensearch:3.4.0")
     assert books("reindex", "books", *target)[2] == wording(name="nothing_to_rebuild")
@@ -102,6 +103,7 @@ async def test_failed_rebuild_removes_write_block_when_cluster_recovers(lab: Sim
     assert (await lab.service.operations.show(operation_id)).status is OperationStatus.FAILED
 
 
+@pytest.mark.slow
 @pytest.mark.lab(images=(ES_8, ES_9), runs=ES_8)
 async def test_backup_restore_resumes_rebuild_only_for_write_blocked_index(lab: SimulationLab, wording) -> None:
     operation_id = await crash_during_rebuild(lab)

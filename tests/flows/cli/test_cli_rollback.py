@@ -13,6 +13,8 @@ from shardlift.hosts.protocol import RollbackDriver
 from shardlift.simulator.driver import SimDriver
 from tests.support.terminal import parse_log_lines
 
+pytestmark = pytest.mark.slow
+
 Call = Callable[..., tuple[int, Any, str]]
 UPGRADE = ("upgrade", "shop", "--to", "3.4", "--downtime", "--watch")
 

@@ -6,7 +6,11 @@ import json
 import re
 from pathlib import Path
 
+import pytest
+
 from shardlift.cli.commands import snapshots
+
+pytestmark = pytest.mark.slow
 
 
 def test_create_list_and_delete_snapshot(books, wording) -> None:

@@ -21,6 +21,8 @@ from shardlift.cli.connection.session import NO_SERVER_NOTICE
 from tests.support.cli_process import ShardliftProcess, start_cli_process
 from tests.support.terminal import find_overlong_lines, parse_log_lines, run_in_terminal
 
+pytestmark = pytest.mark.slow
+
 TO = ("--to", "opensearch:3.4.0")
 
 

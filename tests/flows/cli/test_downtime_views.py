@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from typing import Any
 
+import pytest
+
 from shardlift.background.notifications import iter_task_events
 from shardlift.execution.executor import StepEvent
 from shardlift.model import SubStep, TaskStatus
@@ -14,6 +16,8 @@ from shardlift.summary.summaries import summarize_task_offline
 from tests.support.api.lab_views import ClusterViews, views
 from tests.support.clusters.worlds import NEW, trigger_once
 from tests.support.tasks.full_restarts import DATA, MASTER, submit_full_restart_upgrade
+
+pytestmark = pytest.mark.slow
 
 __all__ = ["views"]
 

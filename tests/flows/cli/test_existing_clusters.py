@@ -103,6 +103,7 @@ def compute_fingerprint(file: Path) -> str:
     return hashlib.sha256(ssl.PEM_cert_to_DER_cert(file.read_text())).hexdigest()
 
 
+@pytest.mark.slow
 async def test_connect_with_ca_fingerprint_path_prefix_or_fallback_url(ca: CertificateAuthority, start: Start) -> None:
     right, wrong_name = (
         start(ca.issue_certificate()),
@@ -119,6 +120,7 @@ async def test_connect_with_ca_fingerprint_path_prefix_or_fallback_url(ca: Certi
         assert await fetch_cluster_name(access) == "books", access
 
 
+@pytest.mark.slow
 async def test_invalid_certificates_are_rejected(ca: CertificateAuthority, start: Start) -> None:
     ca_pem = ca.file.read_text()
     old = ca.issue_certificate("old", until=NOW - timedelta(days=1))
@@ -212,6 +214,7 @@ def test_target_version_defaults_to_engine_of_cluster(shardlift, wording) -> Non
     assert (code, err) == (2, wording)
 
 
+@pytest.mark.slow
 def test_check_rejects_rolling_upgrade_of_one_or_two_nodes(check, wording) -> None:
     for nodes in (2, 1):
         code, verdict, output = check(RestCluster(THREE_NODES[:nodes]))
@@ -232,6 +235,7 @@ def test_check_accepts_partially_upgraded_cluster(check, wording) -> None:
     assert "<td>data-0</td>" not in output
 
 
+@pytest.mark.slow
 def test_nodes_are_ordered_by_custom_awareness_attribute(shardlift) -> None:
     members = [RestNode(f"data-{at}", zone=f"r{at % 3}") for at in range(6)]
     key = "cluster.routing.allocation.awareness."
@@ -248,12 +252,14 @@ def test_nodes_are_ordered_by_custom_awareness_attribute(shardlift) -> None:
         assert [node["name"][-1] for node in report["forecast"]["nodes"]] == list("142530")
 
 
+@pytest.mark.slow
 def test_check_predicts_index_creation_during_upgrade(check, wording) -> None:
     """A new index is created every ten minutes, and the upgrade takes up to twelve."""
     output = check(RestCluster(THREE_NODES, indices=450, new_each_s=600))[2]
     assert next(line for line in output.splitlines() if "[new_indices_due]" in line) == wording
 
 
+@pytest.mark.slow
 def test_check_fails_during_another_rolling_restart(check, wording) -> None:
     settings = {"cluster.routing.allocation.enable": "primaries"}
     missing = (RestNode("data-0", joined=False), *THREE_NODES[1:])
@@ -270,6 +276,7 @@ def test_check_fails_during_another_rolling_restart(check, wording) -> None:
         assert check(one_sign)[1] == wording
 
 
+@pytest.mark.slow
 def test_check_reports_missing_privileges_first(check, shardlift, wording) -> None:
     code, verdict, output = check(RestCluster(THREE_NODES, refused=("/_snapshot", "/_nodes/stats")))
     assert (code, verdict) == (3, wording)
@@ -292,6 +299,7 @@ def test_node_names_can_contain_spaces_and_unicode(check) -> None:
     assert "\u202e" not in output, "this character would reverse the rest of the line"
 
 
+@pytest.mark.slow
 def test_check_of_1000_nodes_needs_at_most_13_requests(shardlift) -> None:
     cluster = RestCluster([RestNode(f"data-{at}", zone=f"z{at % 3}") for at in range(1000)], indices=10_000, replicas=3)
     # Generate these responses in advance, because the fake is slow on a busy machine.

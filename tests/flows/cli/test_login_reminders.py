@@ -17,6 +17,8 @@ from tests.support.api.web_ui_client import sign_in_with_token
 from tests.support.clusters.readiness import patch_readiness
 from tests.support.clusters.worlds import SimulationLab
 
+pytestmark = pytest.mark.slow
+
 VIRTUAL_TIME = True
 INTERNAL = AuthenticationMethod("local", "internal", internal=True)
 # Each case has the readiness that the engine reports and the expected reminder text.

@@ -17,6 +17,8 @@ import pytest
 
 from tests.support.cli_process import start_cli_process
 
+pytestmark = pytest.mark.slow
+
 TO = ("--to", "opensearch:3.4.0")
 UPGRADE = ("upgrade", "books", *TO, "--if-needed", "--watch")
 

@@ -13,6 +13,8 @@ from packaging.version import Version
 from shardlift.version import RELEASE, detect_version
 from tests.support import needs
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[3]
 
 

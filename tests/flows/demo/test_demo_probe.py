@@ -14,6 +14,8 @@ from shardlift.errors import EngineError
 from tests.support.clusters.fake_cluster import DocumentFaults, FakeDocumentCluster
 from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
 
+pytestmark = pytest.mark.slow
+
 RATES = Rates(writes=300, searches=100)
 # How long the client retries a request. Requests that must succeed get more time, because the machine may be busy.
 LONG_DEADLINE_S, SHORT_DEADLINE_S = 20.0, 1.0

@@ -62,6 +62,7 @@ def own(css):
     css.reset()
 
 
+@pytest.mark.slow
 def test_upgrade_triggers_injected_node_and_step_faults(own, wording):
     css, named = own, "emulated-ess-esn-{}-1".format
     css.add_fault("dies", node="1")
@@ -149,6 +150,7 @@ def test_unauthenticated_request_does_not_trigger_fault(css):
     css.clear_faults()
 
 
+@pytest.mark.slow
 def test_invalid_fault_is_rejected_with_field_name(css):
     for request, field in (
         ({"kind": "explodes"}, "kind"),
@@ -205,6 +207,7 @@ def test_invalid_emulator_options_raise_immediately(wording):
     assert raised.value.message == wording
 
 
+@pytest.mark.slow
 def test_emulate_command_serves_cluster_and_cleans_up(tmp_path, monkeypatch, capsys):
     """Follow a user's workflow: run commands with the printed environment variables, then press Ctrl-C."""
     environment = {**os.environ, "TMPDIR": str(tmp_path)}
@@ -236,6 +239,7 @@ def test_emulate_command_serves_cluster_and_cleans_up(tmp_path, monkeypatch, cap
     assert not state_dir.exists()
 
 
+@pytest.mark.slow
 def test_sigterm_during_startup_removes_state_directory():
     command = [sys.executable, "-m", "shardlift", "emulate"]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
@@ -283,6 +287,7 @@ def read_document(lines) -> str:
     raise AssertionError(f"no document: {text}")
 
 
+@pytest.mark.slow
 def test_sdk_restores_snapshot_with_renamed_indices(css, wording) -> None:
     css.reset()
     client, cluster = make_sdk_client(css), css.cluster_id

@@ -18,6 +18,8 @@ from shardlift.errors import UsageError
 from shardlift.testing import Emulator, emulator
 from tests.support.api.running_server import poll_until
 
+pytestmark = pytest.mark.slow
+
 DOCS = Path(__file__).parents[3] / "docs"
 UPGRADE = "/inst-type/all/image/upgrade"
 CUSTOM_IMAGE = "3.4.0_25.1.0_0101"

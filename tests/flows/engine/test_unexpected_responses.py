@@ -20,6 +20,7 @@ def raise_unexpected_error(*_: object, **__: object) -> None:
     raise AttributeError("'list' object has no attribute 'items'")
 
 
+@pytest.mark.slow
 async def test_upgrade_path_retries_after_unexpected_error(lab: SimulationLab) -> None:
     service, backend = lab.service, lab.service.backend
     await service.upgrades.start(UpgradeRequest(lab.cluster.id, NEW.id), kind=UpgradeKind.PATH)

@@ -35,6 +35,7 @@ def simulate_settings_archival(lab: SimulationLab, event: StepEvent) -> None:
         world.persistent[ISM] = "-1"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("strategy", "downtime"), [(Strategy.IN_PLACE, False), (Strategy.DRAIN, False), (Strategy.IN_PLACE, True)]
 )

@@ -8,6 +8,8 @@ from shardlift.model import CopyState, Strategy, TaskStatus
 from shardlift.simulator.entities import MIB, IndexSpec
 from tests.support.clusters.worlds import SimulationLab
 
+pytestmark = pytest.mark.slow
+
 VIRTUAL_TIME = True
 UNREPLICATED_SHARD_BYTES = 50 * MIB
 

@@ -19,6 +19,7 @@ ALL_MASTER_ELIGIBLE = {"nodes": 6, "zones": ZONES}
 pytestmark = pytest.mark.lab(**ALL_MASTER_ELIGIBLE)
 
 
+@pytest.mark.slow
 @pytest.mark.lab(**MIXED_ROLES)
 async def test_batch_stops_two_nodes_of_same_zone_together(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade(Strategy.AUTO, batch_size=2)
@@ -53,6 +54,7 @@ def make_handover_labeler(peer: str, old: str) -> Callable[[str, str, str], str]
     return label_point
 
 
+@pytest.mark.slow
 async def test_new_master_is_elected_outside_old_masters_batch(lab: SimulationLab) -> None:
     """The other node in the batch would be elected if it were not excluded from voting.
 
@@ -162,6 +164,7 @@ async def test_batch_resumes_after_crash_at_each_sub_step(lab: SimulationLab) ->
     await lab.assert_upgraded(task.id)
 
 
+@pytest.mark.slow
 @pytest.mark.lab(**MIXED_ROLES)
 async def test_task_fails_if_one_node_in_batch_does_not_start(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade(Strategy.AUTO, batch_size=2)

@@ -20,6 +20,7 @@ def count_shard_copies(lab: SimulationLab, name: str) -> int:
     return len(lab.world.get_allocated_copies(name))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("strategy", [Strategy.IN_PLACE, Strategy.SURGE])
 async def test_canary_receives_no_shards_until_approved(lab: SimulationLab, strategy: Strategy) -> None:
     task = await lab.submit_upgrade(strategy, policy=CANARY)
@@ -81,6 +82,7 @@ async def test_canary_stays_empty_across_crashes_and_pause(lab: SimulationLab) -
     assert EXCLUDE_NAME not in lab.world.persistent
 
 
+@pytest.mark.slow
 async def test_abort_during_canary_approval_wait_reverts_settings(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=CANARY)
     async with lab.run_tasks_in_background() as driving:
@@ -92,6 +94,7 @@ async def test_abort_during_canary_approval_wait_reverts_settings(lab: Simulatio
     assert lab.world.count_lost_writes() == {}
 
 
+@pytest.mark.slow
 async def test_retry_reapplies_allocation_exclusion_before_canary_starts(lab: SimulationLab) -> None:
     """The failure reverts all settings, so the retry must reapply the exclusion before the node starts."""
     task = await lab.submit_upgrade(policy=CANARY)
@@ -111,6 +114,7 @@ async def test_retry_reapplies_allocation_exclusion_before_canary_starts(lab: Si
         assert count_shard_copies(lab, canary.name) == 0
 
 
+@pytest.mark.slow
 async def test_canary_can_be_rejected_during_process_takeover(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=CANARY)
     async with lab.run_tasks_in_background():
@@ -127,6 +131,7 @@ async def test_canary_can_be_rejected_during_process_takeover(lab: SimulationLab
     assert lab.get_versions() == {"2.19.4"}
 
 
+@pytest.mark.slow
 async def test_process_takeover_detects_that_canary_is_down(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=CANARY)
     async with lab.run_tasks_in_background():

@@ -46,6 +46,7 @@ async def lab(fast_home: Path) -> AsyncIterator[SimulationLab]:
         yield lab
 
 
+@pytest.mark.slow
 async def test_each_phase_completes_on_all_nodes_before_next_phase(lab: SimulationLab) -> None:
     task = await lab.finish_upgrade(await submit_full_restart_upgrade(lab))
     order = [effect for effect, _ in lab.world.effects if effect in {"keep release", "keep data", "switch", "start"}]
@@ -93,6 +94,7 @@ async def test_full_restart_does_not_stop_nodes_again_after_crash(lab: Simulatio
     await assert_original_state(lab)
 
 
+@pytest.mark.slow
 async def test_nodes_restart_on_old_version_if_disk_is_full_and_retry_succeeds(lab: SimulationLab, wording) -> None:
     task = await submit_full_restart_upgrade(lab)
     failed = await lab.run_tasks(
@@ -109,6 +111,7 @@ async def test_nodes_restart_on_old_version_if_disk_is_full_and_retry_succeeds(l
     assert list_nodes_with_rollback_data(lab) == {MASTER, DATA}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("retried", [False, True])
 async def test_no_node_is_stopped_if_one_died_after_safety_check(lab: SimulationLab, retried: bool) -> None:
     task = await submit_full_restart_upgrade(lab)
@@ -126,6 +129,7 @@ async def test_no_node_is_stopped_if_one_died_after_safety_check(lab: Simulation
     assert lab.list_affected_nodes("stop") == stops
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["the installation fails", "the master does not start"])
 async def test_rollback_is_automatic_if_no_writes_can_be_lost(lab: SimulationLab, how: str) -> None:
     task = await submit_full_restart_upgrade(lab)
@@ -153,6 +157,7 @@ async def test_rollback_is_automatic_if_no_writes_can_be_lost(lab: SimulationLab
         await lab.service.retry(task.id)
 
 
+@pytest.mark.slow
 async def test_failed_installation_without_changes_only_restarts_node(fast_home: Path) -> None:
     async with open_lab(fast_home, nodes=1, replicas=0) as lab:
         task = await submit_full_restart_upgrade(lab)
@@ -169,6 +174,7 @@ async def test_failed_installation_without_changes_only_restarts_node(fast_home:
         await assert_original_state(lab)
 
 
+@pytest.mark.slow
 async def test_no_automatic_rollback_after_new_version_elects_master(lab: SimulationLab) -> None:
     lab.world.nodes[DATA].fails_with = NEW.id
     task = await submit_full_restart_upgrade(lab)
@@ -185,6 +191,7 @@ async def test_no_automatic_rollback_after_new_version_elects_master(lab: Simula
     await lab.assert_success(task.id)
 
 
+@pytest.mark.slow
 async def test_abort_cancels_upgrade_only_before_nodes_stop(lab: SimulationLab) -> None:
     task = await submit_full_restart_upgrade(lab)
     await lab.crash_at_event("journaled", MASTER, SubStep.ALLOCATION_HOLD)
@@ -198,6 +205,7 @@ async def test_abort_cancels_upgrade_only_before_nodes_stop(lab: SimulationLab) 
     await lab.assert_success(task.id)
 
 
+@pytest.mark.slow
 async def test_rollback_data_is_saved_again_after_manual_node_start(lab: SimulationLab) -> None:
     task = await submit_full_restart_upgrade(lab)
     await lab.crash_at_event("journaled", MASTER, SubStep.NODE_SHUTDOWN)
@@ -211,6 +219,7 @@ async def test_rollback_data_is_saved_again_after_manual_node_start(lab: Simulat
     await assert_original_state(lab)
 
 
+@pytest.mark.slow
 async def test_manual_upgrade_with_full_cluster_restart(lab: SimulationLab) -> None:
     await lab.service.snapshots.create(lab.cluster, "before")
     await lab.clock.sleep(600)
@@ -227,6 +236,7 @@ async def test_manual_upgrade_with_full_cluster_restart(lab: SimulationLab) -> N
     assert ((await lab.service.load_cluster(lab.cluster.id)).kept, list_nodes_with_rollback_data(lab)) == (None, set())
 
 
+@pytest.mark.slow
 async def test_host_command_stops_all_nodes_before_starting_any(lab: SimulationLab, tmp_path: Path) -> None:
     """The host command only logs its actions, and the test applies them to the simulated hosts."""
     task = await lab.service.start_move(RestartRequest(lab.cluster.id, policy=Policy(downtime=True, by_hand=True)))
@@ -247,6 +257,7 @@ async def test_host_command_stops_all_nodes_before_starting_any(lab: SimulationL
     assert (lines[:2], sorted(lines[2:])) == ([f"stop {DATA}", f"stop {MASTER}"], [f"start {MASTER}", f"start {DATA}"])
 
 
+@pytest.mark.slow
 async def test_node_started_without_its_data_is_reported_immediately(lab: SimulationLab, wording) -> None:
     await lab.service.snapshots.create(lab.cluster, "before")
     await lab.clock.sleep(600)
@@ -262,6 +273,7 @@ async def test_node_started_without_its_data_is_reported_immediately(lab: Simula
         assert describe_client_impact(state).why == wording
 
 
+@pytest.mark.slow
 async def test_rejoin_step_fails_early_if_node_starts_without_its_data(lab: SimulationLab, wording) -> None:
     task = await submit_full_restart_upgrade(lab)
     lab.world.nodes[DATA].stray = True

@@ -15,6 +15,8 @@ from shardlift.model import REBALANCE, Strategy, Task
 from shardlift.simulator.entities import MIB, IndexSpec
 from tests.support.clusters.worlds import SimulationLab, open_lab
 
+pytestmark = pytest.mark.slow
+
 VIRTUAL_TIME = True
 
 

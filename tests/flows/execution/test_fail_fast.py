@@ -97,6 +97,7 @@ async def test_externally_removed_allocation_exclusion_is_restored(lab: Simulati
     assert lab.world.list_node_copies(first) == []
 
 
+@pytest.mark.slow
 async def test_safety_check_waits_for_running_snapshot(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade(Strategy.IN_PLACE)
     first = task.total[0]
@@ -106,6 +107,7 @@ async def test_safety_check_waits_for_running_snapshot(lab: SimulationLab) -> No
     assert get_step_duration_s(now.get_node_steps(first)[1]) > 30
 
 
+@pytest.mark.slow
 @pytest.mark.lab(safety_timeout_s=20)
 async def test_task_fails_if_snapshot_takes_too_long(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade(Strategy.IN_PLACE)
@@ -113,6 +115,7 @@ async def test_task_fails_if_snapshot_takes_too_long(lab: SimulationLab) -> None
     assert "no_running_snapshot" in await assert_failed_at_step(lab, task, 1)
 
 
+@pytest.mark.slow
 async def test_shutdown_waits_for_snapshot_started_after_safety_check(lab: SimulationLab) -> None:
     """Snapshot policies can start a snapshot at any time, and stopping the node would leave it incomplete."""
     task = await lab.submit_upgrade(Strategy.IN_PLACE)
@@ -161,6 +164,7 @@ async def test_shutdown_waits_for_briefly_unresponsive_node(lab: SimulationLab) 
     assert lab.list_affected_nodes("stop") == [first]
 
 
+@pytest.mark.slow
 async def test_failed_shard_allocation_is_retried(lab: SimulationLab) -> None:
     """The engine stops allocating a shard after five failures, until it receives an explicit retry request."""
     task = await lab.submit_upgrade(Strategy.IN_PLACE)
@@ -182,6 +186,7 @@ async def test_failed_shard_allocation_is_retried(lab: SimulationLab) -> None:
     assert tried
 
 
+@pytest.mark.slow
 @pytest.mark.lab(nodes=6, zones=("zone-a", "zone-b", "zone-c"))
 async def test_upgrade_does_not_wait_for_replicas_of_new_indices(lab: SimulationLab) -> None:
     """Both upgraded nodes are in one zone, and the old nodes in the other zones cannot accept the new replicas."""
@@ -219,6 +224,7 @@ async def test_retry_succeeds_after_archived_settings_are_removed(lab: Simulatio
     assert now.get_node_steps(first)[row.order].status is StepStatus.SUCCESS
 
 
+@pytest.mark.slow
 @pytest.mark.lab(replicas=0)
 async def test_evacuation_waits_for_free_disk_space(lab: SimulationLab) -> None:
     """Disk space may become available without intervention, so the task does not fail immediately."""

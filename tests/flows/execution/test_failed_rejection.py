@@ -18,6 +18,8 @@ from tests.support.clusters.worlds import NEW, OLD, SimulationLab, trigger_once
 from tests.support.tasks.canaries import HOOK, assert_canary_reverted, is_canary_excluded, start_canary_upgrade
 from tests.support.tasks.manual_upgrades import ManualOperator
 
+pytestmark = pytest.mark.slow
+
 VIRTUAL_TIME = True
 
 

@@ -74,6 +74,7 @@ async def test_rejected_upgrade_request_changes_nothing(lab: SimulationLab) -> N
     assert lab.settings == ({}, {}, set())
 
 
+@pytest.mark.slow
 async def test_node_start_failure_fails_task_and_retry_resumes_it(lab: SimulationLab, wording) -> None:
     task = await lab.submit_upgrade(Strategy.IN_PLACE)
     second = lab.world.nodes[task.total[1]]
@@ -97,6 +98,7 @@ async def test_node_start_failure_fails_task_and_retry_resumes_it(lab: Simulatio
     assert lab.list_affected_nodes("stop").count(second.name) == 1, "the retry continues at the failed sub-step"
 
 
+@pytest.mark.slow
 async def test_task_fails_if_another_node_dies(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade(Strategy.IN_PLACE)
     first, other = task.total[0], task.total[1]
@@ -142,6 +144,7 @@ async def test_abort_finishes_upgrading_node_stopped_before_crash(lab: Simulatio
     assert lab.settings == ({}, {}, set())
 
 
+@pytest.mark.slow
 async def test_new_task_covers_remaining_nodes_after_abort(lab: SimulationLab, wording) -> None:
     task = await lab.submit_upgrade(Strategy.IN_PLACE)
     first, second, _ = task.total
@@ -164,6 +167,7 @@ async def test_new_task_covers_remaining_nodes_after_abort(lab: SimulationLab, w
     assert {*rest.total} == {*task.total[1:]}
 
 
+@pytest.mark.slow
 async def test_failure_during_abort_still_reports_upgraded_nodes(lab: SimulationLab, wording) -> None:
     task = await lab.submit_upgrade(Strategy.IN_PLACE)
     second = lab.world.nodes[task.total[1]]
@@ -178,6 +182,7 @@ async def test_failure_during_abort_still_reports_upgraded_nodes(lab: Simulation
     assert ended.fail_message == wording
 
 
+@pytest.mark.slow
 async def test_task_preserves_settings_of_other_clients(lab: SimulationLab) -> None:
     """Another client changes one of the settings during the task.
 

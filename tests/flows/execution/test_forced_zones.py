@@ -38,6 +38,7 @@ def enable_forced_awareness(lab: SimulationLab, forced: str, layer: str = "persi
     lab.world.put_cluster_setting(layer, FORCED_ZONES, forced)
 
 
+@pytest.mark.slow
 @pytest.mark.lab(nodes=6, zones=(A, B, C), replicas=2)
 async def test_all_shards_stay_allocatable_during_zone_migration(lab: SimulationLab, wording) -> None:
     """The forced zones are a transient setting here, and must remain transient."""
@@ -74,6 +75,7 @@ async def test_zone_migration_resumes_after_crash_at_every_point(lab: Simulation
     assert {*dict(done.plan.zones.final)[D]} == moving
 
 
+@pytest.mark.slow
 async def test_forced_zones_are_reverted_on_failure_and_updated_on_retry(lab: SimulationLab) -> None:
     enable_forced_awareness(lab, BEFORE)
     task = await lab.service.start_move(make_migrate_request(lab))
@@ -86,6 +88,7 @@ async def test_forced_zones_are_reverted_on_failure_and_updated_on_retry(lab: Si
     assert (seen, lab.world.persistent[FORCED_ZONES]) == ({DURING}, AFTER)
 
 
+@pytest.mark.slow
 async def test_abort_reverts_forced_zones(lab: SimulationLab) -> None:
     enable_forced_awareness(lab, BEFORE)
     task = await lab.service.start_move(make_migrate_request(lab))
@@ -98,6 +101,7 @@ async def test_abort_reverts_forced_zones(lab: SimulationLab) -> None:
     assert Counter(node.zone for node in lab.world.nodes.values()) == {A: 2, B: 2, C: 1, D: 1}
 
 
+@pytest.mark.slow
 async def test_abort_reports_forced_zone_without_nodes(lab: SimulationLab) -> None:
     enable_forced_awareness(lab, BEFORE)
     task = await lab.service.start_move(
@@ -110,6 +114,7 @@ async def test_abort_reports_forced_zone_without_nodes(lab: SimulationLab) -> No
     assert f"remove {empty} from {FORCED_ZONES}" in aborted.fail_message
 
 
+@pytest.mark.slow
 @pytest.mark.lab(nodes=6, zones=(A,), shards=6)
 async def test_awareness_is_enabled_after_spreading_nodes_across_zones(lab: SimulationLab, wording) -> None:
     spread = MigrateRequest(lab.cluster.id, A, SPREAD, migrate_type="multi_az_change")

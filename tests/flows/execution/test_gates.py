@@ -14,6 +14,8 @@ from shardlift.model.requests import PolicyChange
 from tests.support.clusters.worlds import Observer, SimulationLab, trigger_once
 from trials.virtual_time import EPOCH
 
+pytestmark = pytest.mark.slow
+
 VIRTUAL_TIME = True
 TUESDAY = Policy(windows=(Window.parse("tue 01:00-02:00"),))
 NO_WINDOWS, NO_GATES = PolicyChange(windows=()), PolicyChange(gates={})

@@ -129,6 +129,7 @@ CASES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", CASES, ids=str)
 async def test_retry_stops_manually_started_node_again(lab: SimulationLab, case: HostFailureCase) -> None:
     task = await lab.submit_upgrade(case.strategy)
@@ -146,6 +147,7 @@ async def test_retry_stops_manually_started_node_again(lab: SimulationLab, case:
     )
 
 
+@pytest.mark.slow
 async def test_in_place_retry_does_not_stop_node_with_last_shard_copy(lab: SimulationLab, wording) -> None:
     """The safety check fails on the last copy. The task can continue once an operator stops the node."""
     task = await lab.submit_upgrade(Strategy.IN_PLACE)
@@ -199,6 +201,7 @@ def _get_last_step_order(visited: set[StepEvent]) -> int:
     return max(event.order for event in visited)
 
 
+@pytest.mark.slow
 async def test_abort_finishes_partially_upgraded_node(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade(Strategy.DRAIN)
     node = task.plan.nodes[0].name
@@ -213,6 +216,7 @@ async def test_abort_finishes_partially_upgraded_node(lab: SimulationLab) -> Non
     assert lab.world.count_lost_writes() == {}
 
 
+@pytest.mark.slow
 @pytest.mark.lab(**SIX_NODES)
 async def test_retry_handles_stopped_node_in_batch_first(lab: SimulationLab) -> None:
     """An operator starts one of two stopped nodes. Shardlift starts the other before stopping that node again."""
@@ -234,6 +238,7 @@ async def test_retry_handles_stopped_node_in_batch_first(lab: SimulationLab) -> 
     assert stops == [(False, False)]
 
 
+@pytest.mark.slow
 @pytest.mark.lab(**SIX_NODES)
 async def test_retry_rechecks_all_running_nodes_in_batch(lab: SimulationLab) -> None:
     """The task fails after stopping one of two nodes. An operator starts that node, so both are running."""
@@ -264,6 +269,7 @@ async def test_retry_rechecks_all_running_nodes_in_batch(lab: SimulationLab) -> 
     assert checked[:2] == [first, second]
 
 
+@pytest.mark.slow
 async def test_manually_started_canary_is_evacuated_again(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade(Strategy.DRAIN, policy=Policy(canary=True))
     node = task.plan.nodes[0].name

@@ -95,6 +95,7 @@ def test_old_version_can_start_after_failed_installation(host: FakePackageHost) 
     assert host.read("etc/opensearch/jvm.options") == OLD_OPTIONS
 
 
+@pytest.mark.slow
 def test_example_playbook_upgrades_host_idempotently(host: FakePackageHost) -> None:
     """Shardlift may run each action twice."""
 

@@ -18,6 +18,8 @@ from shardlift.summary.summaries import summarize_task_offline
 from tests.support.clusters.observations import HOST
 from tests.support.clusters.worlds import NEW, OLD, SimulationLab
 
+pytestmark = pytest.mark.slow
+
 VIRTUAL_TIME = True
 
 DOWNTIME = Policy(downtime=True)

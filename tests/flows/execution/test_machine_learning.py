@@ -10,6 +10,8 @@ from tests.support.clusters.worlds import SimulationLab
 from tests.support.tasks.canaries import start_canary_upgrade
 from tests.support.tasks.manual_upgrades import wait_for_stop_prompt
 
+pytestmark = pytest.mark.slow
+
 VIRTUAL_TIME = True
 JOB_TYPES = {"ml", "transform"}
 

@@ -36,6 +36,7 @@ from tests.support.tasks.manual_upgrades import (
 VIRTUAL_TIME = True
 
 
+@pytest.mark.slow
 async def test_operator_upgrades_all_nodes_manually(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade(Strategy.DRAIN, policy=MANUAL_POLICY)
     lab.world.set_write_interval(5)
@@ -47,6 +48,7 @@ async def test_operator_upgrades_all_nodes_manually(lab: SimulationLab) -> None:
     assert not lab.world.persistent
 
 
+@pytest.mark.slow
 async def test_operator_mistakes_are_reported_immediately(lab: SimulationLab, wording) -> None:
     operator = ManualOperator(lab)
     task = await lab.submit_upgrade(Strategy.AUTO, policy=MANUAL_POLICY)
@@ -71,6 +73,7 @@ async def test_operator_mistakes_are_reported_immediately(lab: SimulationLab, wo
         await wait_for_stop_prompt(lab, task, second)
 
 
+@pytest.mark.slow
 async def test_node_that_formed_separate_cluster_is_detected(lab: SimulationLab, wording) -> None:
     task = await lab.submit_upgrade(Strategy.AUTO, policy=MANUAL_POLICY)
     first, second, _ = task.total
@@ -87,6 +90,7 @@ async def test_node_that_formed_separate_cluster_is_detected(lab: SimulationLab,
         await wait_for_stop_prompt(lab, task, second)
 
 
+@pytest.mark.slow
 async def test_task_waits_for_operator_to_fix_duplicate_node_name(
     lab: SimulationLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -129,6 +133,7 @@ async def test_manual_upgrade_resumes_after_crash(lab: SimulationLab) -> None:
     assert (now.completed, lab.list_affected_nodes("stop")) == ((first,), [first])
 
 
+@pytest.mark.slow
 async def test_operator_can_upgrade_node_while_shardlift_is_down(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade(Strategy.AUTO, policy=MANUAL_POLICY)
     async with lab.run_tasks_in_background():
@@ -159,6 +164,7 @@ async def test_host_command_requires_adopted_cluster(lab: SimulationLab, wording
     assert raised.value.message == wording
 
 
+@pytest.mark.slow
 async def test_host_command_waits_for_timeout_of_command_started_by_crashed_server(lab: SimulationLab) -> None:
     """The crashed server used a different state directory, so this one cannot tell when its host command exits."""
     task, database = await lab.submit_upgrade(policy=MANUAL_POLICY), lab.service.store.database
@@ -198,6 +204,7 @@ async def test_pause_before_manual_stop_reenables_allocation(lab: SimulationLab)
             await lab.clock.sleep(1)
 
 
+@pytest.mark.slow
 async def test_node_rebooted_on_old_version_is_stopped_only_when_safe(lab: SimulationLab, wording) -> None:
     task, operator = await lab.submit_upgrade(Strategy.IN_PLACE, policy=MANUAL_POLICY), ManualOperator(lab)
     first, second, _ = task.total
@@ -229,6 +236,7 @@ async def test_abort_stops_waiting_for_node_to_rejoin(lab: SimulationLab, wordin
     assert not lab.world.persistent
 
 
+@pytest.mark.slow
 async def test_node_rejoining_with_empty_data_path_is_reported(lab: SimulationLab, wording) -> None:
     task = await lab.submit_upgrade(Strategy.AUTO, policy=MANUAL_POLICY)
     first, second, _ = task.total

@@ -56,6 +56,7 @@ async def test_node_is_evacuated_before_replacement(lab: SimulationLab) -> None:
     assert lab.list_affected_nodes("set aside") == [name]
 
 
+@pytest.mark.slow
 @pytest.mark.lab(indices=60, rejoin_timeout_s=90)
 async def test_replacement_without_migration_recovers_from_other_copies(lab: SimulationLab, wording) -> None:
     """Shard recovery may exceed the rejoin timeout as long as it makes progress."""
@@ -100,6 +101,7 @@ async def test_dead_node_can_be_replaced(lab: SimulationLab) -> None:
     assert lab.world.nodes[node.name].is_active_member
 
 
+@pytest.mark.slow
 async def test_restart_keeps_node_id_and_shards(lab: SimulationLab) -> None:
     before = {name: (node.node_id, node.pid) for name, node in lab.world.nodes.items()}
     task = await lab.service.start_move(RestartRequest(lab.cluster.id))
@@ -185,6 +187,7 @@ async def test_busy_or_partially_upgraded_cluster_rejects_restart_or_migration(l
     assert raised.value.message == wording
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.sampled_from([A, B, C, "zone-d"]), min_size=1, max_size=12),
     st.lists(st.sampled_from([A, B, C, "zone-d"]), min_size=1, max_size=4, unique=True),

@@ -62,6 +62,7 @@ async def test_host_move_repeats_no_work_after_crash(lab: SimulationLab) -> None
     assert len({*await load_node_addresses(lab)}) == 1
 
 
+@pytest.mark.slow
 async def test_node_reverts_to_old_host_if_start_fails(lab: SimulationLab, wording) -> None:
     task = await lab.service.start_move(make_replace_request(lab))
     name, old = task.total[0], lab.cluster.nodes[1].address
@@ -76,6 +77,7 @@ async def test_node_reverts_to_old_host_if_start_fails(lab: SimulationLab, wordi
     assert (await load_node_addresses(lab))[0] != old
 
 
+@pytest.mark.slow
 async def test_node_that_joined_under_different_name_is_not_stopped(lab: SimulationLab) -> None:
     """The node may already hold the only copy of a new index."""
     task = await lab.service.start_move(make_replace_request(lab))
@@ -120,6 +122,7 @@ def inject_preparation_failure(lab: SimulationLab, names: Collection[str]) -> No
     lab.fault = fail_host_preparation
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", [0, 1])
 async def test_host_preparation_failures_are_reported_per_node(lab: SimulationLab, first: int) -> None:
     task = await submit_two_node_move(lab)
@@ -155,6 +158,7 @@ async def test_host_with_too_little_disk_space_is_rejected(lab: SimulationLab, m
     assert [finding.rule for finding in refused.value.findings] == ["empty_disk_room"]
 
 
+@pytest.mark.slow
 async def test_operator_moves_node_manually(lab: SimulationLab, wording) -> None:
     task = await lab.service.start_move(make_replace_request(lab, policy=Policy(by_hand=True)))
     hosts, node = lab.service.backend.get_cluster_driver(lab.cluster), lab.cluster.nodes[1]

@@ -78,6 +78,7 @@ async def run_until_node_start_fails(lab: SimulationLab, at: int) -> tuple[Task,
     return task, name
 
 
+@pytest.mark.slow
 async def test_failed_node_runs_old_version_until_retry(
     lab: SimulationLab, hosts: RevertibleSimDriver, wording
 ) -> None:
@@ -94,6 +95,7 @@ async def test_failed_node_runs_old_version_until_retry(
     assert lab.get_versions() == {"3.4.0"}
 
 
+@pytest.mark.slow
 async def test_last_node_cannot_be_reverted(lab: SimulationLab, hosts: RevertibleSimDriver, wording) -> None:
     task, name = await run_until_node_start_fails(lab, -1)
     assert lab.world.nodes[name].image_id == NEW.id
@@ -207,6 +209,7 @@ async def test_node_already_running_old_version_is_not_stopped(
     assert (hosts.reverted, lab.world.nodes[name].up, lab.get_versions()) == (0, True, {"2.19.4"})
 
 
+@pytest.mark.slow
 async def test_task_fails_if_host_stays_unreachable_during_revert(
     lab: SimulationLab, hosts: RevertibleSimDriver, wording
 ) -> None:
@@ -235,6 +238,7 @@ async def test_internal_error_during_revert_fails_task(lab: SimulationLab, hosts
     assert task.fail_message == wording
 
 
+@pytest.mark.slow
 @pytest.mark.lab(nodes=6)
 async def test_all_nodes_in_failed_batch_are_reverted(lab: SimulationLab, hosts: RevertibleSimDriver, wording) -> None:
     task = await lab.submit_upgrade(Strategy.IN_PLACE, batch_size=2)

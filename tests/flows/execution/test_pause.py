@@ -12,6 +12,8 @@ from shardlift.execution.executor import StepEvent
 from shardlift.model import REBALANCE, StepStatus, Strategy, Task, TaskStatus
 from tests.support.clusters.worlds import Crash, SimulationLab, trigger_once
 
+pytestmark = pytest.mark.slow
+
 VIRTUAL_TIME = True
 Request = Callable[[str], Awaitable[Task]]
 

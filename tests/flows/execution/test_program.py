@@ -14,6 +14,8 @@ import pytest
 
 from shardlift.system.subprocesses import run_program
 
+pytestmark = pytest.mark.slow
+
 
 def wait_for_output(output: Path) -> None:
     while not output.exists() or not output.read_text():

@@ -119,6 +119,7 @@ def load_undo_log_rows(lab: SimulationLab) -> list[tuple[str | None, str, int]]:
         return database.execute(query, (RECOVERY_LIMIT,)).fetchall()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("strategy", [Strategy.DRAIN, Strategy.SURGE])
 async def test_raised_recovery_limit_speeds_up_evacuation(fast_home: Path, strategy: Strategy) -> None:
     took_s: dict[int, float] = {}
@@ -135,6 +136,7 @@ async def test_raised_recovery_limit_speeds_up_evacuation(fast_home: Path, strat
     assert took_s[4] < 0.6 * took_s[1]
 
 
+@pytest.mark.slow
 async def test_recovery_limit_is_reported_and_restored_after_each_evacuation(lab: SimulationLab) -> None:
     """Each value is written to the undo log before it is applied to the cluster."""
     logged: list[tuple[str, str]] = []
@@ -210,6 +212,7 @@ async def test_breached_gate_restores_recovery_limit(lab: SimulationLab) -> None
         assert seen == ["83886080b", "167772160b", "None"]
 
 
+@pytest.mark.slow
 async def test_recovery_limit_set_by_another_client_is_kept(lab: SimulationLab) -> None:
     """The other client's value equals the raised limit.
 
@@ -270,6 +273,7 @@ async def test_recovery_limit_is_restored_after_crash(lab: SimulationLab, then: 
     assert lab.world.get_setting(RECOVERY_LIMIT) == ""
 
 
+@pytest.mark.slow
 async def test_evacuation_continues_if_limit_change_is_denied(lab: SimulationLab) -> None:
     tried: list[str] = []
 
@@ -285,6 +289,7 @@ async def test_evacuation_continues_if_limit_change_is_denied(lab: SimulationLab
     assert "operator privileges" in str(now.get_node_steps(first)[0].evidence)
 
 
+@pytest.mark.slow
 async def test_externally_set_recovery_limit_survives_failure_and_retry(fast_home: Path) -> None:
     async with open_large_lab(fast_home, drain_timeout_s=40) as lab:
         seen = record_limit_changes(lab)

@@ -50,6 +50,7 @@ from tests.support.tasks.manual_upgrades import ManualOperator, wait_for_rejoin_
 VIRTUAL_TIME = True
 
 
+@pytest.mark.slow
 async def test_rejected_canary_steps_down_as_master_and_rejoins_empty(lab: SimulationLab, wording) -> None:
     task = await lab.submit_upgrade(Strategy.DRAIN, policy=CANARY)
     canary = lab.world.nodes[task.total[0]]
@@ -98,6 +99,7 @@ async def test_canary_stays_isolated_across_crashes_during_rejection(lab: Simula
     assert set(Counter(lab.world.effects[before:]).values()) == {1}, "no work on the host was done twice"
 
 
+@pytest.mark.slow
 async def test_only_one_of_concurrent_approve_and_reject_succeeds(lab: SimulationLab) -> None:
     task = await start_canary_upgrade(lab)
     requests = lab.service.reject(task.id), lab.service.approve(task.id)
@@ -108,6 +110,7 @@ async def test_only_one_of_concurrent_approve_and_reject_succeeds(lab: Simulatio
     assert await request_rejection(lab.service.store.database, task.id) is now.rejected
 
 
+@pytest.mark.slow
 async def test_rejecting_canary_resumes_paused_task_and_blocks_later_approval(lab: SimulationLab, wording) -> None:
     task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=CANARY)
     async with lab.run_tasks_in_background() as driving:
@@ -127,6 +130,7 @@ async def test_rejecting_canary_resumes_paused_task_and_blocks_later_approval(la
     await assert_canary_reverted(lab, task)
 
 
+@pytest.mark.slow
 async def test_abort_overrides_pending_rejection(lab: SimulationLab) -> None:
     task = await start_canary_upgrade(lab)
     await lab.service.reject(task.id)
@@ -135,6 +139,7 @@ async def test_abort_overrides_pending_rejection(lab: SimulationLab) -> None:
     assert (ended.id, ended.status, ended.rejected) == (task.id, TaskStatus.PARTIAL_FAILED, False)
 
 
+@pytest.mark.slow
 async def test_reject_reports_each_unmet_precondition(
     lab: SimulationLab, monkeypatch: pytest.MonkeyPatch, wording
 ) -> None:
@@ -176,6 +181,7 @@ async def test_reject_reports_each_unmet_precondition(
     await assert_reject_fails("approved")
 
 
+@pytest.mark.slow
 async def test_rejection_is_not_offered_for_partially_upgraded_cluster(lab: SimulationLab) -> None:
     *old, new = lab.cluster.nodes
     upgraded = lab.world.nodes[new.name]
@@ -187,6 +193,7 @@ async def test_rejection_is_not_offered_for_partially_upgraded_cluster(lab: Simu
         await lab.service.reject(task.id)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["a node is upgraded by hand", "the canary gets a shard"])
 async def test_reject_action_is_withdrawn_when_cluster_changes(lab: SimulationLab, change: str) -> None:
     task = await start_canary_upgrade(lab)
@@ -203,6 +210,7 @@ async def test_reject_action_is_withdrawn_when_cluster_changes(lab: SimulationLa
         assert (await lab.reload_task(task)).waits.actions == (WaitAction.APPROVE,)
 
 
+@pytest.mark.slow
 async def test_canary_is_not_emptied_if_it_may_hold_closed_index(lab: SimulationLab, wording) -> None:
     """An index that was closed before Elasticsearch 7.2 is missing from the routing table, and is never evacuated."""
     task = await start_canary_upgrade(lab)
@@ -216,6 +224,7 @@ async def test_canary_is_not_emptied_if_it_may_hold_closed_index(lab: Simulation
     await lab.service.reject(task.id)
 
 
+@pytest.mark.slow
 async def test_rejection_waits_while_master_eligible_node_is_down(lab: SimulationLab, wording) -> None:
     task = await start_canary_upgrade(lab)
     canary, other = (lab.world.nodes[name] for name in task.total[:2])
@@ -235,6 +244,7 @@ async def test_rejection_waits_while_master_eligible_node_is_down(lab: Simulatio
     await assert_canary_reverted(lab, task)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("then", ["retry", "abort"])
 async def test_canary_stays_excluded_after_failure_until_retry_or_abort(lab: SimulationLab, then: str, wording) -> None:
     await lab.service.set_hook(lab.cluster.id, HOOK)
@@ -258,6 +268,7 @@ async def test_canary_stays_excluded_after_failure_until_retry_or_abort(lab: Sim
     assert (await lab.service.load_cluster(lab.cluster.id)).get_node(canary).image_id == NEW.id
 
 
+@pytest.mark.slow
 @pytest.mark.lab(clients=1)
 async def test_rejected_non_data_node_also_rejoins_empty(lab: SimulationLab) -> None:
     """Even a node without shards stores metadata in its data path, which the old version refuses to load."""
@@ -268,6 +279,7 @@ async def test_rejected_non_data_node_also_rejoins_empty(lab: SimulationLab) -> 
     await assert_canary_reverted(lab, task)
 
 
+@pytest.mark.slow
 async def test_crashed_canary_can_be_rejected(lab: SimulationLab) -> None:
     task = await start_canary_upgrade(lab)
     lab.world.kill_node(task.total[0])
@@ -277,6 +289,7 @@ async def test_crashed_canary_can_be_rejected(lab: SimulationLab) -> None:
     await assert_canary_reverted(lab, task)
 
 
+@pytest.mark.slow
 async def test_rejection_reverts_opensearch_to_elasticsearch(fast_home: Path) -> None:
     old, new = make_sim_image("7.10.2", EngineKind.ELASTICSEARCH), make_sim_image("1.3.20")
     async with open_lab(fast_home, images=(old, new), runs=old) as lab:
@@ -286,6 +299,7 @@ async def test_rejection_reverts_opensearch_to_elasticsearch(fast_home: Path) ->
         await assert_canary_reverted(lab, task, old)
 
 
+@pytest.mark.slow
 async def test_manual_rejection_shows_instructions_and_waits_for_old_version(lab: SimulationLab, wording) -> None:
     task, operator = await lab.submit_upgrade(policy=Policy(canary=True, by_hand=True)), ManualOperator(lab)
     canary = task.total[0]
@@ -312,6 +326,7 @@ async def test_manual_rejection_shows_instructions_and_waits_for_old_version(lab
     await assert_canary_reverted(lab, task)
 
 
+@pytest.mark.slow
 async def test_rejection_runs_host_command_actions_in_order(lab: SimulationLab, tmp_path: Path) -> None:
     """The host command only logs its actions, and the test applies them to the simulated host."""
     task, operator, calls = await start_canary_upgrade(lab), ManualOperator(lab), tmp_path / "calls"
@@ -336,6 +351,7 @@ async def test_rejection_runs_host_command_actions_in_order(lab: SimulationLab, 
     await assert_canary_reverted(lab, task)
 
 
+@pytest.mark.slow
 async def test_rejecting_canary_aborts_upgrade_path(lab: SimulationLab) -> None:
     paths = lab.service.upgrade_paths
     await lab.service.upgrades.start(
@@ -358,6 +374,7 @@ class CleanupRecordingDriver(SimDriver):
         self.tidied += (key, *hosts)
 
 
+@pytest.mark.slow
 async def test_node_backup_is_kept_until_failed_canary_rejection_is_retried(lab: SimulationLab) -> None:
     hosts = CleanupRecordingDriver(lab.world)
     lab.service.backend._driver = hosts

@@ -30,6 +30,7 @@ def make_restart_request(lab: SimulationLab, **policy: object) -> RestartRequest
     return RestartRequest(lab.cluster.id, policy=Policy(**policy))  # type: ignore[arg-type]
 
 
+@pytest.mark.slow
 async def test_script_and_reboot_run_while_node_is_stopped(lab: SimulationLab, script: Path) -> None:
     task = await lab.service.start_move(make_restart_request(lab, script=str(script), reboot=True))
     lab.world.set_write_interval(5)
@@ -54,6 +55,7 @@ async def test_script_and_reboot_are_not_repeated_after_crash(lab: SimulationLab
     )
 
 
+@pytest.mark.slow
 async def test_script_failure_fails_task_and_restarts_node(lab: SimulationLab, script: Path, wording) -> None:
     script.write_text("exit 1")
     task = await lab.service.start_move(make_restart_request(lab, script=str(script)))
@@ -89,6 +91,7 @@ async def test_deleted_script_fails_task_before_node_stops(lab: SimulationLab, s
     assert (done.status, lab.world.effects) == (TaskStatus.FAILED, [])
 
 
+@pytest.mark.slow
 async def test_restart_with_canary_waits_for_approval(lab: SimulationLab) -> None:
     task = await lab.service.start_move(make_restart_request(lab, canary=True))
     async with lab.run_tasks_in_background() as driving:
@@ -98,6 +101,7 @@ async def test_restart_with_canary_waits_for_approval(lab: SimulationLab) -> Non
         assert (await driving).status is TaskStatus.SUCCESS
 
 
+@pytest.mark.slow
 async def test_operator_restarts_nodes_manually(lab: SimulationLab, script: Path, wording) -> None:
     task = await lab.service.start_move(make_restart_request(lab, by_hand=True, script=str(script), reboot=True))
     hosts = lab.service.backend.get_cluster_driver(lab.cluster)
@@ -114,6 +118,7 @@ async def test_operator_restarts_nodes_manually(lab: SimulationLab, script: Path
         assert (await driving).status is TaskStatus.SUCCESS
 
 
+@pytest.mark.slow
 async def test_restart_runs_host_command_actions_in_order(lab: SimulationLab, script: Path, tmp_path: Path) -> None:
     """The host command only logs its actions, and the test applies them to the simulated hosts."""
     task = await lab.service.start_move(make_restart_request(lab, by_hand=True, script=str(script), reboot=True))

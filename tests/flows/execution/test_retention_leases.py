@@ -11,6 +11,8 @@ from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT
 from shardlift.simulator.entities import MIB
 from tests.support.clusters.worlds import SimulationLab
 
+pytestmark = pytest.mark.slow
+
 VIRTUAL_TIME = True
 
 

@@ -22,7 +22,7 @@ VIRTUAL_TIME = True
 PIN, LIMIT = "index.routing.allocation.require._name", "index.routing.allocation.total_shards_per_node"
 UNPIN = f'PUT index-0/_settings {{"{PIN}": null}}'
 _REPORT_TIMEOUT_S = 400
-pytestmark = pytest.mark.lab(indices=1, shards=3)
+pytestmark = [pytest.mark.slow, pytest.mark.lab(indices=1, shards=3)]
 
 
 def pin_index_to_node(lab: SimulationLab, name: str | None) -> None:

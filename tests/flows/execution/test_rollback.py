@@ -25,6 +25,8 @@ from tests.support.tasks.full_restarts import (
 )
 from tests.support.tasks.manual_upgrades import ManualOperator
 
+pytestmark = pytest.mark.slow
+
 VIRTUAL_TIME = True
 
 

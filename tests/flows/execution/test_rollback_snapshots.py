@@ -22,7 +22,7 @@ from tests.support.clusters.worlds import NEW, Crash, SimulationLab, open_lab
 from tests.support.tasks.full_restarts import DOWNTIME, submit_full_restart_upgrade
 
 VIRTUAL_TIME = True
-pytestmark = pytest.mark.databases
+pytestmark = [pytest.mark.slow, pytest.mark.databases]
 ROTATE = "`shardlift snapshot rotate lab-1`"
 DAY_S = 86_400
 

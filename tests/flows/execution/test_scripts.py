@@ -14,6 +14,8 @@ from shardlift.hosts.local.local_host import LocalHost, LocalNodeAgent
 from shardlift.hosts.ssh.scripts import load_script, remove_script_state, run_script
 from shardlift.system.subprocesses import ProgramResult
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:

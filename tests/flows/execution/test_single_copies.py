@@ -12,6 +12,7 @@ from tests.support.tasks.node_moves import assert_moved
 VIRTUAL_TIME = True
 
 
+@pytest.mark.slow
 @pytest.mark.lab(replicas=0)
 async def test_restart_relocates_unreplicated_shards_first(lab: SimulationLab) -> None:
     ids, states = {node.node_id for node in lab.world.nodes.values()}, set[CopyState]()
@@ -34,6 +35,7 @@ async def test_replica_waiting_for_dead_node_does_not_block_restart(lab: Simulat
     assert (await lab.service.check_move(RestartRequest(lab.cluster.id))).blocking == ()
 
 
+@pytest.mark.slow
 @pytest.mark.lab(replicas=2, zones=("zone-a", "zone-b", "zone-c"))
 @pytest.mark.parametrize("replaces", [True, False], ids=["replace", "migrate"])
 async def test_shard_with_copy_on_every_node_does_not_block_move(lab: SimulationLab, replaces: bool, wording) -> None:

@@ -16,6 +16,8 @@ from shardlift.model import SubStep, TaskStatus
 from tests.support.clusters.worlds import NEW, SimulationLab, open_lab, trigger_once
 from tests.support.tasks.full_restarts import DATA, MASTER, assert_original_state, submit_full_restart_upgrade
 
+pytestmark = pytest.mark.slow
+
 VIRTUAL_TIME = True
 DELAY = "gateway.recover_after_time"
 

@@ -7,9 +7,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from shardlift.model import Policy, Strategy, Task, TaskStatus
 from shardlift.summary.phase import Absence, get_absent_nodes
 from tests.support.clusters.worlds import Crash, SimulationLab, open_lab
+
+pytestmark = pytest.mark.slow
 
 VIRTUAL_TIME = True
 

@@ -16,6 +16,8 @@ from shardlift.store.journal import Journal
 from shardlift.store.scheduling import SPARE
 from tests.support.clusters.worlds import NEW, Crash, SimulationLab, open_lab, trigger_once
 
+pytestmark = pytest.mark.slow
+
 VIRTUAL_TIME = True
 
 

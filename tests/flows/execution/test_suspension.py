@@ -26,6 +26,7 @@ def get_loop() -> VirtualLoop:
     return loop
 
 
+@pytest.mark.slow
 @pytest.mark.lab(**SHORT_TIMEOUTS)
 @pytest.mark.parametrize("strategy", [Strategy.DRAIN, Strategy.IN_PLACE])
 @pytest.mark.parametrize("after_s", [0.05, 1])

@@ -16,6 +16,8 @@ from shardlift.server.css.pages import UpgradeDetailCache
 from shardlift.simulator.entities import MIB
 from tests.support.clusters.worlds import SimulationLab
 
+pytestmark = pytest.mark.slow
+
 VIRTUAL_TIME = True
 
 _POLL_INTERVAL_S = 30.0

@@ -64,6 +64,7 @@ async def assert_temporary_master_removed(lab: SimulationLab, task: Task) -> Tas
     return done
 
 
+@pytest.mark.slow
 async def test_temporary_master_runs_from_first_to_last_move(lab: SimulationLab) -> None:
     task = await lab.service.start_move(make_spread_request(lab))
     first, last = task.plan.nodes
@@ -99,6 +100,7 @@ async def test_temporary_master_runs_from_first_to_last_move(lab: SimulationLab)
     assert lab.world.failed_writes == 0
 
 
+@pytest.mark.slow
 @pytest.mark.lab(zones=(A,), masters=(A, A, A))
 async def test_data_nodes_move_first_without_temporary_master(lab: SimulationLab) -> None:
     """All nodes change zones, and the elected master moves last."""
@@ -180,6 +182,7 @@ async def run_until_master_fails(lab: SimulationLab, at: int) -> Task:
     return failed
 
 
+@pytest.mark.slow
 async def test_temporary_master_of_failed_task_is_kept_for_retry(lab: SimulationLab) -> None:
     task = await run_until_master_fails(lab, 1)
     assert await lab.service.leases.list_claimable() == (), "no work is pending before the retry"
@@ -192,6 +195,7 @@ async def test_temporary_master_of_failed_task_is_kept_for_retry(lab: Simulation
     assert lab.list_affected_nodes("create") == lab.list_affected_nodes("delete") == [SPARE_NAME]
 
 
+@pytest.mark.slow
 async def test_abort_keeps_temporary_master_until_masters_rejoin(lab: SimulationLab) -> None:
     """One of three masters is down. Without the temporary master, only one node would vote."""
     task = await run_until_master_fails(lab, 0)
@@ -209,6 +213,7 @@ async def test_abort_keeps_temporary_master_until_masters_rejoin(lab: Simulation
     assert lab.world.voting_excluded == set()
 
 
+@pytest.mark.slow
 async def test_temporary_master_steps_down_before_removal(lab: SimulationLab) -> None:
     task = await lab.service.start_move(make_spread_request(lab))
     elected: list[str | None] = []
@@ -227,6 +232,7 @@ async def test_temporary_master_steps_down_before_removal(lab: SimulationLab) ->
     assert lab.world.failed_writes == 0
 
 
+@pytest.mark.slow
 async def test_leftover_temporary_master_in_other_zone_is_replaced(lab: SimulationLab) -> None:
     task = await run_until_master_fails(lab, 0)
     lab.world.repair()
@@ -247,6 +253,7 @@ async def test_leftover_temporary_master_in_other_zone_is_replaced(lab: Simulati
     assert lab.list_affected_nodes("create") == lab.list_affected_nodes("delete") == [SPARE_NAME] * 2
 
 
+@pytest.mark.slow
 async def test_temporary_master_on_elasticsearch_6(fast_home: Path) -> None:
     """The quorum is three of four masters, or three of five with the temporary master."""
     image = make_sim_image("6.8.23", EngineKind.ELASTICSEARCH)
@@ -261,6 +268,7 @@ async def test_temporary_master_on_elasticsearch_6(fast_home: Path) -> None:
         assert lab.world.failed_writes == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", [0, 12])
 async def test_dead_temporary_master_is_restarted_only_if_still_needed(lab: SimulationLab, order: int) -> None:
     """The temporary master must be running before the second master stops, but is not needed afterward."""

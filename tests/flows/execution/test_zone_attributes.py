@@ -35,6 +35,7 @@ def enable_rack_awareness(lab: SimulationLab, layer: str, forced: str = BEFORE, 
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("layer", ["configured", "persistent"])
 async def test_indices_can_be_created_throughout_zone_migration(lab: SimulationLab, layer: str) -> None:
     enable_rack_awareness(lab, layer, balance=True)
@@ -68,6 +69,7 @@ async def test_zone_migration_updates_forced_awareness_zones_despite_crashes(lab
     await assert_moved(lab, task, {FORCED: AFTER})
 
 
+@pytest.mark.slow
 async def test_failure_removes_overrides_of_config_file_settings(lab: SimulationLab) -> None:
     enable_rack_awareness(lab, "configured", balance=True)
     task = await lab.service.start_move(make_migrate_request(lab))
@@ -95,6 +97,7 @@ async def test_third_zone_is_rejected_if_it_would_block_index_creation(lab: Simu
     assert (await lab.service.check_move(make_migrate_request(lab, DURING, SPREAD))).blocking == ()
 
 
+@pytest.mark.slow
 async def test_auto_expanded_index_does_not_block_move_to_larger_zone(lab: SimulationLab, wording) -> None:
     """The index mimics OpenSearch's security index. Four nodes in one zone may hold only three of its six copies."""
     enable_rack_awareness(lab, "configured")
@@ -110,6 +113,7 @@ async def test_auto_expanded_index_does_not_block_move_to_larger_zone(lab: Simul
     assert [copy.index for copy in lab.world.routing.list_unassigned()] == [".security"]
 
 
+@pytest.mark.slow
 async def test_migration_leaves_other_awareness_attribute_unchanged(lab: SimulationLab, wording) -> None:
     enable_rack_awareness(lab, "configured")
     lab.world.configured |= {AWARENESS_ATTRIBUTES: "row,rack", AWARENESS + "force.row.values": "0,1"}
@@ -124,6 +128,7 @@ async def test_migration_leaves_other_awareness_attribute_unchanged(lab: Simulat
     assert {node.zone for node in lab.world.nodes.values()} == {A, B, D}
 
 
+@pytest.mark.slow
 @pytest.mark.lab(nodes=3, zones=(A,), replicas=1)
 async def test_spreading_nodes_enables_awareness_for_existing_attribute(lab: SimulationLab) -> None:
     lab.world.zone_attribute = "rack"

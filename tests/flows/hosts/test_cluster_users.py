@@ -22,7 +22,7 @@ from shardlift.hosts.local.layout import NodePaths
 from shardlift.hosts.local.users import NodeUser, SystemUsers, find_user, make_account_name, resolve_node_user
 from tests.support.fake_hosts.driver_fakes import FakeLocalHost, create_readable_state_dir
 
-pytestmark = pytest.mark.needs("root")
+pytestmark = [pytest.mark.slow, pytest.mark.needs("root")]
 
 
 @pytest.fixture

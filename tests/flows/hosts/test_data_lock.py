@@ -14,7 +14,10 @@ import pytest
 from shardlift.errors import DriverError
 from tests.support.fake_hosts.driver_fakes import FakeLocalHost, create_readable_state_dir
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="we know only on Linux who holds a lock")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="we know only on Linux who holds a lock"),
+]
 
 
 @pytest.fixture

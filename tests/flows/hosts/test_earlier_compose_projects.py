@@ -90,6 +90,7 @@ async def recording(
     await connection.close()
 
 
+@pytest.mark.slow
 async def test_rollback_restores_old_data_and_project_files(recording: RecordedComposeProject) -> None:
     root, services = recording.root, recording.services
     (tree,) = root.glob("volume/shardlift-kept-*/tree")

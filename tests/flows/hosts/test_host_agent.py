@@ -86,6 +86,7 @@ def run_agent(*words: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verb", VERBS)
 def test_agent_rejects_unsafe_arguments(verb):
     for position, good in enumerate(VERBS[verb]):
@@ -99,6 +100,7 @@ def test_agent_rejects_unsafe_arguments(verb):
             assert remedy.startswith("remedy: "), args
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verb", VERBS)
 def test_agent_rejects_wrong_number_of_arguments(verb):
     for args in (VERBS[verb][:-1], [*VERBS[verb], "x"]):

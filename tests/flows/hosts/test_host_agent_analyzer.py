@@ -10,6 +10,8 @@ import pytest
 
 from tests.support.fake_hosts.agent_shell import AgentShell, open_agent_shell
 
+pytestmark = pytest.mark.slow
+
 ENGINE = "org.opensearch.bootstrap.OpenSearch"
 ANALYZER = "org.opensearch.performanceanalyzer.PerformanceAnalyzerApp"
 SYSTEMCTL = r"""

@@ -8,6 +8,8 @@ import pytest
 
 from tests.support.fake_hosts.agent_shell import AgentShell, open_agent_shell
 
+pytestmark = pytest.mark.slow
+
 OLD, NEW = "8.19.0", "9.2.4"
 SETUP = """
 kind='archive ' product=elasticsearch package=elasticsearch prefix=ES unit=es.service format=archive

@@ -4,6 +4,8 @@ import pytest
 
 from tests.support.fake_hosts.agent_shell import open_agent_shell
 
+pytestmark = pytest.mark.slow
+
 NODE_ID = "-hT3x9QeRkaZ0b_7LmPq1w"
 STATE = "nodes/0/_state/node-0.st"
 FOREIGN = {"data/backups/nfs/index-0", "data/.hidden", "data/java_pid1.hprof", "data/nodes _state"}

@@ -90,6 +90,7 @@ def test_dnf_lock_timeout_is_not_reported_as_repository_error(host: AgentShell, 
     assert (host.directory / "locks").read_text() == "2\n3\n", "it waits only once"
 
 
+@pytest.mark.slow
 def test_dnf_downloads_currently_installed_version(host: AgentShell) -> None:
     """Recovery needs the installed version's package, but `install` and `downgrade` succeed without fetching it."""
     download = 'for word; do case $word in --downloaddir=*) echo rpm >"${word#*=}/opensearch-3.4.0.rpm" ;; esac; done'

@@ -98,6 +98,7 @@ def test_log_command_reads_engine_log_not_installer_log(host: AgentShell) -> Non
     assert host.run(f"{SETUP} describe() {{ :; }}; log 5").splitlines() == ["unrecognized VM option"]
 
 
+@pytest.mark.slow
 def test_performance_analyzer_is_restarted_if_it_was_running(host: AgentShell) -> None:
     """OpenSearch's RPM packages stop Performance Analyzer but do not restart it."""
     host.write("config/opensearch.yml", "")

@@ -56,6 +56,7 @@ def test_other_programs_cannot_start_stopped_engine(host: AgentShell) -> None:
     assert not list(host.directory.glob("units/*.d"))
 
 
+@pytest.mark.slow
 def test_old_version_can_start_if_installation_never_started(host: AgentShell, wording) -> None:
     saved = "mkdir -p $task/$unit; echo 2.19.4 >$task/$unit/version; : >$task/$unit/config.tar"
     output = host.run(f"{SETUP} stop; {saved}; (start_installation); {PUPPET}")
@@ -77,6 +78,7 @@ def read_drop_in_directives(host: AgentShell) -> list[str]:
     return [line for line in read_drop_in(host).splitlines() if line and not line.startswith("#")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("work", ["NOTE; stop", "stop; NOTE", "NOTE; stop; guard_on"])
 def test_systemd_drop_in_explains_purpose_and_removal(host: AgentShell, work: str, wording) -> None:
     assert host.run(SETUP + work.replace("NOTE", prepare_note_command(host, b"Task task-1 works here.\n"))) == ""

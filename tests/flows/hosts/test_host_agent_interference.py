@@ -11,6 +11,8 @@ import pytest
 
 from tests.support.fake_hosts.agent_shell import AgentShell, open_agent_shell
 
+pytestmark = pytest.mark.slow
+
 # A fake systemctl. The `timers` directory holds the active timers, and each runs the service of the same name.
 SYSTEMCTL = r"""
 case "$*" in

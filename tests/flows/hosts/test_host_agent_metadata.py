@@ -41,6 +41,7 @@ def create_files(host: AgentShell, *names: str) -> None:
         host.write(name, "real")
 
 
+@pytest.mark.slow
 def test_rehearsal_copies_metadata_and_layout_but_no_shards(host: AgentShell) -> None:
     create_files(
         host, f"{STATE}/segments_2", "a/nodes/0/indices/u/0/index/_0.cfs", "a/nodes/0/indices/u/_state/state-1.st"
@@ -57,6 +58,7 @@ def test_rehearsal_copies_metadata_and_layout_but_no_shards(host: AgentShell) ->
     assert read_copied_files(host, 2) == {"_state/segments_3": "real", "nodes": "", "indices": None}
 
 
+@pytest.mark.slow
 def test_per_index_metadata_of_old_engines_is_copied(host: AgentShell) -> None:
     index = "a/nodes/0/indices/u"
     create_files(host, f"{STATE}/global-1.st", f"{index}/_state/state-4.st", f"{index}/0/_state/state-0.st")
@@ -67,6 +69,7 @@ def test_per_index_metadata_of_old_engines_is_copied(host: AgentShell) -> None:
     }
 
 
+@pytest.mark.slow
 def test_metadata_copy_contains_no_symlinks(host: AgentShell) -> None:
     create_files(host, "elsewhere/segments_2", "a/node.lock")
     (host.directory / "a/_state").symlink_to(host.directory / "elsewhere")
@@ -75,6 +78,7 @@ def test_metadata_copy_contains_no_symlinks(host: AgentShell) -> None:
     assert not any(path.is_symlink() for path in (host.directory / "rehearsal").rglob("*"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("commits", "expected"), [(2, {"nodes/0/_state/segments_2": "real"}), (99, {})])
 def test_metadata_copy_is_retried_after_concurrent_write(
     host: AgentShell, commits: int, expected: dict[str, str], wording
@@ -88,6 +92,7 @@ def test_metadata_copy_is_retried_after_concurrent_write(
     assert output.splitlines()[0] == wording
 
 
+@pytest.mark.slow
 def test_failed_metadata_copy_is_discarded_and_reported(host: AgentShell, wording) -> None:
     assert host.run(FILL).splitlines()[0].split("\t") == ["unchecked", wording(name="no metadata")]
     create_files(host, f"{STATE}/segments_2")
@@ -98,6 +103,7 @@ def test_failed_metadata_copy_is_discarded_and_reported(host: AgentShell, wordin
     assert host.run(FILL).splitlines()[0].split("\t") == ["unchecked", wording(name="full disk")]
 
 
+@pytest.mark.slow
 def test_rehearsal_digest_changes_with_metadata(host: AgentShell) -> None:
     def compute_digest(text: str) -> str:
         host.write(f"{STATE}/segments_2", text)
@@ -165,6 +171,7 @@ def test_error_caused_by_sandbox_makes_rehearsal_inconclusive(
     )
 
 
+@pytest.mark.slow
 def test_rehearsal_uses_separate_temporary_directories(host: AgentShell) -> None:
     create_files(host, "home/tmp/x", "jna/x")
     options = (

@@ -29,6 +29,7 @@ def host() -> Iterator[AgentShell]:
         yield shell
 
 
+@pytest.mark.slow
 def test_old_data_is_moved_aside_once_and_deleted_later(host: AgentShell) -> None:
     listing = 'cd "$HOST/data" && find . -type f | sort'
     assert host.run(f"{SETUP} empty && ({listing})") == "./.old-k1/nodes/0/a\n"
@@ -49,6 +50,7 @@ cd "$HOST/etc" && find . -type f | sort | while read -r one; do echo "$one $(sta
 """
 
 
+@pytest.mark.slow
 def test_host_move_copies_config_and_file_modes_but_keeps_target_certificates(host: AgentShell) -> None:
     host.write("parcel", "own\tcerts/node.pk8\n")
     for name, mode in (
@@ -68,6 +70,7 @@ def test_host_move_copies_config_and_file_modes_but_keeps_target_certificates(ho
     ]
 
 
+@pytest.mark.slow
 def test_certificate_added_after_failed_move_survives_retry(host: AgentShell) -> None:
     host.write("parcel", "")
     for name in ("ca.pem", "http.p12"):
@@ -96,6 +99,7 @@ def test_performance_analyzer_flag_files_do_not_count_as_data(host: AgentShell, 
     assert host.run(f"{SPARE_SETUP} require_empty $HOST/spare") == wording(name="not empty")
 
 
+@pytest.mark.slow
 def test_aborted_move_does_not_delete_shard_data(host: AgentShell) -> None:
     """The node may have received the only copy of a new index before it failed."""
     for name in ("systemctl", "dpkg"):

@@ -15,6 +15,8 @@ from shardlift.model.host_report import PasswordSource
 from tests.support.fake_hosts.agent_shell import AgentShell, open_agent_shell
 from tests.support.fake_hosts.scripted_host import make_host_with_agent
 
+pytestmark = pytest.mark.slow
+
 VARIABLE = "OPENSEARCH_KEYSTORE_PASSPHRASE_FILE"
 # A fake systemctl with the vendor's unit. `show` prints only the requested properties. The `own` file holds the
 # properties of a drop-in.

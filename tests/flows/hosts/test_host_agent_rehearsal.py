@@ -120,6 +120,7 @@ def test_heap_override_applies_to_new_or_restored_environment_file(host: AgentSh
     assert run_start_script(host, "OPENSEARCH_JAVA_OPTS=-Xmx8g\n").startswith("-Xmx9g -Xms512m -Xmx512m")
 
 
+@pytest.mark.slow
 def test_environment_file_cannot_change_rehearsal_config_path(host: AgentShell, wording) -> None:
     assert "-Xmx512m" in run_start_script(host, f"OPENSEARCH_PATH_CONF={host.directory}/config/\n")
     output = run_start_script(host, "export OPENSEARCH_PATH_CONF=/etc\n")

@@ -4,6 +4,8 @@ import pytest
 
 from tests.support.fake_hosts.agent_shell import open_agent_shell
 
+pytestmark = pytest.mark.slow
+
 UNIT = """
 product=opensearch conf=$HOST/config key=k1 task=$STATE/tasks/k1 unit=opensearch.service format=deb
 mkdir -p $task/$unit; cd $conf

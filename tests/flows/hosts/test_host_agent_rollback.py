@@ -13,6 +13,8 @@ import pytest
 from tests.support import needs
 from tests.support.fake_hosts.agent_shell import AgentShell, open_agent_shell
 
+pytestmark = pytest.mark.slow
+
 FIRST, SECOND = "1" * 64, "2" * 64  # rollback attempt IDs
 SHARD = "nodes/0/indices/books/0"
 ROLLBACK_DIR = "shardlift-kept-task"

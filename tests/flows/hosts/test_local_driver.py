@@ -37,6 +37,8 @@ from tests.support.fake_hosts.driver_fakes import (
     make_node,
 )
 
+pytestmark = pytest.mark.slow
+
 
 @contextlib.asynccontextmanager
 async def open_fake_host(script: str = IDLE_SCRIPT) -> AsyncIterator[FakeLocalHost]:

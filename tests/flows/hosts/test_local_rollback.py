@@ -10,6 +10,8 @@ import pytest
 from shardlift.errors import DriverError
 from tests.support.fake_hosts.driver_fakes import FakeLocalHost, create_readable_state_dir
 
+pytestmark = pytest.mark.slow
+
 KEY = "upgrade-1"
 
 

@@ -18,6 +18,8 @@ from tests.support.engine.plugin import install_minimal_plugin
 from tests.support.fake_hosts.driver_fakes import FakeLocalHost, make_archive, make_image
 from tests.support.fake_hosts.edited_node import KEY, customize_node, host
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["host"]
 
 

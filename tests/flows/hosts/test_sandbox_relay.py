@@ -18,6 +18,8 @@ from shardlift.model.comparison import Request
 from shardlift.system.clock import SystemClock
 from shardlift.work.comparison.sandbox_client import SandboxClient
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 _SCRIPT = Path(systemd.__file__).parent / "shell" / "ask.sh"
 

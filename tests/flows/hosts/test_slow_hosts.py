@@ -21,6 +21,8 @@ from tests.support.api.api_client import open_api
 from tests.support.api.api_project import NEW, ApiProject, add_cluster, make_api_project
 from tests.support.api.uvicorn_server import serve_in_event_loop
 
+pytestmark = pytest.mark.slow
+
 
 @dataclass
 class SlowHostScenario:

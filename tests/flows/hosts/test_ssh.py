@@ -112,6 +112,7 @@ async def test_login_banner_is_stripped_from_command_output(site: SshEnvironment
     assert (await site.open_host().run_as_root(["cat"], stdin=b"\xff\0", timeout_s=TIMEOUT_S)).stdout == b"\xff\0"
 
 
+@pytest.mark.slow
 async def test_oversized_output_raises_error_instead_of_truncating(site: SshEnvironment, wording) -> None:
     host = site.open_host()
     whole = await host.run(["head", "-c", "4194304", "/dev/zero"], timeout_s=TIMEOUT_S)
@@ -123,6 +124,7 @@ async def test_oversized_output_raises_error_instead_of_truncating(site: SshEnvi
     assert not isinstance(raised.value, HostUnreachableError)
 
 
+@pytest.mark.slow
 async def test_concurrent_commands_share_connection_with_limited_sessions(site: SshEnvironment) -> None:
     host = site.open_host()
     results = await asyncio.gather(*(host.run(["echo", str(at)], timeout_s=TIMEOUT_S) for at in range(30)))
@@ -145,6 +147,7 @@ async def test_lost_connection_raises_unreachable_and_next_command_reconnects(si
     assert (await host.run(["echo", "back"], timeout_s=TIMEOUT_S)).stdout == b"back\n"
 
 
+@pytest.mark.slow
 async def test_command_timeout_raises_host_unreachable(site: SshEnvironment, wording) -> None:
     host = site.open_host()
     await host.run(["true"], timeout_s=TIMEOUT_S)
@@ -164,6 +167,7 @@ async def test_close_interrupts_running_commands(site: SshEnvironment) -> None:
         await running
 
 
+@pytest.mark.slow
 async def test_unknown_and_changed_host_keys_have_different_remedies(site: SshEnvironment, wording) -> None:
     site.known.write_text("")
     unknown = await capture_ssh_error(site.open_host())
@@ -268,6 +272,7 @@ async def start_ssh_agent(directory: Path, monkeypatch: pytest.MonkeyPatch, key:
             agent.terminate()
 
 
+@pytest.mark.slow
 async def test_key_with_passphrase_requires_ssh_agent(
     site: SshEnvironment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, wording
 ) -> None:
@@ -286,6 +291,7 @@ async def test_key_with_passphrase_requires_ssh_agent(
         assert (await site.open_host().run(["true"], timeout_s=TIMEOUT_S)).code == 0
 
 
+@pytest.mark.slow
 async def test_identity_file_is_tried_before_agent_keys(
     site: SshEnvironment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -317,6 +323,7 @@ async def test_sudo_password_is_not_passed_to_command_stdin(site: SshEnvironment
     assert set(site.h1.list_password_attempts()) == {PASSWORD}
 
 
+@pytest.mark.slow
 async def test_sudo_password_is_not_sent_without_prompt(site: SshEnvironment) -> None:
     """An administrator may allow the command without a password between Shardlift's two attempts."""
     site.h1.set_sudo_mode("changed")
@@ -361,6 +368,7 @@ async def test_root_user_does_not_use_sudo(site: SshEnvironment) -> None:
     assert (await site.open_host().run_as_root(["true"], timeout_s=TIMEOUT_S)).code == 0
 
 
+@pytest.mark.slow
 async def test_commands_are_logged_without_secrets(site: SshEnvironment, wording) -> None:
     site.h1.set_sudo_mode("password")
     lines = []

@@ -67,6 +67,7 @@ async def test_node_name_cannot_be_passed_as_option(fast_home: Path, wording) ->
     assert await CommandHook((path, "--node={node}"), 20).remove_node(node, None) == wording
 
 
+@pytest.mark.slow
 async def test_timeout_kills_hook_and_its_children(fast_home: Path) -> None:
     pids = fast_home / "pids"
     path = write_hook_script(

@@ -42,6 +42,7 @@ async def run_until_idle(lab: SimulationLab) -> None:
     raise AssertionError("the task did not terminate")
 
 
+@pytest.mark.slow
 async def test_nodes_leave_and_rejoin_load_balancer_one_at_a_time(lab: SimulationLab, wording) -> None:
     seen: list[tuple[str, str, int]] = []
 
@@ -150,6 +151,7 @@ async def test_failed_hook_is_retried_twice(lab: SimulationLab) -> None:
     assert len(tries) == 3
 
 
+@pytest.mark.slow
 async def test_node_is_removed_again_after_load_balancer_restart(lab: SimulationLab) -> None:
     """After a restart, HAProxy sends traffic to the node again."""
     task = await submit_restart(lab)
@@ -166,6 +168,7 @@ async def test_node_is_removed_again_after_load_balancer_restart(lab: Simulation
     assert out_at_stop == [True]
 
 
+@pytest.mark.slow
 async def test_node_that_fails_to_start_stays_out_of_load_balancer(lab: SimulationLab, wording) -> None:
     task = await submit_restart(lab)
     first = task.total[0]

@@ -14,6 +14,8 @@ from shardlift.simulator.entities import MIB
 from tests.support.clusters.eta_tasks import ORDERS, compute_eta_error, get_quarter_time, rewind_task
 from tests.support.clusters.worlds import SimulationLab
 
+pytestmark = pytest.mark.slow
+
 VIRTUAL_TIME = True
 
 

@@ -11,6 +11,8 @@ from shardlift.model.requests import UpgradeRequest
 from shardlift.planning.advice.runbook import RunbookAction
 from tests.support.clusters.worlds import NEW, SimulationLab
 
+pytestmark = pytest.mark.slow
+
 VIRTUAL_TIME = True
 
 

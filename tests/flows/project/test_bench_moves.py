@@ -5,12 +5,15 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+import pytest
+
 from benchmarks import moves
 from shardlift.model import SubStep
 from tests.support.clusters.eta_tasks import ORDERS, make_task_at_step, replace_step
 from trials.virtual_time import run_in_virtual_time
 
 
+@pytest.mark.slow
 def test_drain_meets_data_transfer_target_while_naive_drain_gets_stuck() -> None:
     async def measure_strategy(strategy: str) -> Any:
         async with moves.open_simulated_cluster(5, 4, 100 << 20) as stage:

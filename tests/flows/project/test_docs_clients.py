@@ -27,6 +27,7 @@ def css() -> Iterator[Emulator]:
     structlog.reset_defaults()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at", [0, 1])
 def test_python_examples_upgrade_cluster(
     css: Emulator, at: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

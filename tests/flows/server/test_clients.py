@@ -198,6 +198,7 @@ def poll_until_task_ends(server: RunningServer, css: CssClient, cluster: Cluster
         revision = server.run_coroutine(server.service.wait_for_task_change(task["id"], revision, 100)).revision
 
 
+@pytest.mark.slow
 def test_sdk_abort_migrate_replace_and_restart(server: RunningServer, css: CssClient) -> None:
     cluster = server.add_cluster()
     snapshot = take_snapshot(css, cluster)
@@ -277,6 +278,7 @@ def test_sdk_sets_automatic_snapshot_policy(server: RunningServer, css: CssClien
 # otcextensions, with an explicit token and endpoint
 
 
+@pytest.mark.slow
 def test_otcextensions_upgrade_retry_abort_replace_and_restart(server: RunningServer, wording) -> None:
     css, cluster = connect_otc(server).css, server.add_cluster("css-found")
     server.add_cluster("css-hidden", who=server.other)
@@ -347,6 +349,7 @@ def terraform(server: RunningServer) -> TerraformClient:
     return TerraformClient(server.url, server.credentials)
 
 
+@pytest.mark.slow
 def test_terraform_upgrades_and_changes_zones(server: RunningServer, terraform: TerraformClient) -> None:
     cluster = server.add_cluster()
     assert terraform.list_images(cluster) == [SAME.id]
@@ -369,6 +372,7 @@ def test_terraform_upgrades_and_changes_zones(server: RunningServer, terraform: 
     assert terraform.fetch_task(cluster, move["id"], query)["status"] == "FAILED"
 
 
+@pytest.mark.slow
 def test_terraform_retries_aborts_replaces_and_restarts(server: RunningServer, terraform: TerraformClient) -> None:
     cluster = server.add_cluster()
     node = server.get_simulation(cluster).nodes[f"{cluster.name}-ess-esn-2-1"]
@@ -404,6 +408,7 @@ def test_terraform_retries_aborts_replaces_and_restarts(server: RunningServer, t
     assert server.list_tasks(other)[0].kind is TaskKind.REBOOTING
 
 
+@pytest.mark.slow
 def test_terraform_imports_cluster_and_sets_backup_strategy(server: RunningServer, terraform: TerraformClient) -> None:
     """Send the calls that `huaweicloud_css_cluster` makes to import, refresh and change `backup_strategy`."""
     cluster = server.add_cluster()

@@ -32,6 +32,8 @@ from tests.support.api.uvicorn_server import serve_in_thread
 from tests.support.clusters.simulated_service import NEW, create_simulated_cluster, open_simulated_service
 from tests.support.fake_hosts.certificates import CertificateAuthority, make_client_ssl_context
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 30
 SHORT_TIMEOUT_S = 0.4
 GET = b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"

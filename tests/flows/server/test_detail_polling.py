@@ -8,9 +8,12 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import httpx
+import pytest
 
 from tests.support.api.polling_client import open_polling_client, open_second_connection
 from tests.support.api.uvicorn_server import serve_in_event_loop
+
+pytestmark = pytest.mark.slow
 
 
 def build_raw_request(url: str, headers: dict[str, str]) -> bytes:

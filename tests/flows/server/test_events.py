@@ -35,6 +35,7 @@ def get_step_statuses(task: Task) -> dict[tuple[str, int], str]:
     return {(row.node, row.order): str(row.status) for row in task.steps}
 
 
+@pytest.mark.slow
 async def test_event_stream_covers_task_from_start_to_finish(api: StreamingApi) -> None:
     """One client reads continuously, one reads only at the end, one never reads, and one is disconnected."""
     task = await api.lab.submit_upgrade()
@@ -84,6 +85,7 @@ async def test_event_stream_covers_task_from_start_to_finish(api: StreamingApi) 
     assert not [asyncio_task for asyncio_task in asyncio.all_tasks() if asyncio_task is not asyncio.current_task()]
 
 
+@pytest.mark.slow
 async def test_reconnecting_client_receives_retry_events(api: StreamingApi) -> None:
     task = await api.lab.submit_upgrade()
     path = f"/api/v1/tasks/{task.id}/events"
@@ -152,6 +154,7 @@ async def test_invalid_last_event_id_is_rejected(api: StreamingApi) -> None:
     assert api.stream_count == 0
 
 
+@pytest.mark.slow
 async def test_cluster_stream_includes_all_tasks(api: StreamingApi) -> None:
     path = f"/api/v1/clusters/{api.lab.cluster.id}/events"
     client = api.open_stream(path)

@@ -23,6 +23,8 @@ from shardlift import __version__
 from tests.support import needs
 from tests.support.api.server_process import read_log_until, run_server_process, spawn_server
 
+pytestmark = pytest.mark.slow
+
 
 def test_serve_locks_state_dir_hides_secrets_and_exports_audit_log(
     fast_home: Path, shardlift: Callable[..., tuple[int, Any, str]]

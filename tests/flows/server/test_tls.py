@@ -33,6 +33,7 @@ def fetch_certificate_serial(context: ssl.SSLContext, url: str) -> int:
         return x509.load_der_x509_certificate(der).serial_number
 
 
+@pytest.mark.slow
 def test_server_serves_tls_and_reloads_certificate_on_sighup(
     fast_home: Path, ca: CertificateAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -24,6 +24,8 @@ from shardlift.service.startup import open_service
 from tests.support.child_process import run_in_child_process, wait_for_exit_code
 from tests.support.databases.empty_database import copy_database
 
+pytestmark = pytest.mark.slow
+
 NEW = "opensearch:3.4.0"
 
 

@@ -18,6 +18,8 @@ from tests.support.api.web_ui_client import sign_in_with_token
 from tests.support.clusters.worlds import OLD, trigger_once
 from tests.support.tasks.full_restarts import DATA, submit_full_restart_upgrade
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["views"]
 
 VIRTUAL_TIME = True

@@ -28,7 +28,7 @@ def make_newer_image(image: Image, number: int = 1) -> Image:
 
 PATCHED, PATCHED_TWICE = make_newer_image(OLD), make_newer_image(OLD, 2)
 IMAGES = (PATCHED_TWICE, PATCHED, OLD, NEXT)
-pytestmark = pytest.mark.lab(images=IMAGES)
+pytestmark = [pytest.mark.slow, pytest.mark.lab(images=IMAGES)]
 
 
 async def list_target_image_ids(lab: SimulationLab, upgrade_type: str) -> list[str]:

@@ -9,6 +9,8 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import pytest
+
 from shardlift.execution.executor import StepEvent
 from shardlift.simulator.builder import make_sim_image
 from shardlift.simulator.entities import IndexSpec
@@ -59,11 +61,13 @@ async def open_simulated_cluster(state_dir: Path) -> AsyncIterator[ScenarioClust
         yield ScenarioCluster(lab.service, engine, backend.get_driver("sim"), lab.cluster.id, SimulatedOperator(lab))
 
 
+@pytest.mark.slow
 async def test_in_place_upgrade_scenario(fast_home: Path) -> None:
     async with open_simulated_cluster(fast_home) as cluster:
         assert await scenarios.run_in_place_scenario(cluster, "opensearch:2.19.5") == scenarios.IN_PLACE
 
 
+@pytest.mark.slow
 async def test_drain_upgrade_scenario(fast_home: Path) -> None:
     async with open_simulated_cluster(fast_home) as cluster:
         assert await scenarios.run_drain_scenario(cluster, "opensearch:3.4.0") == scenarios.DRAIN

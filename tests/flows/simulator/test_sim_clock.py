@@ -39,6 +39,7 @@ def stalls(monkeypatch) -> StallingClock:
     return clocks
 
 
+@pytest.mark.slow
 async def test_timeouts_do_not_expire_during_cpu_starvation(fast_home, stalls):
     """Each clock read loses a minute, far longer than the timeouts of a cluster that runs at 600 times real speed."""
     stalls.each_s = _STALL_S
@@ -74,6 +75,7 @@ def test_clock_advances_only_by_sleeping_while_work_is_active(stalls):
     run_in_virtual_time(run_scenario())
 
 
+@pytest.mark.slow
 def test_sleepers_wake_in_deadline_order():
     """Sleepers wake in simulated time order, even if the event loop misses all of their deadlines."""
     woken: list[tuple[str, float]] = []

@@ -44,6 +44,7 @@ async def wait_for_task_end(service: Service, task: Task) -> Task:
     return task
 
 
+@pytest.mark.slow
 async def test_each_node_has_unique_address(fast_home):
     async with open_simulated_service(fast_home, in_memory=True) as service:
         groups = tuple(
@@ -94,6 +95,7 @@ async def test_simulator_state_round_trips_through_json(fast_home):
         assert json.loads(json.dumps(serialization.to_document(world))) == written
 
 
+@pytest.mark.slow
 async def test_corrupt_simulator_state_raises_error_with_remedy(fast_home):
     async with open_simulated_service(fast_home) as service:
         cluster = await create_simulated_cluster(service)
@@ -143,6 +145,7 @@ async def test_invalid_cluster_options_are_rejected(fast_home):
         assert not list(fast_home.glob("sim/*"))
 
 
+@pytest.mark.slow
 async def test_simulated_cluster_lifecycle(fast_home):
     """The process is killed during the upgrade, and the next one resumes it. Simulated time advances in between."""
     data_bytes = 2**30
@@ -192,6 +195,7 @@ async def test_cluster_deletion_is_visible_to_other_processes(fast_home, wording
         assert raised.value.message == wording
 
 
+@pytest.mark.slow
 async def test_waiting_for_simulator_lock_times_out(fast_home, monkeypatch, wording):
     monkeypatch.setattr("shardlift.simulator.clusters._LOCK_TIMEOUT_S", 0.05)
     async with open_simulated_service(fast_home) as service, open_simulated_service(fast_home) as other_service:
@@ -203,6 +207,7 @@ async def test_waiting_for_simulator_lock_times_out(fast_home, monkeypatch, word
         assert raised.value.message == wording
 
 
+@pytest.mark.slow
 async def test_another_process_can_restart_nodes_with_script(fast_home: Path, tmp_path: Path) -> None:
     script = tmp_path / "patch.sh"
     script.write_text("true")

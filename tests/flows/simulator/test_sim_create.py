@@ -18,6 +18,8 @@ from shardlift.server.backends import open_backend
 from shardlift.service.service import Service
 from shardlift.service.startup import open_service
 
+pytestmark = pytest.mark.slow
+
 Counts = dict[InstanceType, int]
 IMAGES = ("elasticsearch:6.8.23", "elasticsearch:7.10.2", "opensearch:1.3.20", "opensearch:2.19.4", "opensearch:3.4.0")
 

@@ -9,6 +9,8 @@ import pytest
 from tests.support.clusters.trials import template
 from trials.pool import run_trial
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["template"]
 
 

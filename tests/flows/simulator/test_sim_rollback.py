@@ -6,6 +6,8 @@ import random
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from shardlift.model import Strategy, SubStep
 from shardlift.simulator.builder import make_sim_image
 from tests.support.clusters.trials import template
@@ -60,16 +62,19 @@ def test_upgrade_and_rollback_survive_crash_after_each_sub_step(template: Path) 
     assert (verdict.outcome, verdict.kills, verdict.retries) == ("rollback", 2 * len(SubStep), 0)
 
 
+@pytest.mark.slow
 def test_inconsistent_rollback_data_is_saved_again(template: Path) -> None:
     assert (
         run_rollback_trial(template, *schedule_faults("upgrade 6", 0, BRIEF_MANUAL_START, KILLED)).outcome == "rollback"
     )
 
 
+@pytest.mark.slow
 def test_stopping_manually_started_node_does_not_change_rollback_point(template: Path) -> None:
     assert run_rollback_trial(template, *schedule_faults("host.switch", 0, MANUAL_START, KILLED)).outcome == "rollback"
 
 
+@pytest.mark.slow
 def test_rollback_restores_all_nodes_again_after_mixed_version_start(template: Path) -> None:
     assert (
         run_rollback_trial(
@@ -79,6 +84,7 @@ def test_rollback_restores_all_nodes_again_after_mixed_version_start(template: P
     )
 
 
+@pytest.mark.slow
 def test_automatic_rollback_does_not_discard_new_writes(template: Path) -> None:
     mishaps = (
         *schedule_faults("upgrade 9", 0, ScenarioFault(0, "node does not start", "node-1", for_s=1)),
@@ -90,6 +96,7 @@ def test_automatic_rollback_does_not_discard_new_writes(template: Path) -> None:
     )
 
 
+@pytest.mark.slow
 def test_finalize_is_rejected_after_partial_rollback(template: Path) -> None:
     mishaps = (
         *schedule_faults("rollback 6", 0, ScenarioFault(0, "kept tree damaged", "node-1")),
@@ -102,6 +109,7 @@ def test_finalize_is_rejected_after_partial_rollback(template: Path) -> None:
     assert any("may still need its rollback data" in line for line in verdict.transcript)
 
 
+@pytest.mark.slow
 def test_rollback_of_cluster_without_indices(template: Path) -> None:
     verdict = run_rollback_trial(
         template, *schedule_faults("upgrade 0", 0, ScenarioFault(0, "index deleted", "index-0"))

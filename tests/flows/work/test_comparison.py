@@ -41,6 +41,8 @@ from tests.support.api.api_client import open_api
 from tests.support.api.api_project import NEW, OLD, ApiProject, make_api_project
 from tests.support.api.web_ui_client import create_sign_in_link, sign_in_with_link
 
+pytestmark = pytest.mark.slow
+
 SECRET = "zebrafinch"
 REQUEST = CompareRequest(NEW, queries=f'GET _search\n{{"query": {{"term": {{"tag": "{SECRET}"}}}}}}\nDELETE {SECRET}')
 GIB = 1 << 30

@@ -157,12 +157,14 @@ async def test_request_fails_without_touching_hosts_after_losing_lease(slow: Sta
     assert (await slow.lab.service.list_tasks(slow.lab.cluster.id)).total == 0
 
 
+@pytest.mark.slow
 async def test_late_lease_renewal_does_not_repeat_sub_steps(machine: StalledProcess) -> None:
     task = await machine.lab.submit_upgrade()
     await machine.lab.finish_upgrade(task, trigger_once(StepEvent("begun", task.total[0], 6), machine.database.stall))
     assert {step.attempts for step in (await machine.lab.reload_task(task)).steps} == {1}
 
 
+@pytest.mark.slow
 async def test_process_suspension_does_not_repeat_sub_steps(machine: StalledProcess) -> None:
     task, loop = await machine.lab.submit_upgrade(), asyncio.get_running_loop()
     assert isinstance(loop, VirtualLoop)
@@ -172,6 +174,7 @@ async def test_process_suspension_does_not_repeat_sub_steps(machine: StalledProc
     assert {step.attempts for step in (await machine.lab.reload_task(task)).steps} == {1}
 
 
+@pytest.mark.slow
 async def test_task_has_no_side_effects_after_losing_lease(machine: StalledProcess) -> None:
     lab, effects, stalled = machine.lab, list[object](), asyncio.Event()
     task = await lab.submit_upgrade()

@@ -16,7 +16,7 @@ from shardlift.store.leases import Lease, Leases
 from tests.support.clusters.worlds import SimulationLab, make_cluster
 from tests.support.tasks.manual_upgrades import wait_for_stop_prompt
 
-pytestmark = [pytest.mark.databases, pytest.mark.lab(cluster_lease_s=8, cluster_lease_renew_s=2)]
+pytestmark = [pytest.mark.slow, pytest.mark.databases, pytest.mark.lab(cluster_lease_s=8, cluster_lease_renew_s=2)]
 
 VIRTUAL_TIME = True
 

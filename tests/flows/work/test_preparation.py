@@ -127,6 +127,7 @@ async def test_request_without_deadline_rechecks_cluster_after_preparation(slow:
     assert (await slow.submit_upgrade()).to_prepare is None
 
 
+@pytest.mark.slow
 @pytest.mark.databases
 async def test_short_request_deadline_defers_preparation_to_task(slow: SimulationLab, wording) -> None:
     start_s = slow.clock.elapsed_s()
@@ -150,6 +151,7 @@ async def test_restart_defers_host_inspection_to_task(slow: SimulationLab) -> No
     assert get_slow_driver(slow).calls == ["reads"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("broken", "words"), [("starts", "target_starts"), ("downloads", "the digest is wrong")])
 async def test_deferred_preparation_failure_fails_task_and_can_be_retried(
     slow: SimulationLab, broken: str, words: str
@@ -202,6 +204,7 @@ def make_indices_compatible(lab: SimulationLab) -> None:
         index.created_on = OLD.version
 
 
+@pytest.mark.slow
 @pytest.mark.lab(images=(OLDER, OLD, NEW), runs=OLDER)
 async def test_each_upgrade_in_path_inherits_request_options(slow: SimulationLab) -> None:
     make_indices_compatible(slow)
@@ -219,6 +222,7 @@ async def test_each_upgrade_in_path_inherits_request_options(slow: SimulationLab
     assert "rehearses" not in get_slow_driver(slow).calls
 
 
+@pytest.mark.slow
 async def test_upgrade_path_reports_preparation_and_backs_off_after_failure(slow: SimulationLab) -> None:
     paths = slow.service.upgrade_paths
     get_slow_driver(slow).starts = False

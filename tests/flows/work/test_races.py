@@ -21,6 +21,8 @@ from shardlift.work.admission import Admission
 from shardlift.work.runner import Runner
 from tests.support.clusters.worlds import SimulationLab
 
+pytestmark = pytest.mark.slow
+
 ES_710, OS_1, OS_2 = (
     make_sim_image("7.10.2", EngineKind.ELASTICSEARCH),
     make_sim_image("1.3.20"),

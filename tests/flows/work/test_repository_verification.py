@@ -224,6 +224,7 @@ async def test_restore_with_replace_only_warns_about_failed_verification(lab: Si
     assert started.report.warnings == wording
 
 
+@pytest.mark.slow
 @pytest.mark.lab(nodes=2)
 async def test_failed_verification_does_not_block_operations_without_snapshots(lab: SimulationLab) -> None:
     await create_snapshot(lab, "manual")

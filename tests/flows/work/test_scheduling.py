@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from uuid import uuid4
 
+import pytest
 from sqlalchemy import update
 
 from shardlift.execution.executor import StepEvent
@@ -19,6 +20,8 @@ from shardlift.store.tables import task
 from shardlift.work.runner import Runner
 from tests.support.clusters.many_clusters import open_service_with_clusters
 from tests.support.clusters.worlds import SimulationLab
+
+pytestmark = pytest.mark.slow
 
 
 @asynccontextmanager

@@ -15,6 +15,8 @@ from shardlift.simulator.driver import SimDriver
 from shardlift.simulator.world import SimWorld
 from tests.support.clusters.worlds import SimulationLab
 
+pytestmark = pytest.mark.slow
+
 VIRTUAL_TIME = True
 
 

@@ -180,6 +180,7 @@ async def test_system_index_rebuild_retries_transient_errors(
     await site.assert_complete(OLD.version)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("index", "name", "key", "is_kept", "status"),
     [
@@ -231,6 +232,7 @@ async def test_rebuild_rechecks_requirements_before_deleting_system_index(lab: S
     await site.assert_complete(FIRST.version)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restores_snapshot", [False, True])
 async def test_rebuild_keeps_saved_copy_of_document_that_engine_rejects(
     lab: SimulationLab, *, restores_snapshot: bool
@@ -248,6 +250,7 @@ async def test_rebuild_keeps_saved_copy_of_document_that_engine_rejects(
     await site.assert_complete(FIRST.version if restores_snapshot else OLD.version)
 
 
+@pytest.mark.slow
 @pytest.mark.databases
 async def test_interrupted_rebuild_blocks_other_work_and_survives_key_rotation(lab: SimulationLab) -> None:
     site = await create_site(lab)
@@ -289,6 +292,7 @@ async def test_rebuild_plan_suggests_system_indices_option_if_omitted(lab: Simul
     assert error.value.field == "system_indices"
 
 
+@pytest.mark.slow
 @pytest.mark.lab(backend_type=DocumentBackend, indices=0, images=(FIRST, OLD, NEW), runs=FIRST)
 async def test_upgrade_path_waits_for_snapshot_and_rebuilds_between_hops(lab: SimulationLab) -> None:
     site = await create_site(lab, SECURITY, snapshot=False)

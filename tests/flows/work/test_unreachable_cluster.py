@@ -9,6 +9,8 @@ from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.model import Strategy, TaskStatus
 from tests.support.clusters.worlds import FaultHook, SimulationLab
 
+pytestmark = pytest.mark.slow
+
 VIRTUAL_TIME = True
 SHARED = pytest.mark.parametrize("shared", [False, True], ids=["one machine", "several machines"])
 

@@ -122,6 +122,7 @@ async def test_check_describes_each_upgrade_in_path_without_starting_any(lab: Si
     assert raised.value.message == wording
 
 
+@pytest.mark.slow
 @pytest.mark.lab(images=ALL, runs=ES_68, nodes=2)
 async def test_full_restart_hop_waits_until_previous_hop_is_finalized(lab: SimulationLab) -> None:
     await start_upgrade_path(lab, ALL_HOPS[:1], image=OS_1.reference, policy=Policy(downtime=True))
@@ -160,6 +161,7 @@ async def test_finding_is_reported_only_for_first_affected_hop(lab: SimulationLa
     assert all(finding.severity is Severity.WARN for hop in report.hops for finding in hop.check.findings)
 
 
+@pytest.mark.slow
 async def test_upgrade_path_waits_for_operator_to_rebuild_indices(lab: SimulationLab, wording) -> None:
     started = await start_upgrade_path(lab, ALL_HOPS)
     assert (started.status, started.begun, len(started.hops)) == (UpgradePathStatus.RUNNING, 1, 4)
@@ -187,6 +189,7 @@ async def test_upgrade_path_waits_for_operator_to_rebuild_indices(lab: Simulatio
     assert (cluster.engine, cluster.version) == (OS, OS_3.version)
 
 
+@pytest.mark.slow
 async def test_upgrade_path_rebuilds_indices_between_hops_if_allowed(lab: SimulationLab, wording) -> None:
     before = {name: count_documents(lab.world, name) for name in ("index-0", "index-1")}
     started = await start_upgrade_path(lab, ALL_HOPS, reindex=True)
@@ -219,6 +222,7 @@ def assert_indices_unchanged(lab: SimulationLab) -> None:
     assert {name: index.is_writable for name, index in lab.world.indices.items()} == {"index-0": True, "index-1": True}
 
 
+@pytest.mark.slow
 async def test_aborting_upgrade_path_stops_index_rebuild(lab: SimulationLab) -> None:
     await start_path_needing_reindex(lab)
     async with lab.run_background_worker():
@@ -262,6 +266,7 @@ async def test_runner_continues_upgrade_path_only_if_it_handles_upgrade_jobs(lab
         assert (await load_latest_path(lab)).begun == started
 
 
+@pytest.mark.slow
 async def test_operator_can_rebuild_indices_while_upgrade_path_waits(lab: SimulationLab) -> None:
     await start_upgrade_path(lab, image=OS_2.reference)
     assert (await run_until_idle(lab)).waits.kind is WaitKind.HOP_BLOCKED
@@ -270,6 +275,7 @@ async def test_operator_can_rebuild_indices_while_upgrade_path_waits(lab: Simula
     assert (await run_until_idle(lab)).status is UpgradePathStatus.SUCCESS
 
 
+@pytest.mark.slow
 async def test_upgrade_path_waits_for_operator_after_failed_rebuild(lab: SimulationLab) -> None:
     def fail_index_creation(when: str, what: str, _where: str) -> None:
         if (when, what) == ("before", "create_index"):
@@ -286,6 +292,7 @@ async def test_upgrade_path_waits_for_operator_after_failed_rebuild(lab: Simulat
     assert (await run_until_idle(lab)).status is UpgradePathStatus.SUCCESS
 
 
+@pytest.mark.slow
 async def test_blocked_upgrade_path_resumes_automatically(lab: SimulationLab) -> None:
     await start_upgrade_path(lab)
     waits = await run_until_idle(lab)
@@ -296,6 +303,7 @@ async def test_blocked_upgrade_path_resumes_automatically(lab: SimulationLab) ->
     assert (await run_until_idle(lab)).begun == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reindex", [False, True])
 async def test_upgrade_path_on_busy_cluster_requires_operator_only_after_timeout(
     lab: SimulationLab, reindex: bool, wording
@@ -350,6 +358,7 @@ async def test_waiting_upgrade_path_allows_restarts_but_not_upgrades(lab: Simula
     assert (await lab.service.start_move(RestartRequest(lab.cluster.id))).status is TaskStatus.RUNNING
 
 
+@pytest.mark.slow
 async def test_failed_hop_blocks_upgrade_path_until_retry(lab: SimulationLab, wording) -> None:
     started = await start_upgrade_path(lab)
     assert started.task_id is not None
@@ -371,6 +380,7 @@ async def test_failed_hop_blocks_upgrade_path_until_retry(lab: SimulationLab, wo
     assert (await load_latest_path(lab)).waiting_for == wording, "the second hop is now waiting"
 
 
+@pytest.mark.slow
 async def test_request_options_apply_to_every_hop(lab: SimulationLab) -> None:
     """Both hops run their tasks on the simulated nodes, instead of being marked as successful."""
     await start_upgrade_path(lab, (ES_710.reference,), image=OS_1.reference, policy=Policy(canary=True))
@@ -384,6 +394,7 @@ async def test_request_options_apply_to_every_hop(lab: SimulationLab) -> None:
     assert {(node.engine, node.version) for node in lab.world.nodes.values()} == {(OS, OS_1.version)}
 
 
+@pytest.mark.slow
 @pytest.mark.lab(images=ALL, runs=OS_1, nodes=1, replicas=0)
 @pytest.mark.parametrize(
     ("options", "snapshots"),
@@ -398,6 +409,7 @@ async def test_rebuilt_indices_are_snapshotted_only_if_next_upgrade_requires_it(
     assert len(lab.world.snapshots) == snapshots
 
 
+@pytest.mark.slow
 @pytest.mark.lab(images=ALL, runs=OS_1)
 async def test_backup_check_triggers_extra_snapshot_after_rebuild(lab: SimulationLab) -> None:
     await start_upgrade_path(lab, snapshot=True, reindex=True, backup_check=True)

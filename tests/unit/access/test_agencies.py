@@ -28,6 +28,7 @@ async def create_agency(world: ApiProject, name: str, *actions: str) -> None:
     await world.service.agencies.create(world.credentials.project_id, name, actions)
 
 
+@pytest.mark.slow
 async def test_project_without_agencies_accepts_any_valid_agency_name(world: ApiProject) -> None:
     await create_agency(await make_api_project(world.api), "theirs", "restart")  # must not affect this project
     assert_error(await post_upgrade(world, agency="not ok"), 400, "CSS.5130")
@@ -74,6 +75,7 @@ async def test_agency_is_required_for_retry_but_not_for_abort(world: ApiProject)
     assert (await world.call("PUT", path, {"retry_mode": "abort"})).status_code == 200
 
 
+@pytest.mark.slow
 async def test_agencies_are_created_listed_and_deleted(fast_home: Path, wording) -> None:
     async with open_api(fast_home) as api:
         agencies = api.service.agencies

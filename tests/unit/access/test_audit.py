@@ -27,6 +27,7 @@ async def list_records(api: ApiClient, project_id: str | None = None) -> list[Au
     return list((await api.service.audit.list(project_id)).items)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio(loop_scope="session")
 async def test_change_is_audited_before_response_is_sent(world: ApiProject) -> None:
     body = {"target_image_id": world.target.id, "upgrade_type": "cross", "indices_backup_check": False, "agency": "a"}
@@ -54,6 +55,7 @@ async def test_change_is_audited_before_response_is_sent(world: ApiProject) -> N
         assert secret not in str(rows)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio(loop_scope="session")
 async def test_read_only_requests_are_not_audited(world: ApiProject) -> None:
     upgrade, node = {"image": world.target.id}, world.cluster.nodes[0]
@@ -101,6 +103,7 @@ async def test_audit_records_are_paginated_newest_first(fast_home: Path) -> None
         assert (await api.call(key, "GET", "/api/v1/audit?start=0")).status_code == 400
 
 
+@pytest.mark.slow
 async def test_prune_enforces_project_limit_and_retention_period(fast_home: Path) -> None:
     async with open_api(fast_home, audit_records_max=20, audit_days=10) as api:
         audit = api.service.audit
@@ -122,6 +125,7 @@ async def test_prune_enforces_project_limit_and_retention_period(fast_home: Path
         assert (await audit.list()).total == 0
 
 
+@pytest.mark.slow
 async def test_rejected_requests_do_not_evict_accepted_records(fast_home: Path) -> None:
     async with open_api(fast_home, audit_records_max=20) as api:
         audit = api.service.audit
@@ -136,6 +140,7 @@ async def test_rejected_requests_do_not_evict_accepted_records(fast_home: Path) 
         assert len(kept) == 1 + 20, "refused requests have a separate limit"
 
 
+@pytest.mark.slow
 async def test_sign_in_links_from_read_only_key_do_not_evict_other_audit_records(fast_home: Path) -> None:
     async with open_api(fast_home, audit_records_max=20, key_rate_per_s=0) as api:
         project = await api.service.create_project("one")
@@ -178,6 +183,7 @@ def command(shardlift) -> Callable[..., tuple[int, Any, str]]:
     return lambda *args: shardlift(*args, "--json")
 
 
+@pytest.mark.slow
 def test_cli_commands_are_audited(command) -> None:
     _, first, _ = command("project", "create", "one")
     _, second, _ = command("key", "create", "--name", "terraform")
@@ -214,6 +220,7 @@ def test_cli_rejects_invalid_unicode_names(command) -> None:
     assert (code, refused["error"]) == (2, "usage")
 
 
+@pytest.mark.slow
 def test_profile_is_updated_when_its_key_is_rotated(command, wording) -> None:
     _, first, _ = command("project", "create", "one")
     _, second, _ = command("key", "create")
@@ -230,6 +237,7 @@ def test_profile_is_updated_when_its_key_is_rotated(command, wording) -> None:
     assert not {"sk", "token", "secret"} & keys["keys"][0].keys()
 
 
+@pytest.mark.slow
 def test_cli_shows_and_rotates_master_key(command, fast_home: Path) -> None:
     command("project", "create", "one")
     _, before, _ = command("masterkey", "show")

@@ -91,6 +91,7 @@ async def test_verify_detects_database_tampering(fast_home: Path, statement: str
         assert (await api.service.audit.verify()).problem_id is not None, "a new record must not hide it"
 
 
+@pytest.mark.slow
 async def test_verify_passes_after_pruning(fast_home: Path) -> None:
     async with open_api(fast_home, audit_records_max=20, audit_days=10) as api:
         await add_records(api, 3, "quiet")
@@ -156,6 +157,7 @@ def test_record_digest_is_stable_across_versions() -> None:
     assert verify_lines([serialize_audit_record(ROW.as_dict())]).records == 1
 
 
+@pytest.mark.slow
 async def test_migration_keeps_legacy_records_without_digests(fast_home: Path) -> None:
     path = fast_home / "shardlift.db"
     async with open_api(fast_home) as api:
@@ -190,6 +192,7 @@ async def test_verify_accepts_records_written_by_older_server(fast_home: Path) -
         assert verify_lines([*lines, lines[3]]) == result
 
 
+@pytest.mark.slow
 def test_verify_command_reports_first_modified_record(
     shardlift: Callable[..., tuple[int, str, str]], fast_home: Path, wording
 ) -> None:

@@ -43,6 +43,7 @@ async def test_missing_or_invalid_credentials_return_401(world: ApiProject, head
     assert_error(await world.api.send("GET", BASE + get_clusters_path(world), headers), 401, "APIGW.0301")
 
 
+@pytest.mark.slow
 async def test_every_endpoint_rejects_invalid_key(world: ApiProject) -> None:
     paths = (await world.api.send("GET", f"{BASE}/openapi.json", {})).json()["paths"]
     assert len(paths) > 50

@@ -83,6 +83,7 @@ async def test_body_is_not_read_if_content_length_is_too_large(world: ApiProject
         assert not body.read
 
 
+@pytest.mark.slow
 async def test_incomplete_body_times_out(fast_home: Path) -> None:
     async with open_api(fast_home, clock=SystemClock(), request_timeout_s=0.2) as api:
         world = await make_api_project(api)

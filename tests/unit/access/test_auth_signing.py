@@ -72,6 +72,7 @@ def make_sdk_request(resource: str, params: list[tuple[str, object]], body: str 
     )
 
 
+@pytest.mark.slow
 @given(
     segment=TEXT,
     params=st.lists(st.tuples(TEXT.filter(bool), TEXT), max_size=5),
@@ -193,6 +194,7 @@ def test_malformed_authorization_header_is_rejected(header: str) -> None:
         parse_authorization(header)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(TEXT.filter(bool), TEXT), max_size=6), st.randoms())
 def test_canonical_query_is_independent_of_parameter_order(pairs: list[tuple[str, str]], random: object) -> None:
     encoded = [f"{quote(name, safe='')}={quote(value, safe='')}" for name, value in pairs]

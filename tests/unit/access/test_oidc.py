@@ -23,6 +23,8 @@ from joserfc.jwk import RSAKey
 from tests.support.api.api_client import open_api
 from tests.support.api.web_ui_client import Browser
 
+pytestmark = pytest.mark.slow
+
 DEFAULT_SCOPES = ("openid", "email", "groups", "profile")
 
 

@@ -81,6 +81,7 @@ async def test_every_route_has_documented_permission_level(api: ApiClient) -> No
     assert {call.right for call in CALLS} == DOCUMENTED_LEVELS.keys()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", LEVELS)
 async def test_routes_enforce_documented_permissions(own: ApiProject, level: str) -> None:
     names, caller = await create_path_parameters(own), await make_caller(own, level)
@@ -103,6 +104,7 @@ async def test_routes_enforce_documented_permissions(own: ApiProject, level: str
         assert await dump_database(own) == before, "the permitted requests must be read-only"
 
 
+@pytest.mark.slow
 async def test_web_ui_hides_other_projects(own: ApiProject) -> None:
     names, caller = await create_path_parameters(own), await make_caller(own, "stranger")
     before = await dump_database(own)
@@ -114,6 +116,7 @@ async def test_web_ui_hides_other_projects(own: ApiProject) -> None:
     assert await dump_database(own) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", ["viewer", "project", "administrator"])
 async def test_key_cannot_affect_sessions_of_other_users(own: ApiProject, level: str) -> None:
     """Sessions of other users are unaffected even if all users have the same name.
@@ -143,6 +146,7 @@ async def test_key_cannot_affect_sessions_of_other_users(own: ApiProject, level:
     assert "person:root" not in actors
 
 
+@pytest.mark.slow
 async def test_reindexing_in_upgrade_path_requires_administrator(world: ApiProject, wording) -> None:
     cluster = await add_cluster(world.api, world.credentials, "mail", "az-a", image=OLD_ES)
     administrator = await world.service.keys.create(world.credentials.project_id, administrator=True)
@@ -176,6 +180,7 @@ async def test_reindexing_in_upgrade_path_requires_administrator(world: ApiProje
     ]
 
 
+@pytest.mark.slow
 async def test_viewer_cannot_run_checks_that_access_hosts(own: ApiProject, wording) -> None:
     await add_ssh_cluster(own)
     viewer = replace(own, credentials=await own.service.keys.create(own.credentials.project_id, viewer=True))

@@ -137,6 +137,7 @@ async def test_method_without_permission_is_limited_to_owner_and_runner(wording)
     assert Component().run_without_permission() == "done"
 
 
+@pytest.mark.slow
 async def test_route_without_permission_is_limited_to_owner(fast_home: Path) -> None:
     async def handle_native_request(_: CallerDep) -> dict:
         return {}

@@ -68,6 +68,7 @@ async def test_legacy_session_name_includes_access_key(api: ApiClient, key: Cred
     assert (await api.service.sessions.find_user("token")).name == f"root (key {key.ak[:8]})"
 
 
+@pytest.mark.slow
 async def test_shared_link_limit_evicts_only_links_of_same_access_key(api: ApiClient, key: Credentials) -> None:
     other = await api.service.keys.create(key.project_id)
     browsers = [
@@ -81,6 +82,7 @@ async def test_shared_link_limit_evicts_only_links_of_same_access_key(api: ApiCl
     assert len(await api.service.sessions.list_shared_links(SessionUser("root", Role.OWNER, None))) == 1000
 
 
+@pytest.mark.slow
 async def test_rate_limit_applies_per_key_regardless_of_user_name(api: ApiClient, key) -> None:
     administrator = await api.service.keys.create(key.project_id, administrator=True)
     owner_browser, other_browser = (
@@ -105,6 +107,7 @@ async def test_revoking_all_shared_links_ignores_user_name_and_key_rotation(
     assert (await guest.fetch_current_user(), (await Browser(api).get(link)).status_code) == (None, 404)
 
 
+@pytest.mark.slow
 async def test_users_can_list_and_revoke_their_shared_links(api: ApiClient, key: Credentials) -> None:
     other = await api.service.keys.create(key.project_id)
     guests = {}
@@ -135,6 +138,7 @@ async def test_guest_session_expires_with_shared_link(api: ApiClient, key: Crede
     assert await guest.fetch_current_user() is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pages", [1, 11])
 @pytest.mark.sqlite
 def test_event_stream_closes_within_five_seconds_of_sign_out(pages: int) -> None:

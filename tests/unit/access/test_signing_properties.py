@@ -144,6 +144,7 @@ def tamper_with_request(draw: Any, original: WireRequest) -> WireRequest:
     return replace(original, headers=kept)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dialect", DIALECTS)
 @settings(max_examples=100)
 @given(data=st.data())
@@ -178,6 +179,7 @@ def is_equivalent_request(request: WireRequest, other: WireRequest) -> bool:
     return claims[0] == claims[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dialect", DIALECTS)
 @settings(max_examples=30)
 @given(
@@ -210,6 +212,7 @@ def test_canonicalization_is_idempotent(path: bytes, query: bytes) -> None:
 PAIRS = st.lists(st.tuples(st.binary(min_size=1, max_size=6), st.binary(max_size=6)), max_size=5)
 
 
+@pytest.mark.slow
 @given(pairs=PAIRS, order=st.randoms(use_true_random=False), safe=st.sampled_from(["", "/:", "!*'()"]))
 def test_canonical_query_ignores_encoding_and_order(pairs: list[tuple[bytes, bytes]], order: Any, safe: str) -> None:
     def encode_query(safe: str) -> bytes:
@@ -270,6 +273,7 @@ CALLS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dialect", DIALECTS)
 @pytest.mark.parametrize("call", CALLS, ids=["get", "put"])
 @pytest.mark.asyncio(loop_scope="session")
@@ -295,6 +299,7 @@ async def test_tampered_request_returns_401(
     assert (status, response["error_code"]) == (401, "APIGW.0301")
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio(loop_scope="session")
 @settings(max_examples=20, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(value=st.binary(max_size=200), name=st.sampled_from([b"authorization", b"x-auth-token"]), twice=st.booleans())

@@ -88,6 +88,7 @@ def fill_path_template(template: str, project_id: str, cluster: str, task_id: st
     return re.sub(r"\{(\w+)\}", lambda match: known.get(match[1], "any"), template)
 
 
+@pytest.mark.slow
 async def test_id_from_other_project_is_treated_as_unknown(fast_home: Path) -> None:
     async with open_tenants(fast_home) as tenants:
         templates = await list_resource_endpoints(tenants)
@@ -174,6 +175,7 @@ async def test_unknown_key_and_wrong_secret_run_same_queries(fast_home: Path) ->
         assert queries[0] == queries[1]
 
 
+@pytest.mark.slow
 async def test_name_lookup_and_suggestions_exclude_other_projects(tmp_path: Path) -> None:
     async with open_tenants(tmp_path) as tenants:
         for kind, ref in (

@@ -51,6 +51,7 @@ async def send_all(export: AuditExporter, channel: str) -> None:
         pass
 
 
+@pytest.mark.slow
 async def test_file_export_writes_each_record_once_across_restart_and_rotation(fast_home: Path) -> None:
     file, old = fast_home / "audit.log", fast_home / "audit.log.1"
     async with open_api(fast_home) as api:
@@ -102,6 +103,7 @@ async def test_file_export_refuses_paths_that_other_users_can_replace(fast_home:
     assert (target.read_bytes(), list(shared.iterdir())) == (b"", [])
 
 
+@pytest.mark.slow
 async def test_url_export_is_signed_and_retried_after_failure(fast_home: Path, receiver: str) -> None:
     (fast_home / "secret").write_text("secret\n")
     settings: dict[str, Any] = {"audit_url": receiver, "notify_secret_file": str(fast_home / "secret")}
@@ -135,6 +137,7 @@ async def test_records_pruned_before_export_are_counted(fast_home: Path, receive
     assert len(WebhookReceiver.got[0][0].splitlines()) == 10
 
 
+@pytest.mark.slow
 async def test_two_servers_export_each_record_once_and_fail_over(fast_home: Path, receiver: str) -> None:
     async with open_api(fast_home, audit_url=receiver) as api, open_api(fast_home, audit_url=receiver) as two:
         exports = [await start_export(api) for api in (api, two)]

@@ -27,6 +27,7 @@ async def list_task_ids(lab: SimulationLab) -> list[str]:
     return [task.id for task in reversed((await lab.service.store.list_tasks(lab.cluster.id, limit=100))[1])]
 
 
+@pytest.mark.slow
 @pytest.mark.databases
 async def test_old_tasks_are_deleted_except_the_newest(lab: SimulationLab) -> None:
     tasks = [await add_ended_task(lab, days) for days in (*[50] * 25, 20, 15)]

@@ -69,6 +69,7 @@ def receiver() -> Iterator[str]:
         yield url
 
 
+@pytest.mark.slow
 async def test_notification_is_delivered_once_across_restarts(fast_home: Path, receiver: str, wording) -> None:
     (fast_home / "secret").write_text("secret\n")
     settings: dict[str, Any] = {"notify_url": receiver, "notify_secret_file": str(fast_home / "secret")}
@@ -132,6 +133,7 @@ async def test_new_notification_prunes_expired_ones(fast_home: Path, receiver: s
         assert await store.list_recorded_events([name for name, _ in AGES]) == {("young", "finished")}
 
 
+@pytest.mark.slow
 async def test_notifications_and_metrics_cover_oldest_of_5000_clusters(fast_home: Path, receiver: str) -> None:
     async with open_api(fast_home, notify_url=receiver) as api:
         world = await make_api_project(api)
@@ -145,6 +147,7 @@ async def test_notifications_and_metrics_cover_oldest_of_5000_clusters(fast_home
         assert world.cluster.name.encode() in await render_metrics(api.service, None)
 
 
+@pytest.mark.slow
 async def test_slack_and_email_notifications_contain_summary(fast_home: Path, receiver: str, wording) -> None:
     WebhookReceiver.statuses, MailServer.got = [], []
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), MailServer) as mail:
@@ -164,6 +167,7 @@ async def test_slack_and_email_notifications_contain_summary(fast_home: Path, re
     assert json.loads(body)["text"] in quopri.decodestring(text.encode()).decode()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("trusted", [True, False])
 async def test_notifications_require_trusted_server_certificate(fast_home: Path, trusted: bool) -> None:
     WebhookReceiver.statuses, WebhookReceiver.got, MailServer.got = [], [], []
@@ -192,6 +196,7 @@ async def test_notifications_require_trusted_server_certificate(fast_home: Path,
     assert (len(WebhookReceiver.got), len(MailServer.got)) == ((1, 1) if trusted else (0, 0))
 
 
+@pytest.mark.slow
 async def test_apprise_does_not_resend_if_one_service_succeeds(fast_home: Path, receiver: str, wording) -> None:
     WebhookReceiver.statuses = []
     urls = fast_home / "urls"
@@ -238,6 +243,7 @@ async def test_apprise_retries_if_all_services_fail(fast_home: Path, receiver: s
     assert len(WebhookReceiver.got) == 1
 
 
+@pytest.mark.slow
 async def test_finished_task_sends_one_trace(fast_home: Path, receiver: str, monkeypatch: pytest.MonkeyPatch) -> None:
     WebhookReceiver.statuses = []
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", receiver)
@@ -305,6 +311,7 @@ def test_started_stalled_and_ended_tasks_produce_events() -> None:
         assert [event_kind for event_kind, _ in iter_task_events(ended, now)] == [kind]
 
 
+@pytest.mark.slow
 async def test_broken_channel_does_not_block_other_channels(fast_home: Path, receiver: str) -> None:
     """The webhook fails with an unexpected error because its secret file is a directory."""
     WebhookReceiver.statuses, WebhookReceiver.got, MailServer.got = [], [], []

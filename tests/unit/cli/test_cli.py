@@ -23,6 +23,7 @@ def test_version_option_prints_version(shardlift):
     assert out.startswith("shardlift 0.")
 
 
+@pytest.mark.slow
 def test_cluster_create_assigns_roles_and_zones(shardlift):
     code, out, err = shardlift(
         *(
@@ -50,6 +51,7 @@ def test_cluster_create_assigns_roles_and_zones(shardlift):
     assert re.search(r" 7 .*opensearch:3\.4\.0", err)
 
 
+@pytest.mark.slow
 def test_first_cluster_creates_default_project(books, fast_home):
     code, out, _ = books("credentials", "--json")
     assert code == 0
@@ -72,6 +74,7 @@ def test_corrupt_credentials_error_includes_file_path(shardlift, fast_home):
     assert str(fast_home / "credentials.toml") in err
 
 
+@pytest.mark.slow
 def test_project_option_is_required_with_several_projects_and_no_profile(shardlift, fast_home):
     shardlift("project", "create", "one")
     _, two, _ = shardlift("project", "create", "two", "--json")
@@ -100,6 +103,7 @@ def test_invalid_roles_are_rejected(shardlift):
         assert "remedy: " in err
 
 
+@pytest.mark.slow
 def test_errors_set_exit_code_and_print_one_json_document(books):
     for code, *arguments in (
         (4, "cluster", "show", "nothing"),
@@ -178,6 +182,7 @@ def test_refused_upgrade_reports_rule_evidence_and_remedy(books, wording):
     assert books("task", "list", "books", "--json")[1]["total"] == 0
 
 
+@pytest.mark.slow
 def test_task_without_server_is_controllable_and_locks_cluster(books, wording):
     arguments = ("upgrade", "books", *TO, "--strategy", "in_place", "--batch-size", "2")
     code, task, err = books(*arguments, "--json")
@@ -216,6 +221,7 @@ def test_unexpected_error_prints_one_line_and_logs_details(shardlift, fast_home)
     assert "a bug" in (fast_home / "shardlift.log").read_text()
 
 
+@pytest.mark.slow
 def test_table_output_matches_json_output(books):
     document = books("cluster", "show", "books", "--json")[1]
     assert "books" in books("cluster", "list")[1]
@@ -242,6 +248,7 @@ def test_images_are_listed(shardlift):
     assert not any(image["pulled"] for image in out["images"])
 
 
+@pytest.mark.slow
 def test_traffic_hook_commands_do_not_print_secrets(books, fast_home, wording):
     code, out, err = books(
         *("cluster", "hook", "books", "--url", "https://lb/hush/{node}/{action}", "--header", "X-Auth: hush"),
@@ -265,6 +272,7 @@ def test_traffic_hook_commands_do_not_print_secrets(books, fast_home, wording):
     assert books("cluster", "hook", "books")[2] == wording
 
 
+@pytest.mark.slow
 def test_hook_secrets_can_be_read_from_file_or_stdin(books, fast_home, monkeypatch, wording):
     (fast_home / "headers").write_text("X-Auth: hush\n\nX-Other: hush2\n")
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"https://lb/hush/{action}/{node}\n")))

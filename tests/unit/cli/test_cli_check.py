@@ -38,6 +38,7 @@ def test_check_by_url_defaults_to_newest_release(shardlift: Command, snapshot) -
     assert run_check_by_url(shardlift, RestCluster(THREE)) == (0, snapshot)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("narrow")
 def test_single_node_check_shows_plan_with_downtime(shardlift: Command, snapshot) -> None:
     simulated = ("--image", "opensearch:2.19.4", "--driver", "sim", "--nodes", "1", "--replicas", "0")
@@ -48,6 +49,7 @@ def test_single_node_check_shows_plan_with_downtime(shardlift: Command, snapshot
     assert [node["name"] for node in report["downtime_forecast"]["nodes"]] == ["shop-ess-esn-1-1"]
 
 
+@pytest.mark.slow
 def test_check_without_target_handles_mixed_and_up_to_date_clusters(shardlift: Command, wording) -> None:
     half = RestCluster((replace(THREE[0], version="3.4.0"), *THREE[1:]))
     assert run_check_by_url(shardlift, half)[1].splitlines()[0] == wording
@@ -61,6 +63,7 @@ def test_check_without_target_handles_mixed_and_up_to_date_clusters(shardlift: C
     assert (code, out.splitlines()[2:]) == (3, wording)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("narrow")
 def test_plan_for_100_nodes_is_condensed_to_three_lines(shardlift: Command, snapshot) -> None:
     members = [RestNode(f"data-{at}", zone=f"z{at % 3}") for at in range(100)]
@@ -125,6 +128,7 @@ def test_node_operation_check_shows_affected_nodes_and_zones(books: Command, wor
     assert f"{report['forecast']['size_bytes'] / 2**20:.1f} MiB" in answers, "each copy counts once"
 
 
+@pytest.mark.slow
 def test_repair_check_shows_failure_cause_and_remaining_nodes(books: Command, wording) -> None:
     assert books("fault", "add", "books", "no-start", "--node", "2")[0] == 0
     task = books("upgrade", "books", "--to", "3.4", "--watch", "--json")[1]
@@ -137,6 +141,7 @@ def test_repair_check_shows_failure_cause_and_remaining_nodes(books: Command, wo
     assert ("try again" in out, "No blocking issues" in out) == (False, False)
 
 
+@pytest.mark.slow
 def test_valid_upgrade_path_omits_direct_upgrade_findings(shardlift: Command, tmp_path, wording) -> None:
     assert shardlift("cluster", "create", "mail", "--image", "elasticsearch:7.17", "--driver", "sim")[0] == 0
     page = tmp_path / "report.html"
@@ -179,6 +184,7 @@ def test_check_response_from_older_server_is_rendered(books: Command, capsys, wo
     assert capsys.readouterr().out.splitlines()[:3] == wording
 
 
+@pytest.mark.slow
 def test_check_by_url_honors_load_check_and_via_options(shardlift: Command) -> None:
     with serve_cluster(RestCluster(THREE, cpu_percent=99)) as url:
         check = ("check", url, "--to", "3.4.0", "--json")

@@ -52,6 +52,7 @@ def test_completion_does_not_create_state_dir(complete, fast_home, monkeypatch):
     assert not (fast_home / "none").exists()
 
 
+@pytest.mark.slow
 def test_completes_versions_and_snapshot_names(books, complete):
     assert books("snapshot", "create", "books", "--name", "nightly")[0] == 0
     assert complete("shardlift snapshot restore books n").split() == ["nightly"]

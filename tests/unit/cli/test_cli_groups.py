@@ -9,6 +9,8 @@ import pytest
 
 from shardlift.cli.connection.session import NO_SERVER_NOTICE
 
+pytestmark = pytest.mark.slow
+
 TO = ("--to", "opensearch:3.4.0")
 
 

@@ -34,6 +34,7 @@ def test_top_level_help_shows_quick_start_and_command_groups(shardlift, help_of,
     assert (code, out.rstrip()) == (2, "\n".join(lines).rstrip())
 
 
+@pytest.mark.slow
 def test_help_fits_80_columns_and_shows_no_python_types(help_of, leaves):
     for name in ("", *COMMANDS, *leaves):
         page = help_of(name)

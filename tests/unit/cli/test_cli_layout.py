@@ -80,6 +80,7 @@ def test_non_utf8_terminal_uses_ascii_symbols():
     assert get_lines(make_sheet(80, "ascii").add_headline("trouble", "logs is red.")) == ["x logs is red."]
 
 
+@pytest.mark.slow
 @settings(derandomize=True, max_examples=100, deadline=None)
 @given(st.lists(st.text("ab-.日", min_size=1, max_size=30), max_size=30), st.integers(20, 80))
 def test_wrapping_preserves_words_and_respects_width(words, width):

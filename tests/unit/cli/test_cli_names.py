@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from shardlift.cli.display.task_references import shorten_task_reference
+
+pytestmark = pytest.mark.slow
 
 TO = ("--to", "opensearch:3.4.0")
 SIM = ("--image", "opensearch:2.19.4", "--driver", "sim", "--data", "1MiB", "--speed", "5000")

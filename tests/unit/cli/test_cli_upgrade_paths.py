@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 HOPS = ["opensearch:1.3.20", "opensearch:2.19.6", "opensearch:3.4.0"]
 
 

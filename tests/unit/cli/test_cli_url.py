@@ -67,6 +67,7 @@ def home(tmp_path, monkeypatch):
     return tmp_path
 
 
+@pytest.mark.slow
 def test_remote_clusters_are_shown_like_local_ones(home, monkeypatch, capsys):
     with emulator(speed=2000) as css:
         monkeypatch.setenv("SHARDLIFT_TOKEN", css.token)

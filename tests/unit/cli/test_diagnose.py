@@ -31,6 +31,7 @@ def test_invalid_target_is_usage_error(books, arguments, field):
     assert "horse" not in str(error)
 
 
+@pytest.mark.slow
 def test_commands_suggest_diagnosis_if_all_nodes_are_down(shardlift, start):
     cluster = start()
     assert shardlift("cluster", "adopt", "prod", cluster.url)[0] == 0

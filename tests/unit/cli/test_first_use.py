@@ -18,6 +18,7 @@ def test_upgrade_with_url_suggests_adopt_and_hides_password(shardlift):
     assert (code, "shardlift cluster adopt" in err, "secret" in err) == (4, True, False)
 
 
+@pytest.mark.slow
 def test_report_has_default_file_name(books, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     task = books("restart", "books", "--json")[1]

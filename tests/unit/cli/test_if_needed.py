@@ -9,6 +9,8 @@ import pytest
 from shardlift.cli.display.outcome import TASK_FIELDS
 from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
 
+pytestmark = pytest.mark.slow
+
 TO = ("--to", "3.4.0")
 UPGRADE_IF_NEEDED = ("upgrade", "books", *TO, "--if-needed", "--watch", "--json")
 TO_CANARY = ("upgrade", "books", *TO, "--canary", "--watch", "--until", "approval")

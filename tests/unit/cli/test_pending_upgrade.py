@@ -7,6 +7,8 @@ import pytest
 from shardlift.cli.display.outcome import TASK_FIELDS
 from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
 
+pytestmark = pytest.mark.slow
+
 TO = ("--to", "3.4.0")
 SIM = ("--image", "opensearch:2.19.4", "--driver", "sim", "--data", "1MiB", "--speed", "5000")
 

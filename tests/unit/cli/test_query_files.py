@@ -89,6 +89,7 @@ def test_malformed_line_does_not_affect_other_lines() -> None:
     assert ([query.line for query in file.queries], sorted(dict(file.skipped))) == ([2, 5], [1, 3, 4, 6])
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.sampled_from([*FORMATS.values(), "GET ", "/_search", "{", "}", "[", '"', '"""', "\n", "/*", "\0", ":"]))
 )
@@ -146,6 +147,7 @@ FRAGMENTS = {
 }
 
 
+@pytest.mark.slow
 @seed(68)
 @settings(max_examples=400)
 @given(st.lists(st.sampled_from([*FRAGMENTS]), max_size=12), st.sampled_from(["\n", "\r\n", "\r"]))

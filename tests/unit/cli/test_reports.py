@@ -22,6 +22,7 @@ def extract_history(html: str) -> list[str]:
     return [re.sub("<[^>]*>", "", line).replace("&nbsp;", " ") for line in re.findall("</svg>(.*)</li>", past)]
 
 
+@pytest.mark.slow
 def test_cli_report_lists_each_failed_attempt_with_cause(shardlift, tmp_path: Path, wording) -> None:
     shape = ("--image", "opensearch:2.19.4", "--driver", "sim", "--data", "1MiB", "--speed", "5000")
     assert shardlift("cluster", "create", "books", *shape)[0] == 0

@@ -107,6 +107,7 @@ def test_large_cluster_status_lists_only_nodes_that_differ(narrow, capsys, snaps
     assert re.findall(r"^  \S (\S+)", shown, re.MULTILINE) == ["37", *(f"es-{at}" for at in range(37, 44)), "56"]
 
 
+@pytest.mark.slow
 def test_status_lists_clusters_that_need_attention_first(books, snapshot) -> None:
     for name in ("logs", "shop", *(f"dev-{at}" for at in range(5))):
         assert books("cluster", "create", name, *SIM, "--nodes", "2", "--replicas", "0")[0] == 0
@@ -121,6 +122,7 @@ def test_status_lists_clusters_that_need_attention_first(books, snapshot) -> Non
     assert ([node["state"] for node in nodes], sum(node["elected"] for node in nodes)) == (["trouble", None], 1)
 
 
+@pytest.mark.slow
 def test_task_commands_show_state_and_never_suggest_skipping_maintenance_window(books, narrow, wording) -> None:
     def run_command(*args: str) -> str:
         code, out, err = books(*args)
@@ -144,6 +146,7 @@ def test_task_commands_show_state_and_never_suggest_skipping_maintenance_window(
     assert run_command("task", "abort", "books") == wording
 
 
+@pytest.mark.slow
 def test_task_from_older_server_is_shown(books, fast_home, wording) -> None:
     class OlderServer(LocalConnection):
         def send(self, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:

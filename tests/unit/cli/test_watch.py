@@ -149,6 +149,7 @@ def test_view_does_not_erase_shell_output_after_ctrl_z(capfd, monkeypatch) -> No
     assert "\x1b[?25h" in err.partition("one")[0], "the cursor must stay visible, even after kill -9"
 
 
+@pytest.mark.slow
 def test_large_task_summary_is_throttled_unless_approval_is_needed() -> None:
     large = make_tracked_task(3, nodes=1000)
     large.update(large.task | {"steps": [], "nodes_completed": 1})
@@ -243,6 +244,7 @@ def test_final_output_works_without_summary_from_older_server(wording) -> None:
     assert "  · books-ess-esn-2-1" in render_view(TaskView(TaskTracker(serialize_task(make_sample_task(done=3)))))
 
 
+@pytest.mark.slow
 def test_final_output_shows_result_or_cause_and_next_command(books, monkeypatch, wording) -> None:
     for name, value in {"FORCE_COLOR": "1", "COLUMNS": "80", "TERM": "xterm"}.items():
         monkeypatch.setenv(name, value)
@@ -281,6 +283,7 @@ def type_response(keys: KeyReader, terminal: int, typed: bytes) -> bool:
     return keys.poll_key() == "y"
 
 
+@pytest.mark.slow
 def test_prompt_accepts_only_single_y_and_restores_terminal_on_error() -> None:
     master_fd, slave_fd = pty.openpty()
     with os.fdopen(master_fd, "rb", 0) as screen, os.fdopen(slave_fd) as file:
@@ -304,6 +307,7 @@ def test_prompt_accepts_only_single_y_and_restores_terminal_on_error() -> None:
         assert termios.tcgetattr(file) == original
 
 
+@pytest.mark.slow
 def test_watch_continues_upgrade_path_after_blocker_is_fixed(shardlift, wording) -> None:
     options = ("--driver", "sim", "--image", "opensearch:1.3.20", "--data", "1MiB", "--indices", "1", "--speed", "5000")
     assert shardlift("cluster", "create", "maps", *options)[0] == 0

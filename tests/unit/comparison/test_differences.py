@@ -215,6 +215,7 @@ def make_bodies_with_secret(secret: str) -> list[dict]:
     ]
 
 
+@pytest.mark.slow
 @given(
     st.sampled_from(["zebrafinch", "zebra_finch", "zebra.finch", "zebra] finch", "zebra' finch", "Zebra 4711"]),
     st.data(),

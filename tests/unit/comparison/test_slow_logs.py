@@ -117,6 +117,7 @@ def test_document_resembling_log_entry_does_not_hide_next_search(tmp_path: Path)
     assert [query.indices for query in file.queries] == [("shop",)]
 
 
+@pytest.mark.slow
 @seed(68)
 @given(st.lists(st.tuples(st.sampled_from([*ENTRIES, "GET a/_count"]), st.none() | st.integers(120, 900)), max_size=25))
 def test_sampler_accounts_for_every_line_and_keeps_line_numbers(cuts: list[tuple[str, int | None]]) -> None:
@@ -132,6 +133,7 @@ def test_sampler_accounts_for_every_line_and_keeps_line_numbers(cuts: list[tuple
         assert not lines[number - 1].startswith("GET"), "only log lines are sampled"
 
 
+@pytest.mark.slow
 def test_memory_use_does_not_grow_with_log_size(tmp_path: Path) -> None:
     def measure_peak_bytes(count: int) -> int:
         (file := tmp_path / "log").write_text("\n".join(ENTRIES[1].replace("pages", f"f{x}") for x in range(count)))

@@ -83,6 +83,7 @@ def make_cluster(shardlift: Shardlift) -> None:
 # ---- Permissions ----
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("usual_umask")
 def test_new_state_dir_is_inaccessible_to_other_users(shardlift: Shardlift, home: Path) -> None:
     make_cluster(shardlift)
@@ -90,6 +91,7 @@ def test_new_state_dir_is_inaccessible_to_other_users(shardlift: Shardlift, home
     assert list_exposed_paths(home) == []
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("usual_umask")
 def test_existing_state_dir_permissions_are_tightened_on_start(shardlift: Shardlift, home: Path) -> None:
     make_cluster(shardlift)
@@ -114,6 +116,7 @@ def test_existing_state_dir_permissions_are_tightened_on_start(shardlift: Shardl
         )
 
 
+@pytest.mark.slow
 def test_shared_directory_keeps_its_mode(shardlift: Shardlift, home: Path) -> None:
     home.mkdir()
     home.chmod(0o1777)
@@ -235,6 +238,7 @@ def test_leftover_state_files_indicate_lost_database(shardlift: Shardlift, home:
     assert not (home / "shardlift.db").exists()
 
 
+@pytest.mark.slow
 def test_image_cache_does_not_indicate_lost_database(shardlift: Shardlift, home: Path) -> None:
     (home / "images" / "cache").mkdir(parents=True)
     assert shardlift("project", "list")[0] == 0
@@ -280,6 +284,7 @@ def _corrupt_credentials(home: Path) -> None:
     (home / "credentials.toml").write_bytes(b"\xff\xfe")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("damage", "words"),
     [
@@ -317,6 +322,7 @@ def test_corrupt_image_list_is_reported_and_other_images_are_listed(
     assert str(home / "images" / "added.toml") in err
 
 
+@pytest.mark.slow
 def test_corrupt_server_info_file_is_ignored(shardlift: Shardlift, home: Path) -> None:
     assert shardlift("project", "create", "one")[0] == 0
     for text in ("", "[]", "{}", '{"pid": "x"}', "\0"):
@@ -337,6 +343,7 @@ def test_process_with_reused_pid_is_not_mistaken_for_server(home: Path) -> None:
             other.kill()
 
 
+@pytest.mark.slow
 def test_root_does_not_follow_symlink_in_other_users_state_dir(home: Path, fast_home: Path) -> None:
     """The symlink points to a valid serve.json file that only root can read."""
     needs.require_root()
@@ -371,6 +378,7 @@ def enforce_file_permissions() -> Iterator[None]:
         assert libc.capset(header, caps) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", [("project", "list"), ("serve", "--port", "0"), ("image", "add", "{file}")])
 def test_unwritable_state_dir_is_reported(
     shardlift: Shardlift, home: Path, fast_home: Path, command: tuple[str, ...], wording
@@ -391,6 +399,7 @@ def test_unwritable_state_dir_is_reported(
 # ---- Concurrency ----
 
 
+@pytest.mark.slow
 async def test_concurrent_starts_create_one_default_project(fast_home: Path) -> None:
     settings = Settings(home=fast_home)
 
@@ -414,6 +423,7 @@ def test_credentials_round_trip_special_characters_in_project_name(fast_home: Pa
     assert read_credentials(fast_home / "credentials.toml") == credentials
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("committed", [False, True])
 async def test_interrupted_initialization_completes_on_next_start(fast_home: Path, committed: bool) -> None:
     settings = Settings(home=fast_home)

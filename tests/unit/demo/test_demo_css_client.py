@@ -69,6 +69,7 @@ async def test_api_error_is_raised(response, wording):
         assert str(raised.value) == wording
 
 
+@pytest.mark.slow
 async def test_upgrade_polling_reports_each_change_once_until_done_or_timeout():
     responses = iter(
         [make_detail_response("RUNNING", "RUNNING", "WAITING")] * 2

@@ -88,6 +88,7 @@ NODES = st.builds(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(st.lists(NODES, min_size=1, max_size=3))
 def test_recovery_target_is_data_version_or_newer_installed_version(nodes):

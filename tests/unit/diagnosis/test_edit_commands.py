@@ -26,6 +26,7 @@ def run_edit(path, before, after):
     return subprocess.run(["bash", "-ec", script], check=False).returncode
 
 
+@pytest.mark.slow
 def test_random_edits_produce_planned_text(tmp_path):
     generator = random.Random(1)
     path = tmp_path / "it's $a file"

@@ -137,6 +137,7 @@ async def test_diagnosis_recommends_no_version_if_evidence_is_incomplete(tmp_pat
     assert set(list_kinds(diagnosis)) <= {"stop", "backup", "verify"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("log_cause", "kind"),
     [
@@ -184,6 +185,7 @@ async def test_recovery_steps_do_not_modify_data_locked_by_another_process(tmp_p
     assert list_kinds(diagnosis) == ["stop", "configure", "verify"]
 
 
+@pytest.mark.slow
 async def test_snapshot_is_advised_only_if_log_confirms_corruption(tmp_path):
     host = RecordedHost(tmp_path, "opensearch", 2)
     (commit,) = host.data.glob("nodes/0/_state/segments_*")
@@ -194,6 +196,7 @@ async def test_snapshot_is_advised_only_if_log_confirms_corruption(tmp_path):
     assert list_kinds(await diagnose(host)) == ["stop", "backup", "verify"]
 
 
+@pytest.mark.slow
 async def test_special_and_oversized_files_are_read_in_bounded_pages(tmp_path):
     host = RecordedHost(tmp_path, "opensearch", 3)
     state = next(file for file in host.data.glob("nodes/0/indices/*/_state/*") if b"books-1.3.20" in file.read_bytes())

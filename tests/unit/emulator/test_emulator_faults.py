@@ -15,6 +15,7 @@ from tests.support.clusters.samples import make_cluster
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 
+@pytest.mark.slow
 async def test_number_of_injected_faults_is_limited(world: ApiProject) -> None:
     faults, request = FaultService(world.service), FaultRequest(kind=FaultKind.STEP, order=0)
     for _ in range(100):

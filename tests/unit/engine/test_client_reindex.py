@@ -8,8 +8,12 @@ from __future__ import annotations
 import json
 from typing import Any, cast
 
+import pytest
+
 from shardlift.engine.calls import Call
 from shardlift.engine.client_reindex import ClientReindexer
+
+pytestmark = pytest.mark.slow
 
 LONG = "\u8bd7" * 3_000_000  # nine megabytes in UTF-8, and twice as much in JSON
 DOCUMENTS = {"a": "short", "b": LONG, "c": LONG, "d": LONG, "e": LONG, "f": "short"}

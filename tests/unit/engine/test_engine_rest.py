@@ -24,7 +24,7 @@ async def open_recorded_engine(
     cluster: str = "opensearch-2.19.4", overrides: dict[str, FakeResponse] | None = None
 ) -> AsyncIterator[tuple[RestEngine, FakeNode]]:
     node = FakeNode(replay_responses(cluster, overrides))
-    async with serve_nodes(node) as endpoints, RestEngine(Transport(endpoints, request_timeout_s=5)) as engine:
+    async with serve_nodes(node) as endpoints, RestEngine(Transport(endpoints, request_timeout_s=60)) as engine:
         yield engine, node
 
 
@@ -201,7 +201,7 @@ async def test_metadata_request_has_longer_master_timeout() -> None:
     limits_ms = {
         request.path: int(request.params.get("master_timeout", "0").removesuffix("ms")) for request in node.requests
     }
-    assert limits_ms["/_cluster/state/metadata"] > 5000 > limits_ms["/_cluster/settings"]
+    assert limits_ms["/_cluster/state/metadata"] > 60_000 > limits_ms["/_cluster/settings"]
 
 
 async def test_safety_check_does_not_fetch_templates_or_deprecations() -> None:
@@ -427,7 +427,7 @@ async def test_retried_rollover_does_not_create_second_index() -> None:
 
     async with (
         serve_nodes(FakeNode(respond), FakeNode(respond)) as endpoints,
-        RestEngine(Transport(endpoints, request_timeout_s=5)) as engine,
+        RestEngine(Transport(endpoints, request_timeout_s=60)) as engine,
     ):
         with pytest.raises(EngineError) as lost:
             await engine.indices.rollover("logs", "logs-1")

@@ -30,6 +30,8 @@ from tests.support.clusters.engine_servers import (
 )
 from tests.support.fake_hosts.certificates import NOW, CertificateAuthority, make_client_ssl_context
 
+pytestmark = pytest.mark.slow
+
 OK = FakeResponse(200, {"ok": True})
 GET = Call("GET", "/thing")
 PUT = calls.build_put_setting_call("persistent", "a", "b")

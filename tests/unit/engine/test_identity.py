@@ -12,6 +12,8 @@ from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError
 from tests.support.clusters.engine_servers import FakeNode, FakeResponse, ReceivedRequest, serve_nodes
 
+pytestmark = pytest.mark.slow
+
 WHO = Call("GET", "/who")
 SET = Call("PUT", "/_cluster/settings", body={"persistent": {"a": "b"}})
 

@@ -20,6 +20,7 @@ def generate_forged_headers() -> Iterator[dict[str, str]]:
         yield {"X-Auth-Token": "wrong", "X-Forwarded-For": f"198.51.100.{number}", "X-Forwarded-Proto": "https"}
 
 
+@pytest.mark.slow
 async def test_spoofed_addresses_do_not_bypass_rate_limit(fast_home: Path) -> None:
     async with open_api(fast_home, refused_rate_per_s=0.1, refused_rate_burst=4) as api:
         project = await api.service.create_project("one")
@@ -32,6 +33,7 @@ async def test_spoofed_addresses_do_not_bypass_rate_limit(fast_home: Path) -> No
         assert {row.address for row in (await api.service.audit.list()).items} == {"127.0.0.1"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("proxies", ["127.0.0.1", "10.0.0.0/8, 127.0.0.7/8"])
 async def test_client_address_is_read_from_trusted_proxy(fast_home: Path, proxies: str) -> None:
     async with open_api(fast_home, refused_rate_per_s=0.1, refused_rate_burst=1) as api:

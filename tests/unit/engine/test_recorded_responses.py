@@ -139,6 +139,7 @@ async def _measure_coverage(engine: EngineKind) -> ReplayCoverage:
     return covered
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", [ES, OS])
 async def test_recordings_cover_all_calls_and_parsers_with_generated_roles(engine: EngineKind) -> None:
     covered, calls = await _measure_coverage(engine), engine_introspection.find_all_calls()

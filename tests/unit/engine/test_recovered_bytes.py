@@ -24,6 +24,7 @@ async def _load_bytes_moved(lab: SimulationLab, task: Task) -> int:
     return (await lab.reload_task(task)).bytes_moved
 
 
+@pytest.mark.slow
 async def test_recovery_bytes_are_counted_once(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade()
     first = await _open_journal(lab)

@@ -34,7 +34,7 @@ async def run_block_writes(version: str, block: dict[str, object], *writes: Fake
 
     node = FakeNode(respond)
     async with serve_nodes(node) as endpoints:
-        transport = Transport(endpoints, request_timeout_s=5)
+        transport = Transport(endpoints, request_timeout_s=60)
         try:
             await RestIndices(transport).block_writes("books")
         finally:

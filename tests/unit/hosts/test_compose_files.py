@@ -78,6 +78,7 @@ def test_entrypoint_override_affects_one_service_and_is_reversible(text: str, se
     assert overridden.remove_placeholder(service) == text
 
 
+@pytest.mark.slow
 @settings(derandomize=True, max_examples=40, deadline=None)
 @given(st.sampled_from(list(STYLES.values())), st.permutations(SERVICES), st.permutations(SERVICES), st.data())
 def test_edits_can_be_undone_in_any_order_preserving_user_lines(text: str, first, second, data) -> None:

@@ -27,6 +27,7 @@ _OPTIONAL = "apt-config dnf hostname journalctl rpmkeys sysctl systemd-analyze"
 _INDIRECT = {"gzip": "--gzip", "setpriv": 'echo "setpriv '}
 
 
+@pytest.mark.slow
 def test_program_list_matches_programs_used_by_scripts() -> None:
     source = "\n".join((build_agent_script().decode(), scripts._START, scripts._POLL))
     called = list_programs(source) | {name for name, use in _INDIRECT.items() if use in source}

@@ -201,6 +201,7 @@ CUSTOM_LINES = (
 )
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.tuples(st.integers(0, 200), st.sampled_from(CUSTOM_LINES)), min_size=1, max_size=6),
     st.lists(st.integers(0, 200), max_size=10),

@@ -123,6 +123,7 @@ def test_java_in_inaccessible_directory_is_copied_once() -> None:
         assert "chmod o+x" in str(caught.value.remedy)
 
 
+@pytest.mark.slow
 def test_engines_never_run_as_root() -> None:
     assert resolve_node_user("nobody").uid != 0 or os.geteuid() == 0
     for name in ("root", "no-such-user-here"):

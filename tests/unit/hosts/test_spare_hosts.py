@@ -239,6 +239,7 @@ async def test_unreadable_certificate_is_verified_during_rehearsal(tmp_path: Pat
     await hosts.prepare_new_host(NODES[0], HOSTS["n1"], key="k", zone=None)
 
 
+@pytest.mark.slow
 async def test_large_plugin_is_transferred_once_in_chunks(tmp_path: Path) -> None:
     content = bytes(range(256)) * (20 * 4096)
     agent, hosts = make_remote_hosts(tmp_path, PLAIN, rehearse_start=Rehearsal(True), **make_archive_responses(content))

@@ -52,6 +52,7 @@ async def test_compatible_config_file_is_not_copied(tmp_path: Path) -> None:
     assert convert_for_asyncssh(str(file), tmp_path / "missing") == str(file)
 
 
+@pytest.mark.slow
 @pytest.mark.needs("ssh")
 @pytest.mark.parametrize(
     "text",

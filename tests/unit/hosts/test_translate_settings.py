@@ -255,6 +255,7 @@ REFUSED = (
 NESTED = ("  search.size: 4\n", "  # inside\n", "  search:\n    max_queue_size: 3\n", "  search.min_queue_size: 3\n")
 
 
+@pytest.mark.slow
 @given(
     st.permutations((*KEPT, *REFUSED, "thread_pool:\n")),
     st.permutations(NESTED),

@@ -15,6 +15,7 @@ from tests.support.fake_hosts.driver_fakes import make_archive, make_image
 from tests.support.file_server import FileServer
 
 
+@pytest.mark.slow
 def test_download_trusts_custom_ca(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     archive, ca = make_archive(tmp_path / "opensearch-2.19.4.zip", "2.19.4"), CertificateAuthority(tmp_path)
     with closing(FileServer(tmp_path, ca.issue_certificate())) as server:

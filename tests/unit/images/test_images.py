@@ -77,6 +77,7 @@ def test_newer_releases_exclude_known_and_superseded_versions(listed: str, newer
     assert " ".join(map(str, select_newer_releases(map(Version.parse, listed.split()), known))) == newer
 
 
+@pytest.mark.slow
 def test_refresh_reports_new_releases_in_repository(
     shardlift, monkeypatch, tmp_path: Path, served: FileServer, wording
 ) -> None:

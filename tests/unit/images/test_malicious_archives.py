@@ -56,6 +56,7 @@ def _write_long_name_bomb(path: Path) -> None:
         out.write(tarfile.TarInfo("x").tobuf())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bomb", [_write_symlink_bomb, _write_symlink_bomb_with_false_size, _write_long_name_bomb])
 def test_decompression_bomb_does_not_exhaust_memory(tmp_path: Path, bomb: Callable[[Path], None], wording) -> None:
     file = tmp_path / "bomb"
@@ -72,6 +73,7 @@ def test_decompression_bomb_does_not_exhaust_memory(tmp_path: Path, bomb: Callab
     assert peak < _MEMORY_MAX_BYTES
 
 
+@pytest.mark.slow
 def test_archive_with_too_many_members_is_rejected(tmp_path: Path, wording) -> None:
     (tmp_path / "a").write_bytes(tarfile.TarInfo("x").tobuf() * 60_000)
     with pytest.raises(DriverError) as raised:

@@ -80,7 +80,7 @@ class FakeHaproxy:
 
 @asynccontextmanager
 async def open_fake_haproxy(
-    directory: Path, timeout_s: float = 5, **more: bool
+    directory: Path, timeout_s: float = 60, **more: bool
 ) -> AsyncIterator[tuple[FakeHaproxy, Haproxy]]:
     fake = FakeHaproxy(
         {f"nodes/s{at}": [node.address, node.http_port, 2, 0, 0] for at, node in enumerate(NODES, 1)}, **more
@@ -151,6 +151,7 @@ async def test_haproxy_does_not_drain_last_working_server(fast_home: Path, wordi
         assert fake.servers["nodes/s1"][3] == 0
 
 
+@pytest.mark.slow
 async def test_haproxy_permission_timeout_and_connection_errors_are_reported(fast_home: Path, wording) -> None:
     async with open_fake_haproxy(fast_home, denied=True) as (_, load_balancer):
         with pytest.raises(HookError, match="Permission denied") as error:
@@ -170,6 +171,7 @@ async def test_haproxy_permission_timeout_and_connection_errors_are_reported(fas
         assert raised.value.remedy == wording(name="no connection")
 
 
+@pytest.mark.slow
 async def test_reenabling_server_fails_if_health_check_fails(fast_home: Path, wording) -> None:
     async with open_fake_haproxy(fast_home, timeout_s=0.3, checks=False) as (_, load_balancer):
         with pytest.raises(HookError) as raised:
@@ -224,6 +226,7 @@ async def test_http_status_error_does_not_leak_secrets(answer, wording) -> None:
     assert not any(secret in f"{error.value.message} {error.value.remedy}" for secret in SECRETS)
 
 
+@pytest.mark.slow
 async def test_http_connection_and_timeout_errors_do_not_leak_secrets(wording) -> None:
     def refuse_connection(_: httpx.Request) -> httpx.Response:
         raise httpx.ConnectError("token-in-path")

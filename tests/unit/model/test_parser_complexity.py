@@ -151,6 +151,7 @@ def generate_requests(
         yield "post", f"{BASE}/api/v1/clusters/books/checks", {}, text, text
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio(loop_scope="session")
 async def test_api_handles_long_input_in_linear_time(api: ApiClient) -> None:
     """Send long text in every request field, without side effects.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -12,6 +13,8 @@ from shardlift.planning.plan.batches import make_batches
 from shardlift.planning.rules.registry import check_batches
 from shardlift.planning.rules.rule_input import RuleInput
 from tests.support.planning.generated_inputs import rule_inputs
+
+pytestmark = pytest.mark.slow
 
 
 @settings(max_examples=60)

@@ -305,6 +305,7 @@ async def test_downtime_option_is_rejected_for_node_replacement_and_partial_rest
             await lab.service.start_move(move)
 
 
+@pytest.mark.slow
 def test_rolling_upgrade_options_cannot_be_combined_with_downtime_option(books: Command) -> None:
     for option in (["--canary"], ["--strategy", "drain"], ["--batch-size", "2"]):
         for start in (["upgrade", "books"], ["check", "http://127.0.0.1:9"]):

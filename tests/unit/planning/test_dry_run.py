@@ -87,6 +87,7 @@ def draw_cluster(draw: st.DrawFn) -> RuleInput:
     return RuleInput(seen=observed, cluster=replace(CLUSTER, nodes=nodes), image=NEW, strategy=Strategy.DRAIN)
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(draw_cluster())
 def test_dry_run_makes_valid_moves_and_accounts_for_all_copies(rule_input: RuleInput):

@@ -9,6 +9,8 @@ from shardlift.planning.plan.dry_run import simulate_plan
 from shardlift.planning.plan.planner import build_draft_plan
 from tests.support.clusters.dry_run_clusters import MoveValidator, make_large_cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("kind", ["plain", "aware", "limited", "segment"])
 def test_dry_run_handles_5000_copies_on_100_nodes(kind: str):

@@ -42,6 +42,7 @@ def is_within_bounds(estimate: Eta) -> bool:
     return 0 <= estimate.low_s <= estimate.left_s <= estimate.high_s
 
 
+@pytest.mark.slow
 @settings(max_examples=50)
 @given(tasks, SECONDS, SECONDS, st.sampled_from([TaskStatus.SUCCESS, TaskStatus.FAILED, TaskStatus.PARTIAL_FAILED]))
 def test_eta_is_never_negative_and_never_increases(task: Task, first_s: float, more_s: float, end: TaskStatus) -> None:

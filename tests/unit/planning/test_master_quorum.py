@@ -253,6 +253,7 @@ def can_become_master(node: ObservedNode) -> bool:
     return "cluster_manager" in node.roles and "voting_only" not in node.roles
 
 
+@pytest.mark.slow
 @given(draw_cluster())
 def test_every_planned_batch_preserves_quorum(rule_input: RuleInput) -> None:
     """Count the votes naively, assuming the worst voting configuration that the engine could choose."""
@@ -272,6 +273,7 @@ def test_every_planned_batch_preserves_quorum(rule_input: RuleInput) -> None:
     assert sorted(stopped) == sorted(node.name for node in rule_input.cluster.nodes), "each node stops exactly once"
 
 
+@pytest.mark.slow
 @given(draw_cluster(), st.data())
 def test_batch_never_stops_majority_of_voters(rule_input: RuleInput, data: st.DataObject) -> None:
     """The quorum must hold for any voting configuration, even if other nodes are down."""
@@ -314,6 +316,7 @@ def get_observed_node(inputs: RuleInput, node: Node) -> ObservedNode:
     return observed
 
 
+@pytest.mark.slow
 def test_generated_clusters_include_multi_master_batches() -> None:
     """The property tests above would pass vacuously if no generated batch contained two masters."""
     clusters: list[Cluster] = []

@@ -53,6 +53,7 @@ def test_recently_created_index_gets_grace_period(age_s: int, replicas: int, ref
     assert bool(check_plan(replace(healthy, seen=exclude_new_indices(slow, slow)))) is refused
 
 
+@pytest.mark.slow
 async def test_check_polls_again_after_index_creation(lab: SimulationLab) -> None:
     lab.world.create_index(IndexSpec("logs-2", primaries=1, replicas=1, copy_bytes=2**20))
     seen = await lab.service.backend.open_engine(lab.cluster).observe()

@@ -54,6 +54,7 @@ def draw_cluster(draw: st.DrawFn) -> Case:
     return nodes, roles, missing, draw(st.none() | st.sampled_from(eligible)) if eligible else None
 
 
+@pytest.mark.slow
 @given(draw_cluster())
 def test_nodes_are_ordered_by_availability_role_tier_and_zone(case: Case) -> None:
     nodes, roles, missing, elected = case
@@ -112,6 +113,7 @@ def draw_placements(draw: st.DrawFn) -> dict[str, list[str]]:
     return {f"index-{at}": draw(names) for at in range(draw(st.integers(0, 8)))}
 
 
+@pytest.mark.slow
 @given(draw_placements(), st.sampled_from(list(Strategy)))
 def test_plan_never_takes_last_shard_copy_offline(holders: dict[str, list[str]], strategy: Strategy) -> None:
     """An `in_place` plan must keep a started copy of every shard while any node is down."""

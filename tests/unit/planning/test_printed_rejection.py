@@ -15,6 +15,8 @@ from shardlift.releases.data_entries import DATA_ENTRIES
 from tests.support import needs
 from tests.support.planning.canary_node import CANARY, NEW, OLD
 
+pytestmark = pytest.mark.slow
+
 STUBS = {
     "sudo": 'exec "$@"',
     "runuser": 'shift 3; exec "$@"',

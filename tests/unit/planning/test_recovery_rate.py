@@ -134,6 +134,7 @@ METRICS = {
 }
 
 
+@pytest.mark.slow
 @given(st.fixed_dictionaries(METRICS), st.sampled_from(sorted(METRICS)))
 def test_missing_metric_is_treated_as_overload(figures: dict[str, object], lost: str) -> None:
     now = make_nodes(**figures)

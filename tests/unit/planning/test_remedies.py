@@ -94,6 +94,7 @@ def test_restart_and_move_findings_do_not_mention_upgrades(task: str) -> None:
     assert {name for text in texts for name in re.findall(r"--[a-z-]+", text)} <= get_command_options(TASKS[task][0])
 
 
+@pytest.mark.slow
 def test_finding_lists_all_commands_from_its_remedy() -> None:
     findings = [finding for problem in PROBLEM_INPUTS for finding in plan_and_forecast(problem)[2]]
     findings += [
@@ -173,6 +174,7 @@ def is_destructive(option: RemedyOption, inputs: RuleInput) -> bool:
     return False
 
 
+@pytest.mark.slow
 def test_destructive_remedy_option_has_warning_and_comes_last() -> None:
     everywhere = tuple(make_shard_copy(name, primary=name == NAMES[0]) for name in NAMES)
     problems = (*PROBLEM_INPUTS, make_rule_input(indices=(make_observed_index(replicas=2),), shards=everywhere))

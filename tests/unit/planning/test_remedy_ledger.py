@@ -18,6 +18,8 @@ from tests.support.remedies.ledger import LEDGER, VerifiedRemedy
 from tests.support.remedies.remedy_parser import parse_remedy_options
 from tests.support.tool_loader import load_tool
 
+pytestmark = pytest.mark.slow
+
 TESTS = Path(__file__).parents[2]
 
 

@@ -86,6 +86,7 @@ def test_invalid_selection_or_rename_raises_usage_error(wanted: str, rename: str
     assert raised.value.message == wording
 
 
+@pytest.mark.slow
 def test_predicted_names_match_engine_rename_pattern() -> None:
     names = ["".join(letters) for count in range(1, 6) for letters in product("ab.", repeat=count)]
     for start, before, group, after, end in product(

@@ -16,6 +16,7 @@ from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT
 from shardlift.simulator.entities import MIB
 
 
+@pytest.mark.slow
 @given(st.integers(0, 10**9), st.integers(0, 10**9))
 def test_lease_retention_prediction_has_safety_margin(docs: int, behind: int) -> None:
     """Shardlift allows only half the lag at which the engine discards a retention lease."""

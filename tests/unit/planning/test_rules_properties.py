@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -19,6 +20,8 @@ from tests.support.planning.generated_inputs import (
     CLUSTER,
     rule_inputs,
 )
+
+pytestmark = pytest.mark.slow
 
 
 @settings(max_examples=60)

@@ -49,6 +49,7 @@ def run_shell_command(line: str, directory: Path, typed: str = "\n") -> str:
     return subprocess.run(["/bin/bash", "-ec", line], stdout=subprocess.PIPE, check=True, **options).stdout
 
 
+@pytest.mark.slow
 def test_remedy_converts_pkcs12_file_to_pem(directory: Path) -> None:
     needs.openssl()
     files, bundle = CertificateAuthority(directory).issue_certificate(), directory / "client.p12"
@@ -62,6 +63,7 @@ def test_remedy_converts_pkcs12_file_to_pem(directory: Path) -> None:
     assert not converted.stat().st_mode & 0o077
 
 
+@pytest.mark.slow
 def test_remedy_decrypts_private_key_for_server(directory: Path) -> None:
     needs.openssl()
     files, now = CertificateAuthority(directory).issue_certificate(password=b"secret"), datetime.now(UTC)
@@ -71,6 +73,7 @@ def test_remedy_decrypts_private_key_for_server(directory: Path) -> None:
     assert validate_tls_files(TlsFiles(files.cert, directory / "plain.pem"), "127.0.0.1", now) == ()
 
 
+@pytest.mark.slow
 def test_openssl_fingerprint_output_is_parsed(directory: Path) -> None:
     needs.openssl()
     file = CertificateAuthority(directory).issue_certificate().cert

@@ -141,6 +141,7 @@ def _can_upgrade(release: Release, to: Image) -> bool:
     return find_upgrade_problem(*release, to.engine, to.version) is None
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(start=releases, goal=releases, images=catalogs)
 def test_upgrade_path_is_valid_and_shortest(start: Release, goal: Release, images: tuple[Image, ...]) -> None:
@@ -163,6 +164,7 @@ def test_upgrade_path_is_valid_and_shortest(start: Release, goal: Release, image
             assert image.version == max(candidate.version for candidate in same)
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(start=releases, goal=releases, images=catalogs, origins=st.lists(releases, max_size=4))
 def test_rebuilds_make_all_indices_compatible_with_each_hop(

@@ -216,6 +216,7 @@ def count_allocatable_copies(copies: int, nodes: Sequence[str], forced: Sequence
 ZONES = st.sampled_from([A, B, C, D])
 
 
+@pytest.mark.slow
 @given(st.lists(ZONES, min_size=1, max_size=9), st.data(), st.integers(1, 6))
 def test_forced_zones_never_reduce_allocatable_copies(zones: list[str], data: st.DataObject, copies: int) -> None:
     """Forced zones must not prevent any allocation at any point of a migration, even with one node down."""

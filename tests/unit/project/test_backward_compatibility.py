@@ -19,6 +19,8 @@ from shardlift.cli.main import run
 from shardlift.config.settings import OLD_NAMES, Settings
 from tests.support.tool_loader import load_tool
 
+pytestmark = pytest.mark.slow
+
 FILES = sorted((Path(__file__).parents[2] / "data" / "offers").glob("*.json"))
 Interface = Mapping[str, Any]
 

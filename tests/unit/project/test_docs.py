@@ -132,6 +132,7 @@ def list_documented_names(pattern: str) -> set[str]:
     return {code for code in snippets if re.fullmatch(pattern, code)}
 
 
+@pytest.mark.slow
 def test_documented_python_files_exist():
     directories = ("src", "tests", "tools", "trials", "benchmarks", "docs")
     files = [str(path) for directory in directories for path in (ROOT / directory).rglob("*.py")]
@@ -170,6 +171,7 @@ def test_changelog_is_available_as_docs_page():
     )
 
 
+@pytest.mark.slow
 def test_docs_pages_referenced_in_source_exist():
     """Messages refer to pages as `shardlift docs PAGE`, because most users have no source checkout."""
     known, referenced = load_manual_pages(), set()

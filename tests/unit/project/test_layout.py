@@ -25,6 +25,7 @@ def find_test_imports(source: str) -> Iterator[str]:
                 yield statement
 
 
+@pytest.mark.slow
 def test_no_module_imports_a_test_module() -> None:
     files = [file for name in ("benchmarks", "tests", "tools", "trials") for file in (ROOT / name).rglob("*.py")]
     assert Path(__file__) in files

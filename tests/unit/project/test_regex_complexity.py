@@ -20,6 +20,8 @@ import trials
 from shardlift.planning.allocation.filters import FilterableNode, is_filter_match
 from tests.support.regex_steps import StepCountingMatcher
 
+pytestmark = pytest.mark.slow
+
 SOURCE = Path(shardlift.__file__).parent
 TRIALS = Path(trials.__file__).parent
 METHODS = {"match", "fullmatch", "search", "sub", "subn", "split", "findall", "finditer"}

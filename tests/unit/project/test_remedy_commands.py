@@ -7,6 +7,10 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
+pytestmark = pytest.mark.slow
+
 SOURCE = Path(__file__).parents[3] / "src" / "shardlift"
 # These errors occur in the CLI or while a process starts, so only a terminal shows them.
 LOCAL = re.compile(

@@ -18,7 +18,7 @@ from tests.support.api.api_project import NEW, ApiProject
 from tests.support.api.web_ui_client import sign_in_with_token
 from tests.support.clusters.samples import START
 
-pytestmark = pytest.mark.asyncio(loop_scope="session")
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="session")]
 
 
 async def run_until_canary(world: ApiProject) -> tuple[str, list[str]]:

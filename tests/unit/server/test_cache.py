@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -13,6 +14,7 @@ _KEYS = st.integers(0, 5)
 _OPERATIONS = st.lists(st.one_of(st.tuples(_KEYS), st.tuples(_KEYS, st.integers(1, 12))), max_size=60)
 
 
+@pytest.mark.slow
 @given(_OPERATIONS)
 def test_cache_evicts_least_recently_used_values(acts: list[tuple[int, ...]]) -> None:
     cache: Cache[int, int] = Cache(10)

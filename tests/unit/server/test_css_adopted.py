@@ -114,6 +114,7 @@ async def test_upgrade_without_ssh_is_not_supported(world: ApiProject) -> None:
     assert "--ssh" in assert_error(response, 400, "CSS.5140")["error_msg"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("repositories", "bucket", "chosen"),
     [(["s3"], "", "s3"), (["s3", "shardlift"], "gone", "shardlift"), (["S3_old", "shardlift"], "S3_old", "S3_old")],
@@ -152,6 +153,7 @@ async def test_queuing_upgrade_with_snapshot_requires_repository(
     assert nodes.repositories == {"shardlift": []}, "the request is queued"
 
 
+@pytest.mark.slow
 async def test_external_snapshots_do_not_count_toward_limit(world: ApiProject, nodes: AdoptableCluster) -> None:
     """Lifecycle policies keep a snapshot per mounted index. Creating a snapshot must not read their details."""
     nodes.repositories = {"s3": [{"snapshot": f"ilm-{at}", "state": "SUCCESS", "indices": []} for at in range(500)]}

@@ -159,6 +159,7 @@ async def test_check_load_is_alias_for_cluster_load_check(world: ApiProject) -> 
         assert UpgradeCoreBody.model_validate(make_upgrade_body(world, **changes)).cluster_load_check is expected
 
 
+@pytest.mark.slow
 async def test_invalid_field_is_reported_even_if_cluster_is_busy(world: ApiProject) -> None:
     bad = {
         "target_image_id": (..., str(uuid4()), "\ud800", 7),
@@ -303,6 +304,7 @@ async def test_traceback_is_logged_but_not_sent_to_client(world: ApiProject, mon
     assert crashed["exc_info"]
 
 
+@pytest.mark.slow
 async def test_task_shows_queued_message_only_while_queued(world: ApiProject, wording) -> None:
     others = [
         await add_cluster(world.api, world.credentials, f"other-{at}", "az-a")

@@ -48,6 +48,7 @@ async def test_task_is_running_when_migration_request_returns(world: ApiProject)
     assert (shown["actions"], shown["actionProgress"]) == (["AZ_MIGRATION"], {"AZ_MIGRATION": "0%"})
 
 
+@pytest.mark.slow
 async def test_invalid_migration_is_reported_even_if_cluster_is_busy(world: ApiProject) -> None:
     for tasks in (0, 1):
         for inst_type, body, status, code in (

@@ -12,7 +12,7 @@ from tests.support.api.api_project import NEW, ApiProject, add_cluster, make_api
 from tests.support.api.css_snapshots import LIST, TAKE, take_css_snapshot
 from tests.support.api.web_sessions import extract_csrf_token, open_web_session
 
-pytestmark = pytest.mark.asyncio(loop_scope="session")
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="session")]
 
 COPY = {"renamePattern": "index-(.+)", "renameReplacement": "copy-$1"}
 

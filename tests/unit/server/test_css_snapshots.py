@@ -12,7 +12,7 @@ from tests.support.api.api_client import assert_error
 from tests.support.api.api_project import ApiProject, make_api_project
 from tests.support.api.css_snapshots import LIST, POLICY, TAKE, take_css_snapshot
 
-pytestmark = pytest.mark.asyncio(loop_scope="session")
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="session")]
 
 NIGHTLY = {"enable": "true", "prefix": "nightly", "period": "02:00 GMT+08:00", "keepday": 3}
 

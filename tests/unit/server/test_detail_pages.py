@@ -136,6 +136,7 @@ class CountingStore(Store):
         return await super().load_tasks_by_id(ids)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 async def test_cached_page_equals_uncached_page(fast_home: Path, seed: int) -> None:
     """The cache must stay correct when both this process and another one write between polls."""
@@ -181,6 +182,7 @@ async def test_repeated_polls_return_identical_responses(fast_home: Path) -> Non
         assert len(responses[0].json()["detailList"][0]["currentNodeDetail"]) == 13
 
 
+@pytest.mark.slow
 async def test_cached_response_still_requires_valid_signature(fast_home: Path) -> None:
     async with open_polling_client(fast_home, refused_rate_per_s=0) as poller:
         assert (await poller.poll()).status_code == (await poller.poll()).status_code == 200

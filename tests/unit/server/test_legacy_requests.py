@@ -80,6 +80,7 @@ async def test_new_zone_is_allowed_if_no_zones_are_configured(fast_home: Path) -
         assert "new_zone" in [line["event"] for line in logs]
 
 
+@pytest.mark.slow
 def test_check_warns_about_new_zone(books: Callable[..., tuple[int, Any, str]]) -> None:
     code, out, _ = books("migrate", "books", "--from", "zone-a", "--to", "zone-z", "--check", "--json")
     new = [(finding["severity"], finding["subject"]) for finding in out["findings"] if finding["rule"] == "zone_known"]
@@ -167,6 +168,7 @@ async def test_check_of_busy_cluster_includes_ok_and_findings_fields(world: ApiP
         assert (error.exit_code, error.as_dict()["ok"], error.as_dict()["findings"]) == (5, False, refusal["findings"])
 
 
+@pytest.mark.slow
 def test_legacy_master_and_client_node_names_are_accepted(shardlift: Callable[..., tuple[int, Any, str]]) -> None:
     options = ("--image", OLD, "--driver", "sim", "--data", "1MiB", "--speed", "5000")
     assert shardlift("cluster", "create", "roles", *options, "--roles", "data=3,master=3,client=1")[0] == 0
@@ -178,6 +180,7 @@ def test_legacy_master_and_client_node_names_are_accepted(shardlift: Callable[..
     assert shardlift("restart", "roles", "--node", "roles-ess-emn-1-1", "--check")[0] == 2
 
 
+@pytest.mark.slow
 def test_restart_check_works_without_ssh(shardlift: Callable[..., tuple[int, Any, str]]) -> None:
     cluster = RestCluster([RestNode(f"data-{at}") for at in range(3)])
     with serve_cluster(cluster) as url:
@@ -218,6 +221,7 @@ def test_legacy_wait_text_is_parsed_into_kind_and_actions(stored: str, kind: Wai
     assert str(waits) == wording
 
 
+@pytest.mark.slow
 async def test_server_accepts_fault_injection_for_simulated_clusters(fast_home: Path) -> None:
     async with open_api(fast_home, key_rate_per_s=0) as api:
         world = await make_api_project(api)
@@ -234,6 +238,7 @@ def test_audit_record_includes_project_id(books: Callable[..., tuple[int, Any, s
     assert (record["project_id"], record["signin"]) == (project, False)
 
 
+@pytest.mark.slow
 def test_emulator_fixture_accepts_deprecated_setting_names() -> None:
     with pytest.warns(DeprecationWarning, match="retention_lease_timeout_s"), emulator(lease_timeout_s=0):
         pass

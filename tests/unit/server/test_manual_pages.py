@@ -13,6 +13,7 @@ from tests.support.api.web_ui_client import sign_in_with_token
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 
+@pytest.mark.slow
 async def test_manual_has_no_broken_links_or_anchors(world: ApiProject) -> None:
     browser = await sign_in_with_token(world.api, world.credentials.token)
     shown = {

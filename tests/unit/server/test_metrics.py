@@ -65,6 +65,7 @@ async def test_disk_above_flood_stage_is_reported_in_all_summaries(world: ApiPro
     assert format_status_line(state, may_act=True)[0] == wording
 
 
+@pytest.mark.slow
 async def test_administrator_scrapes_all_projects_and_viewer_only_its_own(fast_home: Path) -> None:
     async with open_api(fast_home) as api:
         worlds = [await make_api_project(api) for _ in range(2)]

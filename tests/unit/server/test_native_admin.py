@@ -77,6 +77,7 @@ async def wait_for_operation(
     return response.json()
 
 
+@pytest.mark.slow
 async def test_api_rejects_key_with_insufficient_permissions(fast_home: Path) -> None:
     async with open_api(fast_home) as api:
         administrator, tenant = await create_keys(api)
@@ -93,6 +94,7 @@ async def test_api_rejects_key_with_insufficient_permissions(fast_home: Path) ->
         assert (await api.call(replace(tenant, token="guess"), "GET", "/api/v1/images", token=True)).status_code == 401
 
 
+@pytest.mark.slow
 async def test_administrator_creates_and_deletes_clusters_in_any_project(fast_home: Path) -> None:
     async with open_api(fast_home) as api:
         administrator, tenant = await create_keys(api)
@@ -160,6 +162,7 @@ async def test_invalid_cluster_definition_is_rejected_immediately(fast_home: Pat
             assert field is None or response.json()["field"] == field
 
 
+@pytest.mark.slow
 async def test_administrator_manages_projects_keys_and_agencies(fast_home: Path) -> None:
     async with open_api(fast_home) as api:
         administrator, _ = await create_keys(api)
@@ -238,6 +241,7 @@ async def test_error_includes_path_of_unreadable_file(fast_home: Path, monkeypat
         assert (refused["field"], refused["value"]) == ("file", str(archive))
 
 
+@pytest.mark.slow
 async def test_owner_can_manage_hooks_image_files_and_master_key(fast_home: Path) -> None:
     async with open_api(fast_home) as api:
         await create_keys(api)

@@ -228,6 +228,7 @@ async def test_failed_task_can_be_retried_until_it_is_aborted(world: ApiProject,
     assert error["remedy"] == wording
 
 
+@pytest.mark.slow
 async def test_task_can_be_paused_resumed_and_approved(world: ApiProject, wording) -> None:
     policy = {"canary": True, "gates": {"rejections": 0}, "windows": [WINDOW]}
     task = (await world.call("POST", make_cluster_path(world, "/upgrade"), body=IMAGE | {"policy": policy})).json()

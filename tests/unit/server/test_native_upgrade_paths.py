@@ -11,6 +11,8 @@ from shardlift.model import InstanceType, Simulation
 from shardlift.model.requests import CreateClusterRequest, Credentials, NodeGroup
 from tests.support.api.api_client import ApiClient, open_api
 
+pytestmark = pytest.mark.slow
+
 
 async def create_books_cluster(api: ApiClient) -> tuple[Credentials, str]:
     key = await api.service.create_project("mine")

@@ -11,7 +11,7 @@ from shardlift.model.requests import UpgradeRequest
 from tests.support.api.api_project import NEW, ApiProject, add_cluster
 from tests.support.api.web_ui_client import sign_in_with_token
 
-pytestmark = pytest.mark.asyncio(loop_scope="session")
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="session")]
 
 
 async def test_rejecting_canary_in_web_ui_aborts_upgrade_group(world: ApiProject, wording) -> None:

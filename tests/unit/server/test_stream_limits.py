@@ -19,6 +19,8 @@ from shardlift.store.sqlite import connect
 from shardlift.store.sync_connection import NullConnectionHooks, SynchronousConnection
 from tests.support.api.streaming import StreamClient, StreamingApi, open_streaming_api
 
+pytestmark = pytest.mark.slow
+
 VIRTUAL_TIME = True
 
 

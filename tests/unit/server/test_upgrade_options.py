@@ -220,6 +220,7 @@ def url() -> Iterator[str]:
         yield address
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("entry_point", ENTRY_POINTS)
 async def test_no_option_is_silently_ignored(
     entry_point: str, world: ApiProject, url: str, checked: list, capsys

@@ -69,6 +69,7 @@ async def test_token_session_ends_when_key_is_revoked(world: ApiProject, wording
         assert (await client.get("/")).status_code == 303
 
 
+@pytest.mark.slow
 async def test_unknown_host_header_and_invalid_csrf_token_are_rejected(world: ApiProject, wording) -> None:
     async with create_anonymous_client(world, base="http://evil.example") as foreign_client:
         response = await foreign_client.get("/sign-in")
@@ -96,6 +97,7 @@ async def test_runbook_does_not_render_instructions_as_commands(world: ApiProjec
     assert ("<span>Download opensearch:3.4.0" in page.text, "Run on" in page.text) == (True, False)
 
 
+@pytest.mark.slow
 async def test_users_see_only_their_project_and_viewers_are_read_only(world: ApiProject, wording) -> None:
     task = await world.start_upgrade()
     async with open_web_session(world, Role.OPERATOR, "another") as client:
@@ -142,6 +144,7 @@ async def test_only_owner_can_submit_urls_hosts_or_file_paths(world: ApiProject,
         assert extract_form_error(response) == wording
 
 
+@pytest.mark.slow
 async def test_upgrade_page_explains_why_no_plan_is_available(world: ApiProject, wording) -> None:
     newest = await add_cluster(world.api, world.credentials, "newest", "a", image="opensearch:3.8.0")
     half = replace(
@@ -162,6 +165,7 @@ async def test_upgrade_page_explains_why_no_plan_is_available(world: ApiProject,
     assert raised.value.message == wording
 
 
+@pytest.mark.slow
 async def test_plan_form_handles_values_too_long_for_url(world: ApiProject) -> None:
     async with open_web_session(world, Role.OWNER, None) as client:
         form, url = (
@@ -174,6 +178,7 @@ async def test_plan_form_handles_values_too_long_for_url(world: ApiProject) -> N
         assert response.status_code == 200
 
 
+@pytest.mark.slow
 async def test_full_cluster_restart_starts_only_after_plan_is_shown(world: ApiProject, wording) -> None:
     url = f"/clusters/{world.cluster.id}/upgrade"
     async with open_web_session(world, Role.OPERATOR, world.credentials.project_id) as client:
@@ -258,6 +263,7 @@ async def test_shared_link_expires_after_one_week(fast_home: Path, wording) -> N
         assert raised.value.message == wording
 
 
+@pytest.mark.slow
 async def test_invalid_form_value_shows_error_message(world: ApiProject) -> None:
     async with open_web_session(world, Role.OPERATOR, world.credentials.project_id) as client:
         path = f"/clusters/{world.cluster.name}/upgrade"
@@ -283,6 +289,7 @@ async def test_error_page_never_links_to_external_site(world: ApiProject) -> Non
             assert (response.status_code, 'href="/">Back</a>' in response.text) == (404, True), response.text
 
 
+@pytest.mark.slow
 async def test_cluster_list_filters_by_name_and_state(world: ApiProject, wording) -> None:
     await world.service.pause((await world.store_task(at_rest=True)).id)
     async with open_web_session(world, Role.VIEWER, world.credentials.project_id) as client:

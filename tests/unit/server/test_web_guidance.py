@@ -61,6 +61,7 @@ async def test_suggested_next_cluster_is_healthy(world: ApiProject) -> None:
     assert re.findall(r"Next: ([\w-]+)", text) == ["dev-2"]
 
 
+@pytest.mark.slow
 @shared
 async def test_wall_display_prioritizes_down_node_over_paused_task(world: ApiProject, wording) -> None:
     task = await world.store_task(at_rest=True, paused=True)
@@ -77,6 +78,7 @@ async def test_wall_display_prioritizes_down_node_over_paused_task(world: ApiPro
     assert notice == wording
 
 
+@pytest.mark.slow
 @shared
 async def test_error_shows_who_aborted_task_and_activity_lists_refusals(world: ApiProject, wording) -> None:
     task, key = (
@@ -108,6 +110,7 @@ def test_every_form_action_has_audit_log_label() -> None:
     }  # fmt: skip
 
 
+@pytest.mark.slow
 async def test_project_names_are_shown_only_to_multi_project_users(fast_home: Path) -> None:
     async with open_api(fast_home) as api:
         project, other = await make_api_project(api), await make_api_project(api)
@@ -140,6 +143,7 @@ async def test_plan_url_works_only_in_session_that_submitted_form(world: ApiProj
     ]
 
 
+@pytest.mark.slow
 @shared
 @pytest.mark.parametrize("error", [None, EngineError("the result is no answer")])
 async def test_slow_check_streams_progress_before_result(world: ApiProject, error: EngineError | None) -> None:

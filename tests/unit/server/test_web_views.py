@@ -7,6 +7,7 @@ from dataclasses import replace
 from datetime import timedelta
 from itertools import pairwise
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -327,6 +328,7 @@ def test_overview_lists_unreachable_cluster_first_and_groups_others(wording) -> 
     assert len(build_overview([*others, half, dead], {"filter": "failed"}, may_act=True).rows) == 1
 
 
+@pytest.mark.slow
 @given(st.lists(st.sampled_from("abcd")), st.lists(st.sampled_from("abcde")))
 def test_applying_line_diff_to_old_page_reproduces_new_page(old: list[str], new: list[str]) -> None:
     patched = [

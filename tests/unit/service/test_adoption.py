@@ -24,6 +24,8 @@ from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_clu
 from tests.support.clusters.samples import make_image, make_task
 from tests.support.remedies.remedy_parser import extract_shell_commands
 
+pytestmark = pytest.mark.slow
+
 Command = Callable[..., tuple[int, Any, str]]
 
 __all__ = ["start"]

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 NIGHTS = "mon-fri 01:00-05:00 Europe/Berlin"
 
 

@@ -28,6 +28,7 @@ def extract_texts(html: str, tag: str) -> list[str]:
     return [" ".join(re.sub("<[^>]*>", " ", element).split()) for element in elements]
 
 
+@pytest.mark.slow
 async def test_group_upgrade_can_be_checked_reordered_and_started_in_web_ui(world: ApiProject, wording) -> None:
     books, staging = world.cluster, await add_cluster(world.api, world.credentials, "staging", "a")
     mail = await add_cluster(world.api, world.credentials, "mail", "a", image="opensearch:3.8.0")

@@ -87,6 +87,7 @@ def test_windows_handle_daylight_saving_transitions() -> None:
     assert is_window_open(spanning, datetime(2026, 10, 25, 2, 59, tzinfo=UTC))
 
 
+@pytest.mark.slow
 @given(
     days=st.frozensets(st.integers(0, 6), min_size=1),
     begin=st.integers(0, 1439),

@@ -8,9 +8,12 @@ import threading
 from contextlib import closing
 from pathlib import Path
 
+import pytest
 from sqlalchemy import text
 
 from shardlift.store.sqlite import open_database
+
+pytestmark = pytest.mark.slow
 
 
 async def test_canceled_statement_releases_database_lock(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ from shardlift.monitoring.database_changes import DatabaseWatcher, SignedOutErro
 from shardlift.store.changes import Subscription
 from tests.support.api.api_client import open_api
 
-pytestmark = pytest.mark.databases
+pytestmark = [pytest.mark.slow, pytest.mark.databases]
 
 
 async def test_concurrent_watchers_get_independent_results(fast_home: Path) -> None:

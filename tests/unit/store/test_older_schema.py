@@ -23,6 +23,8 @@ from shardlift.store.sqlite import open_database
 from shardlift.store.sqlite_schema import migrate_with_backup
 from tests.support.databases.old_schema import downgrade_database
 
+pytestmark = pytest.mark.slow
+
 Shardlift = Callable[..., tuple[int, Any, str]]
 _PRESERVED_TABLES = ("project", "access_key")
 

@@ -22,6 +22,8 @@ from tests.support.clusters.many_clusters import open_service_with_clusters
 from tests.support.clusters.worlds import open_lab
 from tests.support.databases.old_schema import downgrade_database
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.databases
 async def test_oldest_task_runs_first_and_pausing_frees_its_slot(fast_home: Path, wording) -> None:

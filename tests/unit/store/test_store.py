@@ -34,6 +34,7 @@ from tests.support.clusters.worlds import NEW, SimulationLab, make_cluster, open
 from tests.support.databases.postgresql import get_test_database_url
 
 
+@pytest.mark.slow
 @pytest.mark.databases
 async def test_migrations_match_table_definitions(fast_home: Path) -> None:
     url = get_test_database_url(fast_home).replace("postgresql:", "postgresql+psycopg:")
@@ -45,6 +46,7 @@ async def test_migrations_match_table_definitions(fast_home: Path) -> None:
         assert compare_metadata(MigrationContext.configure(connection), metadata) == []
 
 
+@pytest.mark.slow
 async def test_database_files_are_readable_only_by_owner(fast_home: Path, lab: SimulationLab) -> None:
     await lab.service.create_project("secret keeper")
     for file in await asyncio.to_thread(lambda: list(fast_home.glob("shardlift.db*"))):
@@ -70,6 +72,7 @@ async def test_cluster_names_are_unique_within_project(lab: SimulationLab) -> No
     assert (raised.value.field, raised.value.value) == ("name", lab.cluster.name)
 
 
+@pytest.mark.slow
 async def test_database_change_wakes_waiting_readers(lab: SimulationLab) -> None:
     """Changes from any process must wake a reader. A second connection pool simulates another process."""
     task = await lab.submit_upgrade(Strategy.DRAIN)
@@ -83,6 +86,7 @@ async def test_database_change_wakes_waiting_readers(lab: SimulationLab) -> None
     assert (await lab.reload_task(task)).revision == task.revision + 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("disturbance", ["empty write", "shorter wait"])
 async def test_wait_times_out_despite_spurious_wakeups(disturbance: str, tmp_path: Path) -> None:
     """The runner relies on the timeout to start work that is scheduled for a specific time.
@@ -200,6 +204,7 @@ async def test_retry_resets_sub_steps_of_all_nodes_in_batch_when_task_is_reloade
     assert {row.status for row in (await store.load_task(task.id)).steps} == {StepStatus.WAITING}
 
 
+@pytest.mark.slow
 @pytest.mark.databases
 async def test_session_limit_evicts_earliest_expiring_sessions(lab: SimulationLab) -> None:
     store, now = SessionStore(lab.service.store.database), lab.clock.now()
@@ -286,6 +291,7 @@ async def test_first_project_is_created_only_once(lab: SimulationLab) -> None:
     assert (await lab.service.audit.verify()).problem == ""
 
 
+@pytest.mark.slow
 async def test_database_file_shrinks_after_deleting_cluster(fast_home: Path) -> None:
     file, cluster = fast_home / "shardlift.db", make_cluster("p" * 32, 20, ("a",))
     async with open_database(file) as database:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from itertools import chain
 
+import pytest
+
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console
 from shardlift.cli.display.summary import add_summary
@@ -28,6 +30,7 @@ from tests.support.clusters.summaries import (
 )
 
 
+@pytest.mark.slow
 def test_red_cluster_is_reported_and_listed_first(books, wording) -> None:
     created = books("cluster", "create", "zebra", "--image", "opensearch:2.19.4", "--driver", "sim", "--replicas", "0")
     assert (created[0], books("fault", "add", "zebra", "dies", "--node", "2")[0]) == (0, 0)
@@ -43,6 +46,7 @@ def test_red_cluster_is_reported_and_listed_first(books, wording) -> None:
     assert shown.startswith(f"✗ {output['summary']['sentence']}")
 
 
+@pytest.mark.slow
 def test_failed_task_shows_cause_and_next_step(books, wording) -> None:
     assert books("fault", "add", "books", "no-start", "--node", "1")[0] == 0
     task = books("upgrade", "books", "--to", "opensearch:3.4.0", "--watch", "--json")[1]

@@ -51,6 +51,7 @@ def test_name_with_special_characters_is_quoted() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_requests_and_commands_are_not_built_with_f_strings() -> None:
     """The `request` and `command` helpers encode and quote names, but an f-string does not."""
     files = sorted(file for package in (shardlift, trials) for file in Path(package.__file__).parent.rglob("*.py"))

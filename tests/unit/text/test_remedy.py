@@ -5,6 +5,8 @@ from __future__ import annotations
 import ast
 from pathlib import Path
 
+import pytest
+
 import shardlift
 from shardlift.errors import DriverError
 from shardlift.model import EngineKind, Wait, WaitKind
@@ -29,6 +31,7 @@ def test_values_in_shardlift_command_are_quoted():
     assert remedy.commands == ("shardlift snapshot delete shop 'a; reboot'",)
 
 
+@pytest.mark.slow
 def test_commands_in_errors_and_wait_reasons_are_not_built_with_f_strings():
     packages = ("service", "work", "execution", "planning", "simulator")
     files = [file for package in packages for file in (Path(shardlift.__file__).parent / package).rglob("*.py")]
@@ -88,6 +91,7 @@ def test_error_commands_are_assigned_to_their_findings():
     assert [finding["commands"] for finding in list_findings(error)] == [[RETRY], []]
 
 
+@pytest.mark.slow
 def test_check_and_refused_upgrade_list_same_commands(books):
     arguments = ("books", "--to", "3.4", "--backup-check", "--json")
     (finding,) = (

@@ -38,6 +38,7 @@ async def advance_paths(world: ApiProject, clusters: list[Cluster]) -> list[str]
     ]
 
 
+@pytest.mark.slow
 async def test_aborting_queued_upgrade_skips_it_but_aborting_running_upgrade_ends_group(world: ApiProject) -> None:
     clusters = await queue_upgrades(world, "second", "third", "fourth")
     assert await advance_paths(world, clusters) == ["begun", "books", "second", "third"]

@@ -87,6 +87,7 @@ class SnapshotHarness:
         return [snapshot.seen.name for snapshot in await self.snapshots.list(await self.load_cluster())]
 
 
+@pytest.mark.slow
 async def test_automatic_snapshots_are_taken_once_and_expire(fast_home: Path) -> None:
     async with open_lab(fast_home) as lab:
         harness = SnapshotHarness(lab)
@@ -122,6 +123,7 @@ async def test_newest_successful_snapshot_never_expires(fast_home: Path) -> None
         assert good in await harness.list_names()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "setting", ["index.store.snapshot.snapshot_name", "index.searchable_snapshot.snapshot_id.name"]
 )
