@@ -45,7 +45,7 @@ class RollbackDataset:
         self._create_index("shelf-new")
         self._index_documents("shelf-new", range(9), "newer")
 
-    def fetch_documents(self, indices: str = "shelf-*") -> dict[tuple[str, str], tuple[object, ...]]:
+    def fetch_documents(self, indices: str = "shelf-*") -> dict[tuple[str, str], tuple[object, int, int]]:
         """Return each document's source, version and sequence number, and assert that all nodes agree."""
         checked = "*,-security-auditlog-*"  # the demo audit log has a replica, even on a single node
         self.request("GET", f"/_cluster/health/{checked}?wait_for_status=green&wait_for_events=languid&timeout=120s")

@@ -215,10 +215,11 @@ class Rack:
             shutil.rmtree(home / directory, ignore_errors=True)
         (home / "data.img").unlink(missing_ok=True)
         (home / "start").unlink(missing_ok=True)
-        if start is not None:
-            (home / "start").symlink_to(start)
         (home / "disk/etc/ssh").mkdir(parents=True)
-        (home / "disk/etc/hostname").write_text(name + "\n")
+        if start is None:  # a saved disk has this file already, and `record_files` relies on its age
+            (home / "disk/etc/hostname").write_text(name + "\n")
+        else:
+            (home / "start").symlink_to(start)
         for file in (_HOST_KEY, f"{_HOST_KEY}.pub"):
             shutil.copy(home / file, home / "disk/etc/ssh")
 
