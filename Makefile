@@ -120,7 +120,7 @@ test-ssh: $(STAMP)
 # real nodes in Compose projects are upgraded and rolled back, and Shardlift's own image runs; needs root
 test-docker: $(STAMP)
 	@echo "== test-docker: the first run downloads Docker and builds the images, on a private Docker engine"
-	@$(PYTEST) tests/real/compose -n 2 --dist loadfile --timeout 3600 $(ARGS)
+	@$(PYTEST) tests/real/compose -n 2 --dist worksteal --timeout 3600 $(ARGS)
 
 # the simulator detects each injected bug, and workers take over from failed ones
 test-safety: $(STAMP)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
 from tests.support.browser.site import browser, context, site
@@ -11,9 +9,10 @@ from tests.support.engine.fixtures import quick_boots
 
 __all__ = ["browser", "context", "quick_boots", "site"]
 
-_LONGEST = Path(__file__).parent / "test_filtered_accounts.py"
+_FIRST = ("test_filtered_accounts", "test_recovery", "test_rollback")
+_LAST = ("test_container_image", "test_system_indices")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the longest test first. It mostly waits for its nodes, so other tests can run in parallel."""
-    items.sort(key=lambda item: item.path != _LONGEST)
+    """Start the longest test of each target first, and leave the other long ones to the last worker."""
+    items.sort(key=lambda item: (item.path.stem not in _FIRST, item.path.stem in _LAST))
