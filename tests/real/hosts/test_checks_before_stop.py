@@ -21,7 +21,7 @@ _LOCKED = "another package manager is running: hold-lock"
 _MOUNT = "/var/lib/opensearch/nodes/0/mounted"
 
 
-@pytest.mark.parametrize("kind", ["deb", "rpm"])
+@pytest.mark.parametrize("kind", ["deb", pytest.param("rpm", marks=pytest.mark.long)])
 def test_package_lock_blocks_upgrade_and_rollback(
     kind: str, rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
