@@ -78,13 +78,13 @@ class SuiteProgress:
         elif outcomes == ["passed"] * 3:  # setup, call and teardown
             self.get_file(report.nodeid, "passed").touch()
 
-    @pytest.hookimpl(tryfirst=True)  # syrupy can still fail the session
-    def pytest_sessionfinish(self, session: pytest.Session) -> None:
+    @pytest.hookimpl(trylast=True)  # syrupy restores the original exit code, and fails for snapshots not yet reached
+    def pytest_sessionfinish(self, session: pytest.Session, exitstatus: int) -> None:
         """Treat the end of a part, and a suite with nothing left to run, as a success."""
         is_part_over = str(session.shouldfail).startswith("session-timeout")
-        is_complete = self._selected and session.exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED
+        is_complete = self._selected and exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED
         if (is_part_over or is_complete) and not session.testsfailed:
-            session.exitstatus, session.shouldfail = pytest.ExitCode.OK, False
+            session.exitstatus = pytest.ExitCode.OK
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
         passed, total = sum(map(self._has_passed, self._selected)), len(self._selected)

@@ -46,7 +46,7 @@ def run_suite(tmp_path):
 
     def run(*options, fault=""):
         (tmp_path / "log").write_text("")
-        plugins = ("--disable-plugin-autoload", "-ptimeout", "-pxdist", "-ptests.support.resume")
+        plugins = ("--disable-plugin-autoload", "-psyrupy", "-ptimeout", "-pxdist", "-ptests.support.resume")
         command = [sys.executable, "-m", "pytest", *plugins, "--resume=suite", *options]
         code = subprocess.call(command, cwd=tmp_path, env=os.environ | {"PYTHONPATH": str(ROOT), "FAULT": fault})
         return code, (tmp_path / "log").read_text().split()
