@@ -225,9 +225,14 @@ def install_nodes(books: BooksCluster, install: Install, java: str = JVM_OPTIONS
 
 def build_cluster_disks(books: BooksCluster, install: Install) -> None:
     """Create the cluster on the hosts, stop it, and save the hosts' disks."""
-    rack, directory = books.rack, books.saved
     books.boot(saved=False)
     provision_cluster(books, install, JVM_OPTIONS + _CLASS_ARCHIVE_OPTIONS.format(engine=books.engine))
+    save_cluster_disks(books)
+
+
+def save_cluster_disks(books: BooksCluster) -> None:
+    """Stop the cluster, and save the hosts' disks."""
+    rack, directory = books.rack, books.saved
     for name in books.hosts:
         rack.run(name, f"sudo systemctl stop --no-block {books.engine}")
     for name in books.hosts:

@@ -16,6 +16,7 @@ import pytest
 from tests.support import needs
 from tests.support.diagnosis.package_node import build_early_elasticsearch_debs
 from tests.support.real_hosts.books import HOSTS, BooksCluster, open_books_cluster
+from tests.support.real_hosts.default_elasticsearch import build_default_debs
 from tests.support.real_hosts.earlier_releases import install_earlier_releases
 from tests.support.real_hosts.fake_cluster import create_fake_cluster
 from tests.support.real_hosts.full_cluster import build_full_debs
@@ -35,8 +36,9 @@ def run_test_hosts(*, full: bool = True) -> Iterator[Rack]:
     """
     needs.require_root()
     build_fake_releases()  # the hosts' network is isolated, so download everything first
-    build_full_debs()
+    build_default_debs()
     if full:
+        build_full_debs()
         build_all_packages()
         build_early_elasticsearch_debs()
         build_patch_repository()
