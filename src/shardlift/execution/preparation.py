@@ -11,11 +11,14 @@ from collections.abc import Coroutine, Iterable, Mapping
 from dataclasses import replace
 from typing import Any, TypeVar
 
+from shardlift.errors import DriverError
 from shardlift.execution.context import AbortedError, ClusterContext, StepFailedError
 from shardlift.execution.supervision import run_supervised
 from shardlift.hosts.activity import Activities, Activity
+from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.protocol import Hosts, Provisioner
-from shardlift.model import Cluster, HostReport, Image, Severity, Task, TaskKind, Wait, WaitKind
+from shardlift.model import Cluster, HostReport, Image, Node, Severity, Task, TaskKind, Wait, WaitKind
+from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.requests import Intent
 from shardlift.model.task import Preparation
 from shardlift.planning.rules.registry import check_hosts
@@ -45,6 +48,22 @@ async def fetch_host_reports(hosts: Hosts, cluster: Cluster, image: Image, inten
     return {name: replace(report, scripted=bool(intent.policy.script)) for name, report in reports.items()}
 
 
+async def add_discovery_configs(hosts: Hosts, rule_input: RuleInput) -> RuleInput:
+    """Return the rule input with the discovery settings of the nodes to stop, except those that are already down."""
+
+    async def read_config(node: Node) -> DiscoveryConfig | None:
+        if (report := rule_input.hosts.get(node.name)) and report.unreachable_reason:
+            return None  # `node_can_start` reports that
+        try:
+            return await hosts.read_discovery_config(node)
+        except DriverError as error:
+            return DiscoveryConfig({}, read_error=error.message)
+
+    nodes = [node for node in rule_input.nodes_to_stop if hosts.inspects and node.name in rule_input.seen.members]
+    configs = zip(nodes, await map_concurrently(nodes, read_config), strict=True)
+    return replace(rule_input, discovery={node.name: config for node, config in configs if config})
+
+
 async def prepare_task(context: ClusterContext, task: Task) -> None:
     """Prepare the hosts of a stored task, and evaluate `HOST_RULES`. Raises StepFailedError if any rule blocks."""
     hosts = context.hosts
@@ -68,6 +87,7 @@ async def prepare_task(context: ClusterContext, task: Task) -> None:
         reboots=task.policy.reboot,
         downtime=task.policy.downtime,
     )
+    rule_input = await add_discovery_configs(hosts, rule_input)
     if blocking := tuple(finding for finding in check_hosts(rule_input) if finding.severity is Severity.BLOCK):
         remedies = join_remedies("; ", dict.fromkeys(finding.remedy for finding in blocking))
         raise StepFailedError(

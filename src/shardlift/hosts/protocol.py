@@ -28,6 +28,7 @@ from shardlift.model import (
     Version,
 )
 from shardlift.model.comparison import Reply, Request, SandboxCapacity
+from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.system_indices import StartupSettings
 from shardlift.system.subprocesses import ProgramResult
 from shardlift.text.log_cause import find_cause
@@ -237,6 +238,10 @@ class Hosts(ABC):
         hosts. If a host cannot be queried, its report contains the reason and no error is raised.
         """
         return {}
+
+    async def read_discovery_config(self, node: Node) -> DiscoveryConfig | None:
+        """Return the discovery settings for the node's next start, or None without host access. Read-only."""
+        return None
 
     async def read_startup_settings(self, node: Node) -> StartupSettings:
         """Return the settings of a running OpenSearch node from its host. Read-only."""

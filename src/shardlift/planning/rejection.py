@@ -26,6 +26,7 @@ from shardlift.model import (
     TaskStatus,
     Version,
 )
+from shardlift.model.discovery import BOOTSTRAP, SEED_SETTINGS
 from shardlift.planning.roles import is_data_node, is_master_eligible
 from shardlift.planning.safety import format_shard_names
 from shardlift.text.formatting import format_names, pluralize
@@ -148,13 +149,14 @@ def _find_closed_index_obstacle(cluster: Cluster, canary: str, seen: RejectionCo
 def is_bootstrap_impossible(seen: Observation, canary: str) -> bool:
     """Return whether it is certain that the canary cannot bootstrap a separate cluster.
 
-    This uses the running canary's roles and settings to predict a start with an empty data path.
+    This uses the running canary's roles and settings to predict a start with an empty data path. A node without any
+    discovery setting also bootstraps a cluster if it finds no master within three seconds.
     """
     if (member := seen.find_node(canary)) is not None and not member.is_master_eligible:
         return True
     hosts = () if seen.readiness is None else seen.readiness.hosts
     settings = next((host.settings for host in hosts if host.node == canary), {})
-    return bool(settings) and not any(key.startswith("cluster.initial_") for key in settings)
+    return BOOTSTRAP.isdisjoint(settings) and not SEED_SETTINGS.isdisjoint(settings)
 
 
 def build_rejection_task(upgrade: Task, old_image_id: str, new: Image, now: datetime) -> Task:

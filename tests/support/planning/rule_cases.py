@@ -24,6 +24,7 @@ from shardlift.model import (
     VotingConfig,
 )
 from shardlift.model.authentication import AuthenticationMethod
+from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.host_programs import MissingPrograms
 from shardlift.model.readiness import DataMount
 from shardlift.planning.rules.rule_input import RuleInput
@@ -67,6 +68,9 @@ BLOCKS: dict[str, RuleInput] = {
     "hosts_ready": make_rule_input(hosts={NAMES[0]: replace(HOST, offered=("2.19.4",))}),
     "node_can_start": make_rule_input(
         hosts={NAMES[0]: replace(HOST, keystore="password", password=replace(HOST.password, certain=True))}
+    ),
+    "node_finds_cluster": make_rule_input(
+        operated=True, discovery={NAMES[0]: DiscoveryConfig({"network.host": "0.0.0.0"}, "opensearch.yml")}
     ),
     "target_starts": make_rule_input(
         hosts={NAMES[0]: replace(HOST, rehearsal=Rehearsal(starts=False, cause="unknown setting [path.dta]"))}

@@ -66,7 +66,15 @@ def make_default_installation(size: int, **more: object) -> RuleInput:
     ]
     readiness = Readiness(
         templates=tuple(ObservedTemplate(f"_index_template/{name}", {}) for name in bundled_plugins.TEMPLATES),
-        hosts=tuple(ObservedHost(name, bundled_plugins.NODE_SETTINGS, java=21, own_java=False) for name in names),
+        hosts=tuple(
+            ObservedHost(
+                name,
+                bundled_plugins.NODE_SETTINGS | {"discovery.seed_hosts": "masters.example.com"},
+                java=21,
+                own_java=False,
+            )
+            for name in names
+        ),
         unread={"/_plugins/_security/api/validate": "403"},
     )
     host = replace(HOST, plugins=plugins, rehearsal=Rehearsal(starts=True))

@@ -11,6 +11,7 @@ from shardlift.execution.context import StepContext, StepFailedError, StepResult
 from shardlift.execution.downtime.state import UNREPAIRED, FullRestartState
 from shardlift.execution.nodes.join_wait import JOIN_POLL_INTERVAL_S
 from shardlift.execution.nodes.missing_member import (
+    advise_discovery_fix,
     detect_lost_data,
     diagnose_missing_node,
     require_no_cluster_uuid_mismatch,
@@ -107,7 +108,7 @@ class ClusterRejoinSteps:
         raise StepFailedError(
             f"{format_names([node.name for node in missing])} did not join the cluster within "
             f"{ctx.settings.rejoin_timeout_s:.0f} s{f': {reason}' if reason else ''}",
-            remedy="check the node logs, then try again",
+            remedy=await advise_discovery_fix(ctx.hosts, missing[0], members) or "check the node logs, then try again",
         )
 
 

@@ -5,10 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from shardlift.engine.protocol import Engine
+from shardlift.errors import DriverError
 from shardlift.execution.context import StepContext, StepFailedError
+from shardlift.hosts.protocol import Hosts
 from shardlift.model import Node, ObservedNode, SubStep
 from shardlift.model.task import WITHOUT_DATA
+from shardlift.planning.advice.discovery import advise_seed_hosts
+from shardlift.planning.discovery import Reachability, describe_seeds, format_address, predict_reachability
 from shardlift.text.quoting import quote_name
+from shardlift.text.remedy import advise
 
 
 async def diagnose_missing_node(
@@ -20,8 +25,7 @@ async def diagnose_missing_node(
     """
     quoted_name = quote_name(node.name)
     known = {other.name for other in nodes}
-    host = node.address if ":" not in node.address else f"[{node.address}]"
-    address = f"{host}:{node.transport_port}"
+    address = format_address(node.address, node.transport_port)
     renamed = next((name for name, member in members.items() if member.address == address and name not in known), None)
     if renamed is not None:
         return (
@@ -30,6 +34,27 @@ async def diagnose_missing_node(
             "and restart it"
         )
     return await diagnose_cluster_uuid_mismatch(engine, node)
+
+
+async def advise_discovery_fix(hosts: Hosts, node: Node, members: Mapping[str, ObservedNode]) -> str | None:
+    """Return the cause and remedy if the node's seed hosts lead to no master-eligible node, otherwise None."""
+    try:
+        config = await hosts.read_discovery_config(node)
+    except DriverError:
+        return None
+    masters = [member for member in members.values() if member.is_master_eligible and member.name != node.name]
+    if config is None or not masters:
+        return None
+    address = format_address(node.address, node.transport_port)
+    targets = [master.address for master in masters]
+    if predict_reachability(config, node.name, address, targets, targets) is Reachability.LIKELY:
+        return None
+    return advise(
+        "{} cannot find the cluster: {}. On its host, {}, restart the node, then try again",
+        quote_name(node.name),
+        describe_seeds(config),
+        advise_seed_hosts(config, masters, (), {}),
+    )
 
 
 async def diagnose_cluster_uuid_mismatch(engine: Engine, node: Node) -> str | None:

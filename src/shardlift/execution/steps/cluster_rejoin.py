@@ -18,6 +18,7 @@ from shardlift.execution.context import (
 from shardlift.execution.nodes.approval_wait import describe_approval_wait, fetch_approval_wait_status
 from shardlift.execution.nodes.join_wait import JOIN_POLL_INTERVAL_S, wait_for_new_member
 from shardlift.execution.nodes.missing_member import (
+    advise_discovery_fix,
     detect_lost_data,
     diagnose_missing_node,
     require_no_cluster_uuid_mismatch,
@@ -165,7 +166,8 @@ async def _wait_for_join(ctx: StepContext) -> ObservedNode:
         raise StepFailedError(
             f"the node did not join within {ctx.settings.rejoin_timeout_s:.0f} s{f': {reason}' if reason else ''}",
             evidence={"log": list(await ctx.hosts.read_log_tail(ctx.node))},
-            remedy="check the logs of the node and the elected master, then try again",
+            remedy=await advise_discovery_fix(ctx.hosts, ctx.node, members)
+            or "check the logs of the node and the elected master, then try again",
         )
     await require_node_matches_plan(ctx, seen)
     return seen

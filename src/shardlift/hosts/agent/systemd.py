@@ -183,6 +183,10 @@ class HostAgent(MoveAgent):
         """
         await self._call(*make_running_version_args(running), "restorable", unit)
 
+    async def read_variable(self, unit: str, name: str) -> str:
+        """Return a variable of the unit's environment. The result is empty if it is unset, or the agent is too old."""
+        return AgentResponse(await self._call("variable", unit, name)).get_value("value")
+
     async def list_data_dirs(self, unit: str) -> tuple[str, ...]:
         return AgentResponse(await self._call("installed", unit)).get_values("data")
 

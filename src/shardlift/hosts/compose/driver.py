@@ -11,6 +11,7 @@ from contextlib import suppress
 from shardlift.errors import DriverError
 from shardlift.hosts.compose import dashboards, verification
 from shardlift.hosts.compose.comparison import ComposeSandbox
+from shardlift.hosts.compose.definitions import get_environment
 from shardlift.hosts.compose.file_edit import FileEdit
 from shardlift.hosts.compose.image_switch import finalize_files, switch_to_new_image, switch_to_old_image
 from shardlift.hosts.compose.inspection import ComposeInspection
@@ -18,7 +19,12 @@ from shardlift.hosts.compose.last_start import explain_container_exit
 from shardlift.hosts.compose.pending_edits import PendingEditError
 from shardlift.hosts.compose.sandbox import NodeCopy
 from shardlift.hosts.compose.services import Services
-from shardlift.hosts.compose.settings_edits import SettingsChange, remove_bootstrap_variables
+from shardlift.hosts.compose.settings_edits import (
+    SettingsChange,
+    list_settings,
+    parse_settings,
+    remove_bootstrap_variables,
+)
 from shardlift.hosts.compose.sidecars import finish_reattaching_sidecars, reattach_sidecars
 from shardlift.hosts.compose.startup_settings import read_container_settings
 from shardlift.hosts.compose.state import ServicePlan, Upgrade
@@ -383,8 +389,11 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         name = f"{self._get_release(node).engine}.yml"
         content = await services.read_file(container, f"{spec.config}/{name}") or b""
         sources = await services.project.load()
-        change = await remove_bootstrap_variables(services.project, sources, spec.service, self._get_release(node))
-        return change.merge_file_change(container, spec.config, name, content, plan_bootstrap_removal(content, name))
+        change = await remove_bootstrap_variables(
+            services.project, sources, spec.service, self._get_release(node), parse_settings(content, name)
+        )
+        in_file = plan_bootstrap_removal(content, name, list_settings(get_environment(sources.model, spec.service)))
+        return change.merge_file_change(container, spec.config, name, content, in_file)
 
     async def _remove_bootstrap_setting(self, node: Node) -> tuple[FileEdit, ...]:
         """Remove the initial master nodes setting, so that a node without data cannot form its own cluster."""

@@ -14,7 +14,7 @@ from shardlift.hosts.compose.docker import Docker
 from shardlift.hosts.compose.project import Model, ProjectFiles
 from shardlift.hosts.compose.settings_edits import decode_setting
 from shardlift.hosts.compose.state import Definition, StateFile
-from shardlift.hosts.configuration.translation import BOOTSTRAP
+from shardlift.model.discovery import BOOTSTRAP, get_bootstrap_replacement
 from shardlift.text.formatting import format_names
 from shardlift.text.quoting import command
 from shardlift.text.remedy import advise
@@ -68,10 +68,11 @@ class PendingEdits:
         own_keys = plan.edited_keys if plan else set()
         if any(node.service == service for node in self._docker.project.nodes.values()):
             own_keys.add("entrypoint")  # set by the placeholder
+        own_settings = {*BOOTSTRAP, *get_bootstrap_replacement(BOOTSTRAP)}  # changed when a node is emptied
         edited = [
             key
             for key in list_changed_keys(recorded.digests, hash_definition(model, service))
-            if key not in own_keys and decode_setting(key.removeprefix("environment.")) not in BOOTSTRAP
+            if key not in own_keys and decode_setting(key.removeprefix("environment.")) not in own_settings
         ]
         if not edited:
             return

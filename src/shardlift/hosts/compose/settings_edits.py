@@ -15,13 +15,13 @@ from shardlift.hosts.compose.file_edit import File, FileEdit
 from shardlift.hosts.compose.project import ProjectFiles, Sources
 from shardlift.hosts.compose.service_editor import ServiceEditor
 from shardlift.hosts.configuration.change import ConfigChange, decode_config
-from shardlift.hosts.configuration.translation import BOOTSTRAP, EngineRelease, translate_settings
+from shardlift.hosts.configuration.translation import EngineRelease, translate_settings
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
+from shardlift.model.discovery import BOOTSTRAP, SECURITY, get_bootstrap_replacement
 from shardlift.text.formatting import format_names
 
 _SETTING = re.compile(r"[a-z0-9_-]+\.[\w.-]+")
 _ENCODED = "ES_SETTING_"
-_SECURITY = "xpack.security.enabled"
 
 Variables = Mapping[str, str | None]
 
@@ -92,7 +92,7 @@ async def translate_node_settings(
     name = f"{source.engine}.yml"
     environment = get_environment(sources.model, container.service)
     before = list_settings(environment)
-    if _SECURITY in before or _SECURITY in parse_settings(content, name):  # the translation requires it in each file
+    if SECURITY in before or SECURITY in parse_settings(content, name):  # the translation requires it in each file
         target = replace(target, secured=False)
     as_file = "".join(f"{key}: {json.dumps(value)}\n" for key, value in before.items()).encode()
     translated = translate_settings(as_file, source, target)
@@ -105,14 +105,16 @@ async def translate_node_settings(
 
 
 async def remove_bootstrap_variables(
-    project: ProjectFiles, sources: Sources, service: str, release: EngineRelease
+    project: ProjectFiles, sources: Sources, service: str, release: EngineRelease, in_file: Collection[str] = ()
 ) -> SettingsChange:
     """Plan the removal of the cluster bootstrap settings from a service's environment.
 
-    With these settings, a node that starts without data could form a new cluster.
+    With these settings, a node that starts without data could form a new cluster. `in_file` are the names in the node's
+    settings file.
     """
     settings = list_settings(get_environment(sources.model, service))
     after = {key: value for key, value in settings.items() if key not in BOOTSTRAP}
+    after |= get_bootstrap_replacement({*settings, *({*in_file} - BOOTSTRAP)})
     return await plan_environment(project, sources, service, after, release)
 
 

@@ -8,14 +8,12 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from shardlift.hosts.configuration.change import ConfigChange, decode_config, encode_config
-from shardlift.hosts.configuration.translation import BOOTSTRAP
 from shardlift.hosts.configuration.yaml_settings import Edits, Setting, SettingsFile
 from shardlift.model import ForcedZones
+from shardlift.model.discovery import BOOTSTRAP, HOSTS_FILE, SEED_HOSTS, get_bootstrap_replacement
 
-HOSTS_FILE = "unicast_hosts.txt"  # the engine reads it again while it runs
 ATTRIBUTE = "node.attr."
 _ADDRESS_SETTING = re.compile(r"(network|http|transport(\.tcp)?)\.(host|bind_host|publish_host)")
-_SEED_SETTINGS = frozenset({"discovery.seed_hosts", "discovery.zen.ping.unicast.hosts"})
 _NAME = "node.name"
 _PLAIN = re.compile(r"(?!(y|n|yes|no|on|off|true|false|null)$)[a-z][\w.,-]*", re.IGNORECASE | re.ASCII)
 _HOST = re.compile(r"[A-Za-z][A-Za-z0-9.-]*")
@@ -46,7 +44,7 @@ def rewrite_for_move(
         return encode_config(replace_host_names(decode_config(content), names))
 
     def rewrite_value(setting: Setting, value: str) -> str:
-        if setting.name in _SEED_SETTINGS:
+        if setting.name in SEED_HOSTS:
             return replace_host_names(value, names)
         return (
             replace_host_names(value, arrival.listens)
@@ -91,26 +89,30 @@ def extract_host_names(content: bytes, file: str) -> frozenset[str]:
         host_settings = (
             setting
             for name, setting in SettingsFile(content, file).settings.items()
-            if name in _SEED_SETTINGS or _ADDRESS_SETTING.fullmatch(name)
+            if name in SEED_HOSTS or _ADDRESS_SETTING.fullmatch(name)
         )
         values = [value.strip() for setting in host_settings for part in setting.words for value in part.split(",")]
     return frozenset(name for value in values if _HOST.fullmatch(name := value.partition(":")[0]))
 
 
-def plan_bootstrap_removal(content: bytes, file: str) -> ConfigChange:
+def plan_bootstrap_removal(content: bytes, file: str, overrides: Collection[str] = ()) -> ConfigChange:
     """Return the change that removes the initial master nodes setting, for a node that starts without data.
 
-    With that setting, the node would form its own cluster if it found no other node.
+    With that setting, the node would form its own cluster if it found no other node. `overrides` are the names of the
+    node's settings outside this file.
     """
     text = SettingsFile(content, file).text
-    new = _strip_bootstrap_settings(text, file)
+    new = _strip_bootstrap_settings(text, file, overrides)
     note = "Shardlift removes the list of initial masters, because the node rejoins empty"
     return ConfigChange.from_texts(file, text, new, (note,) if new != text else ())
 
 
-def _strip_bootstrap_settings(text: str, file: str) -> str:
+def _strip_bootstrap_settings(text: str, file: str, overrides: Collection[str] = ()) -> str:
     settings = SettingsFile(text.encode(), file)
-    return settings.apply_edits(Edits(names={name: None for name in settings.settings if name in BOOTSTRAP}))
+    added = get_bootstrap_replacement({*settings.settings, *({*overrides} - BOOTSTRAP)})
+    return settings.apply_edits(
+        Edits(names={name: None for name in settings.settings if name in BOOTSTRAP}, added=added)
+    )
 
 
 def _set_string_values(text: str, file: str, wanted: Mapping[str, str]) -> str:

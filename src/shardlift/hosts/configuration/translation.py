@@ -14,6 +14,7 @@ from shardlift.errors import DriverError
 from shardlift.hosts.configuration.change import ConfigChange
 from shardlift.hosts.configuration.yaml_settings import Edits, Setting, SettingsFile
 from shardlift.model import EngineKind, Version
+from shardlift.model.discovery import BOOTSTRAP, SECURITY
 from shardlift.releases.removed_settings import find_removed_setting_value
 from shardlift.text.remedy import advise
 
@@ -35,9 +36,7 @@ _BOOLEANS = {
     for word in ("true", "yes", "on", "false", "no", "off")
     for form in (word, word.capitalize(), word.upper())
 } | {f"{quote}{word}{quote}": word == "true" for quote in "\"'" for word in ("true", "false")}
-BOOTSTRAP = frozenset({"cluster.initial_master_nodes", "cluster.initial_cluster_manager_nodes"})
 _FOREIGN_ROLES = frozenset({"ml", "transform", "voting_only"})
-_SECURITY = "xpack.security.enabled"
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,11 +90,11 @@ def translate_settings(own: bytes, source: EngineRelease, target: EngineRelease)
             remedy=f"write {target.engine}.yml manually",
         )
     switched_on = target.secured and _is_elasticsearch_8(target) and not _is_elasticsearch_8(source)
-    if switched_on and _SECURITY not in file.settings:
+    if switched_on and SECURITY not in file.settings:
         raise DriverError(
-            f"{file.name} does not set {_SECURITY}, and {target} enables security by default, which requires TLS "
+            f"{file.name} does not set {SECURITY}, and {target} enables security by default, which requires TLS "
             "between nodes",
-            remedy=advise("add `{}: false`, or set up TLS and add `{}: true`; then try again", _SECURITY, _SECURITY),
+            remedy=advise("add `{}: false`, or set up TLS and add `{}: true`; then try again", SECURITY, SECURITY),
         )
     return _apply_translation(own, file, target, Edits(), [])
 
@@ -124,9 +123,9 @@ def translate_local_settings(
         if after != before:
             edits.values["node.roles"] = json.dumps(after)
             notes.append(f"node.roles is now {', '.join(after) or 'empty'}")
-    if target.secured and _SECURITY not in file.settings:
-        edits.added[_SECURITY] = "false"
-        notes.append(f"Shardlift added {_SECURITY}: false, because {target} would otherwise require TLS between nodes")
+    if target.secured and SECURITY not in file.settings:
+        edits.added[SECURITY] = "false"
+        notes.append(f"Shardlift added {SECURITY}: false, because {target} would otherwise require TLS between nodes")
     for name, value in {**defaults, **fixed}.items():
         if name not in file.settings:
             edits.added[name] = json.dumps(value)

@@ -18,7 +18,6 @@ from shardlift.errors import DriverError
 from shardlift.hosts.agent.moves import ARCHIVE_PART_BYTES, Footprint, NodeArchive, Row
 from shardlift.hosts.configuration.moved_settings import (
     ATTRIBUTE,
-    HOSTS_FILE,
     NodeDestination,
     extract_host_names,
     rewrite_for_move,
@@ -43,6 +42,7 @@ from shardlift.hosts.relocation.spare_host_checks import (
 from shardlift.hosts.ssh.systemd_driver import SystemdDriver
 from shardlift.images.archive import compute_file_sha256
 from shardlift.model import Access, Finding, NewHost, Node
+from shardlift.model.discovery import HOSTS_FILE
 from shardlift.text.formatting import format_names
 from shardlift.text.quoting import quote_name
 

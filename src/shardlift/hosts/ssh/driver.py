@@ -12,7 +12,7 @@ from shardlift.hosts.activity import track_activity
 from shardlift.hosts.agent.moves import SpareHostReport
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.configuration.change import ConfigChange, decode_config
-from shardlift.hosts.configuration.moved_settings import HOSTS_FILE, rewrite_for_move, update_forced_zones
+from shardlift.hosts.configuration.moved_settings import rewrite_for_move, update_forced_zones
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
 from shardlift.hosts.protocol import HostUnreachableError, MachineDriver, MovePreview
 from shardlift.hosts.relocation.node_move import (
@@ -25,6 +25,7 @@ from shardlift.hosts.relocation.node_move import (
 )
 from shardlift.hosts.ssh.systemd_driver import SystemdDriver
 from shardlift.model import Access, Finding, ForcedZones, InstanceType, NewHost, Node, Severity
+from shardlift.model.discovery import HOSTS_FILE
 from shardlift.model.host_programs import Purpose
 from shardlift.model.installed_version import advise_reinstall_or_upgrade
 from shardlift.system.deadlines import Deadline

@@ -33,6 +33,7 @@ from shardlift.hosts.protocol import (
     Sandbox,
 )
 from shardlift.hosts.relocation.transport_certificates import list_transport_certificates
+from shardlift.hosts.ssh.discovery_config import read_unit_discovery
 from shardlift.hosts.ssh.rehearsal import UnitRehearser, rehearse_from_rollback_data, run_upgrade_rehearsal
 from shardlift.hosts.ssh.sandbox import UnitSandbox
 from shardlift.hosts.ssh.startup_settings import read_unit_settings
@@ -40,6 +41,7 @@ from shardlift.images.archive import compute_file_sha256, is_gzip
 from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind, HostReport, Image, InstalledPackage, Node, Rehearsal, Version
+from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.host_programs import Purpose
 from shardlift.model.system_indices import StartupSettings
 from shardlift.system.deadlines import Deadline
@@ -163,6 +165,11 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         return {
             node.name: report for node, report in zip(nodes, await map_concurrently(nodes, inspect_node), strict=True)
         }
+
+    async def read_discovery_config(self, node: Node) -> DiscoveryConfig:
+        return await read_unit_discovery(
+            self.agent_of(node.address), self.get_unit(node), *self.list_settings_files(node)
+        )
 
     async def read_startup_settings(self, node: Node) -> StartupSettings:
         return await read_unit_settings(self.agent_of(node.address), self.get_unit(node))

@@ -1,36 +1,49 @@
-"""Advice for removing the initial master nodes from a node's settings.
+"""Advice for changing a node's discovery settings.
 
-Elasticsearch's packages write no other discovery setting. Without any, a node fails the discovery bootstrap check. If
-its transport is on loopback, it starts, but can bootstrap a cluster by itself.
+Elasticsearch's packages write no other discovery setting than the initial master nodes. Without any, a node fails the
+discovery bootstrap check. If its transport is on loopback, it starts, but can bootstrap a cluster by itself.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Collection, Mapping
 
 from shardlift.model import ObservedNode
+from shardlift.model.discovery import SEED_HOSTS, DiscoveryConfig
 from shardlift.text.remedy import Remedy, advise
 
-# The other settings that `ClusterBootstrapService.discoveryIsConfigured` accepts, in either engine.
-SEED_SETTINGS = frozenset(
-    {
-        "discovery.seed_hosts",
-        "discovery.seed_providers",
-        "discovery.zen.hosts_provider",
-        "discovery.zen.ping.unicast.hosts",
-    }
-)
 BOOTSTRAP_REMOVAL = (
     "make sure that discovery.seed_hosts or an equivalent setting lists the master-eligible nodes, and remove "
     "cluster.initial_master_nodes or cluster.initial_cluster_manager_nodes"
 )
+_ELASTICSEARCH_6 = 6
 
 
-def advise_seed_hosts(nodes: Iterable[ObservedNode], containers: frozenset[str]) -> str:
-    """Return the advice to list the master-eligible nodes as seed hosts. A container's address is not permanent."""
-    masters = [node for node in nodes if node.is_master_eligible]
-    if not masters or any(node.name in containers for node in masters):
-        return "set discovery.seed_hosts to the host or service names of the master-eligible nodes"
-    line = f"discovery.seed_hosts: {json.dumps([node.address for node in masters])}"
-    return advise("set `{}`", Remedy(line, [line]))
+def advise_seed_hosts(
+    config: DiscoveryConfig,
+    masters: Collection[ObservedNode],
+    containers: Collection[str],
+    configs: Mapping[str, DiscoveryConfig],
+) -> str:
+    """Return the advice to list the masters as a node's seed hosts.
+
+    A container's address is not permanent, so the advice uses its service name from `configs`.
+    """
+    current, legacy = SEED_HOSTS  # the engine rejects a node that has both
+    is_legacy = legacy in config.settings or any(node.version.major == _ELASTICSEARCH_6 for node in masters)
+    key = legacy if is_legacy and current not in config.settings else current
+    services = {node.name: configs[node.name].service for node in masters if node.name in configs}
+    if masters and all(services.get(node.name) for node in masters):
+        seeds = (f"{services[node.name]}:{node.address.rpartition(':')[2]}" for node in masters)
+        return advise_setting(config, key, ",".join(seeds))
+    if not masters or config.service or any(node.name in containers for node in masters):
+        return f"set {key} to the host or service names of the master-eligible nodes, in {config.location}"
+    return advise_setting(config, key, json.dumps([node.address for node in masters]))
+
+
+def advise_setting(config: DiscoveryConfig, key: str, value: str) -> str:
+    """Return the advice to give a setting this YAML value. The engine rejects a file that has a setting twice."""
+    line = f"{key}: {value}"
+    action = f"replace the existing {key} with" if key in config.settings else "add the line"
+    return advise("in {}, {} `{}`", config.location, action, Remedy(line, [line]))

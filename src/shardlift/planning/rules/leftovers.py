@@ -7,7 +7,6 @@ from dataclasses import dataclass, replace
 
 from shardlift.model import ALLOCATION_ENABLE, ClusterSettings, Finding, TaskKind
 from shardlift.model.finding import FindingTag
-from shardlift.planning.advice.discovery import SEED_SETTINGS, advise_seed_hosts
 from shardlift.planning.advice.remedy_requests import format_index_update, format_settings_reset, format_settings_update
 from shardlift.planning.allocation.filters import is_filter_match
 from shardlift.planning.allocation.limits import parse_list_setting
@@ -31,7 +30,6 @@ _READ_ONLY_BLOCK = "index.blocks.read_only"
 _NEEDED_TO_START = (".kibana", ".opensearch_dashboards", ".security", ".opendistro_security")
 _FREE_DISK = "free up disk space if a node is above the high watermark, then "
 _STORE_MODE = "cluster.remote_store.compatibility_mode"  # OpenSearch only
-_BOOTSTRAP = frozenset({"cluster.initial_master_nodes", "cluster.initial_cluster_manager_nodes"})
 _EXCLUDE = "cluster.routing.allocation.exclude."
 
 
@@ -102,42 +100,6 @@ def voting_exclusions_clean(rule_input: RuleInput) -> Iterator[Finding]:
                 "when that operation has finished, {}",
                 request("DELETE _cluster/voting_config_exclusions?wait_for_removal=false"),
             ),
-        )
-
-
-@rule(RuleStage.PLAN)
-def bootstrap_over(rule_input: RuleInput) -> Iterator[Finding]:
-    """Warns if a node of an adopted cluster still has `cluster.initial_master_nodes` or its OpenSearch equivalent.
-
-    If that node ever starts with an empty data directory, it can form a separate cluster. If it is the node's only
-    discovery setting, set `discovery.seed_hosts` first, or the node may not start again. The edit does not require a
-    restart, but the warning remains until the next one, because the rule reads the running node's settings.
-    """
-    ready = rule_input.seen.readiness
-    if ready is None or not rule_input.operated:
-        return  # Shardlift removes the line from its own nodes
-    key_by_node = {host.node: key for host in ready.hosts for key in _BOOTSTRAP & host.settings.keys()}
-    seeded = {host.node for host in ready.hosts if SEED_SETTINGS & host.settings.keys()}
-    for nodes in filter(None, (key_by_node.keys() - seeded, key_by_node.keys() & seeded)):
-        key = min(key_by_node[node] for node in nodes)
-        in_container = nodes & ready.containers
-        location = (
-            "each container's environment or configuration file" if in_container else "each node's configuration file"
-        )
-        if nodes <= seeded:
-            remedy = f"remove the setting from {location}; it is only needed to bootstrap a new cluster"
-        else:
-            remedy = advise(
-                "in {}, first {}. Only then remove {}, because a node without any discovery setting may not start",
-                location,
-                advise_seed_hosts(rule_input.seen.nodes, ready.containers),
-                key,
-            )
-        yield warns(
-            format_names(sorted(nodes)),
-            reason=f"{key} is still set",
-            evidence="a node that loses its data directory would form a separate cluster",
-            remedy=remedy,
         )
 
 

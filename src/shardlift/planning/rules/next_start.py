@@ -5,15 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from shardlift.model import EngineKind, Finding, HostReport, TaskKind
+from shardlift.model.discovery import SECURITY
+from shardlift.planning.advice.discovery import advise_setting
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RuleStage, has_host_reports, rule
 from shardlift.planning.rules.versions import check_installed_version
+from shardlift.releases.removed_settings import find_removed_setting
 from shardlift.text.formatting import format_names
 from shardlift.text.quoting import command
 from shardlift.text.remedy import advise
 
 _CERTIFICATE_S = 14 * 86_400
 _CLOCK_S = 60
+_SECURE_BY_DEFAULT = 8
 
 
 @rule(RuleStage.PLAN | RuleStage.HOSTS, verified_if=has_host_reports)
@@ -28,6 +32,9 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
 
     It also blocks a task that empties a node if a file system is mounted inside the engine's data, or the host agent is
     too old. Before an upgrade with a canary, that is a warning, because only a rejection empties the node.
+
+    It blocks an upgrade if the target rejects an `-E` option in the node's command, or if Elasticsearch 8 would enable
+    security because `xpack.security.enabled` is not set.
 
     If the installed version is not the running one, the rule blocks every task that would start the node without
     upgrading it. An upgrade gets a warning, and a second one if the running version could not be restored. See
@@ -48,8 +55,9 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
             continue
         yield from check_installed_version(name, host, rule_input)
         yield from _check_keystore_password(name, host, rule_input)
-        if rule_input.kind is TaskKind.UPGRADING:  # covered by `hosts_ready` and the rehearsal
-            continue
+        if rule_input.kind is TaskKind.UPGRADING:
+            yield from _check_untranslated_settings(name, host, rule_input)
+            continue  # `hosts_ready` and the rehearsal cover the rest
         yield from check_host_environment(name, host, rule_input)
         if host.untried:
             yield warns(
@@ -58,6 +66,36 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
                 evidence=format_names(host.untried),
                 remedy="check them first: if one is invalid, the node stays down until you fix it",
             )
+
+
+def _check_untranslated_settings(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
+    config = rule_input.discovery.get(name)
+    node = rule_input.seen.find_node(name)
+    target = rule_input.image
+    if config is None or config.read_error or node is None:
+        return
+    report = warns if config.uncertainty else blocks
+    for key in sorted(config.option_names):
+        if removed := find_removed_setting(key, target.engine, target.version):
+            yield report(
+                name,
+                reason=f"{target.reference} rejects an -E option in the node's command, which Shardlift does not edit",
+                evidence=key,
+                remedy=str(removed.alternative)
+                if removed.decide
+                else f"move the setting from the command of {host.unit} to {target.engine}.yml",
+            )
+    is_reported = host.rehearsal is not None or config.service  # both have translated the settings already
+    enables = (
+        target.engine is EngineKind.ELASTICSEARCH and node.version.major < _SECURE_BY_DEFAULT <= target.version.major
+    )
+    if enables and not is_reported and SECURITY not in config.settings:
+        yield blocks(
+            name,
+            reason=f"{target.reference} enables security by default, which requires TLS between nodes",
+            evidence=f"{SECURITY} is not set",
+            remedy=advise("{}; or set up TLS, and set it to true", advise_setting(config, SECURITY, "false")),
+        )
 
 
 def _check_data_path_can_be_emptied(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:

@@ -19,6 +19,7 @@ from shardlift.model import (
     Strategy,
     TaskKind,
 )
+from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.finding import FindingTag
 from shardlift.model.requests import RuleOptions
 from shardlift.planning.allocation import limits
@@ -52,6 +53,7 @@ class RuleInput(RuleOptions):
     `operated`: whether the hosts are managed externally. Nodes then keep their disks, and Shardlift neither translates
     configuration files nor selects a JVM.
     `hosts`: the host reports by node name; empty if Shardlift cannot query the hosts.
+    `discovery`: the settings for each node's next start, if they were read from its host.
     `new_hosts`: the host to which each node moves.
     `reboots`: whether each host reboots while its node is stopped.
     `hosts_later`: whether Shardlift queries the hosts after these rules have run.
@@ -81,6 +83,7 @@ class RuleInput(RuleOptions):
     batch_peers: frozenset[str] = frozenset()
     operated: bool = False
     hosts: Mapping[str, HostReport] = field(default_factory=dict)
+    discovery: Mapping[str, DiscoveryConfig] = field(default_factory=dict)
     new_hosts: Mapping[str, NewHost] = field(default_factory=dict)
     reboots: bool = False
     node_plan: NodePlan | None = None

@@ -9,7 +9,7 @@ from dataclasses import replace
 from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, RefusedError
 from shardlift.execution.backend import ClusterBackend
-from shardlift.execution.preparation import fetch_host_reports
+from shardlift.execution.preparation import add_discovery_configs, fetch_host_reports
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.hosts.protocol import Hosts, Provisioner, RollbackDriver
 from shardlift.model import (
@@ -81,7 +81,7 @@ async def check_cluster_rules(
     The destination hosts of moving nodes are still queried, because the plan includes their addresses.
     """
     rule_input, plan, forecast, findings = await _observe_and_plan(
-        backend, clock, cluster, image, intent, reports={}, new_hosts=None
+        backend, clock, cluster, image, intent, reports={}, new_hosts=None, defers_hosts=True
     )
     blocked = any(finding.severity is Severity.BLOCK for finding in findings)
     return CheckReport(
@@ -128,6 +128,7 @@ async def _observe_and_plan(
     *,
     reports: Mapping[str, HostReport] | None,
     new_hosts: Mapping[str, NewHost] | None,
+    defers_hosts: bool = False,
 ) -> tuple[RuleInput, Plan | None, Forecast | None, tuple[Finding, ...]]:
     hosts = backend.get_cluster_driver(cluster)
     async with backend.open_engine(cluster) as engine:
@@ -140,8 +141,10 @@ async def _observe_and_plan(
             await build_rule_input(observation, hosts, cluster, image, intent),
             new_hosts=new_hosts or await inspect_new_hosts(hosts, cluster, observation, intent),
             hosts=await fetch_host_reports(hosts, cluster, image, intent) if reports is None else reports,
-            hosts_later=reports == {} and hosts.inspects and not intent.policy.is_operator_managed,
+            hosts_later=defers_hosts and hosts.inspects and not intent.policy.is_operator_managed,
         )
+        if not rule_input.hosts_later and not intent.policy.is_operator_managed:
+            rule_input = await add_discovery_configs(hosts, rule_input)
         rule_input = replace(rule_input, keep_problems=await _find_rollback_data_problems(hosts, rule_input, intent))
         plan, forecast, findings = await run_in_thread_if_large(observation, plan_and_forecast, rule_input)
         if plan is not None:

@@ -61,6 +61,8 @@ valid_folder() {
     case $1 in *[!A-Za-z0-9/_.@-]* | */../* | */..) wrong FOLDER "$1" "use letters, digits and /_.@-" ;; esac
 }
 
+valid_variable() { case $1 in '' | *[!A-Za-z0-9_]*) wrong NAME "$1" "use letters, digits and underscores" ;; esac }
+
 valid_part() { case $1 in release | data) ;; *) wrong WHAT "$1" "specify release or data" ;; esac }
 
 valid_choice() { case $1 in yes | no) ;; *) wrong CHOICE "$1" "specify yes or no" ;; esac }

@@ -8,6 +8,7 @@
 #     find PID                              unit, package and folders of a running engine; PID as the engine reports it
 #     inspect UNIT                          what an upgrade would meet; refreshes the package index
 #     startable UNIT                        what the next start would meet; asks no package source
+#     variable UNIT NAME                    the value of a variable that the settings file or the unit's command refers to
 #     process UNIT                          whether the engine runs
 #     installed UNIT                        package and version, and the engine version that the next start would run
 #     plugins UNIT                          plugins, and whether the package contains them
@@ -70,7 +71,7 @@
 #     index-states UNIT SKIP                the metadata of its indices, after the first SKIP
 #     tidy KEY                              remove all that the verbs above have left on the host, but nothing that is kept
 
-PROTOCOL=5 # see compatibility.py
+PROTOCOL=6 # see compatibility.py
 running_version= # see running.sh
 # Not /var/lib/shardlift: a Shardlift server that runs as root on this host has its database there.
 STATE=/var/lib/shardlift-host PACKAGES=/var/lib/shardlift-host/packages

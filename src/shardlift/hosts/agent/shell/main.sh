@@ -18,6 +18,7 @@ main() {
     find) count $# 1 && valid_count PID "$1" ;;
     inspect | startable | process | installed | plugins | stop | kill | start | neighbours | footprint | keepable) count $# 1 && valid_unit "$1" ;;
     last-start | sandbox-room | restorable | diagnose) count $# 1 && valid_unit "$1" ;;
+    variable) count $# 2 && valid_unit "$1" && valid_variable "$2" ;;
     index-states) count $# 2 && valid_unit "$1" && valid_count SKIP "$2" ;;
     sandbox-start)
         count $# 8 && valid_key "$1" && valid_unit "$2" && valid_package "$3" "$4" && valid_count FREE "$8"
@@ -51,6 +52,7 @@ main() {
     version) put digest "$(sha256sum "$0" | cut -c 1-64)" && put protocol $PROTOCOL ;;
     find) find_engine "$1" ;;
     log) log "$2" ;;
+    variable) describe_folders && print_variable "$2" ;;
     last-start) last_start ;;
     engine-units) list_engine_units ;;
     index-states) describe && read_data_evidence indices "$2" ;;

@@ -55,3 +55,8 @@ list_variable_values() { # NAME: from the unit, and from the sourced file. syste
         sed -nE "s/^[[:space:]]*(export +)?$1=//p" | tr -d "\"'"
     echo
 }
+
+print_variable() { # NAME. Only if the settings refer to it, because the environment can also contain passwords.
+    { show ExecStart && as_engine cat "$conf/$product.yml"; } | grep -qF -e "\${$1}" -e "\${$1:" || return 0
+    put value "$(list_variable_values "$1" | grep . | tail -n 1)"
+}

@@ -1,0 +1,226 @@
+"""Rules about the discovery settings that each node will have at its next start."""
+
+from __future__ import annotations
+
+import json
+import posixpath
+from collections import defaultdict
+from collections.abc import Iterator
+from dataclasses import replace
+
+from shardlift.model import Finding, ObservedNode, Severity, TaskKind
+from shardlift.model.discovery import BOOTSTRAP, DISCOVERY_TYPE, SEED_SETTINGS, DiscoveryConfig
+from shardlift.planning.advice.discovery import advise_seed_hosts, advise_setting
+from shardlift.planning.discovery import (
+    Reachability,
+    describe_seeds,
+    fails_bootstrap_check,
+    format_address,
+    predict_reachability,
+)
+from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.scope import RuleStage, rule
+from shardlift.text.formatting import format_names
+from shardlift.text.remedy import advise
+
+_NOT_RECOVERIES = frozenset(TaskKind) - {TaskKind.ROLLING_BACK, TaskKind.REJECTING}
+_RUNNING = "these are the running node's settings, and its files may have changed since"
+
+
+def _is_checked(rule_input: RuleInput) -> bool:
+    """Shardlift writes the settings of its own nodes. If the hosts will be queried, the rules wait for that."""
+    return rule_input.operated and not rule_input.hosts_later
+
+
+@rule(
+    RuleStage.PLAN | RuleStage.HOSTS,
+    kinds=_NOT_RECOVERIES,
+    only_if=_is_checked,
+    verified_if=lambda rule_input: bool(rule_input.discovery),
+)
+def node_finds_cluster(rule_input: RuleInput) -> Iterator[Finding]:
+    """On an adopted cluster: the discovery settings let each node start again and rejoin.
+
+    A node needs the address of another master-eligible node. Elasticsearch's enrollment gives none to the first node.
+    With host access, the rule reads the settings file, `unicast_hosts.txt`, `-E` options and the environment, so it
+    passes as soon as you have fixed a file. It also blocks if `cluster.name` was changed, and warns if `node.name` or
+    `path.data` was. Host names and discovery plugins are assumed to work.
+
+    The rule only warns without host access, or if a script could change the settings. With `--downtime`, it only warns
+    about a node that the others list. It ignores nodes that are already down.
+    """
+    check = _DiscoveryCheck(rule_input)
+    alike = defaultdict[Finding, list[str]](list)
+    for node in check.stopping:
+        for finding in check.iter_findings(node):
+            alike[finding].append(node.name)
+    for finding, names in alike.items():
+        yield replace(finding, subject=format_names(names))
+
+
+@rule(RuleStage.PLAN)
+def bootstrap_over(rule_input: RuleInput) -> Iterator[Finding]:
+    """Warns if a node of an adopted cluster still has `cluster.initial_master_nodes` or its OpenSearch equivalent.
+
+    If that node ever starts with an empty data directory, it can form a separate cluster. If it is the node's only
+    discovery setting, set `discovery.seed_hosts` first, or the node may not start again. The edit does not require a
+    restart. Without host access, the warning remains until the next one.
+    """
+    if not _is_checked(rule_input):
+        return
+    check = _DiscoveryCheck(rule_input)
+    # The engine rejects a duplicate setting, so only one finding may print the line to add.
+    advised = {node.name for node in check.stopping if node.name in check.configs and check.check_discovery(node)}
+    alike = defaultdict[tuple[str, str], list[str]](list)
+    for name, config in sorted(check.configs.items()):
+        for key in filter(config.get_list, sorted(BOOTSTRAP)):
+            if SEED_SETTINGS & config.settings.keys() or config.settings.get(DISCOVERY_TYPE) == "single-node":
+                remedy = f"remove the setting in {config.location}; it is only needed to bootstrap a new cluster"
+            else:
+                remedy = advise(
+                    "first {}. Only then remove {}, because a node without any discovery setting may not start",
+                    "add the seed hosts from the finding node_finds_cluster"
+                    if name in advised
+                    else check.advise_seeds(config),
+                    key,
+                )
+            alike[key, remedy].append(name)
+    for (key, remedy), names in alike.items():
+        yield warns(
+            format_names(names),
+            reason=f"{key} is still set",
+            evidence="a node that loses its data directory would form a separate cluster",
+            remedy=remedy,
+        )
+
+
+class _DiscoveryCheck:
+    """The checks of one cluster. A node whose host was not read is judged by the settings that it runs with."""
+
+    def __init__(self, rule_input: RuleInput) -> None:
+        seen = rule_input.seen
+        ready = seen.readiness
+        self._input = rule_input
+        self._containers = ready.containers if ready else frozenset()
+        self._masters = [node for node in seen.nodes if node.is_master_eligible]
+        self._addresses = {node.address for node in seen.nodes}
+        self._running = {
+            host.node: DiscoveryConfig(host.settings, self._locate_settings(host.node), uncertainty=_RUNNING)
+            for host in (ready.hosts if ready else ())
+            if ready and host.settings and host.node not in ready.unknown_settings
+        }
+        readable = {name: config for name, config in rule_input.discovery.items() if not config.read_error}
+        self.configs = self._running | readable
+        self.stopping = [member for node in rule_input.nodes_to_stop if (member := seen.find_node(node.name))]
+
+    def _locate_settings(self, name: str) -> str:
+        if name in self._containers:
+            return "the container's environment or configuration file"
+        return f"{self._input.cluster.engine}.yml"
+
+    def advise_seeds(self, config: DiscoveryConfig) -> str:
+        return advise_seed_hosts(config, self._masters, self._containers, self._input.discovery)
+
+    def iter_findings(self, node: ObservedNode) -> Iterator[Finding]:
+        """Yield the node's findings, without a subject."""
+        host = self._input.hosts.get(node.name)
+        on_host = self._input.discovery.get(node.name)
+        if on_host and on_host.read_error:
+            yield warns(
+                reason="Shardlift cannot read the node's discovery settings",
+                evidence=on_host.read_error,
+                remedy="fix the cause and check again",
+            )
+        if node.name not in self.configs:
+            return
+        is_scripted = host is not None and host.scripted
+        uncertainty = "your script may change the settings" if is_scripted else self.configs[node.name].uncertainty
+        for finding in filter(None, (self.check_discovery(node), *self._check_identity(node))):
+            if uncertainty:
+                yield replace(finding, severity=Severity.WARN, evidence=f"{finding.evidence}; {uncertainty}")
+            else:
+                yield finding
+
+    def check_discovery(self, node: ObservedNode) -> Finding | None:
+        config = self.configs[node.name]
+        if config.settings.get(DISCOVERY_TYPE) == "single-node":
+            return self._check_single_node(config)
+        release = self._input.image if self._input.kind is TaskKind.UPGRADING else node
+        if fails_bootstrap_check(config, node, release.engine, release.version):
+            return blocks(
+                reason="the node would not start again, because it has no discovery setting",
+                evidence="the engine requires one unless its transport address is on loopback",
+                remedy=self.advise_seeds(config),
+            )
+        return self._check_seeds(node, config)
+
+    def _check_single_node(self, config: DiscoveryConfig) -> Finding | None:
+        evidence = f"{DISCOVERY_TYPE} is single-node"
+        if len(self._addresses) > 1:
+            remedy = advise("remove {}, and {}", DISCOVERY_TYPE, self.advise_seeds(config))
+            return blocks(reason="the node would not rejoin the other nodes", evidence=evidence, remedy=remedy)
+        if keys := " and ".join(sorted(BOOTSTRAP & config.settings.keys())):
+            return blocks(
+                reason="the node would not start again, because its discovery settings conflict",
+                evidence=f"{evidence}, which forbids {keys}",
+                remedy=f"remove {keys} in {config.location}",
+            )
+        return None
+
+    def _check_seeds(self, node: ObservedNode, config: DiscoveryConfig) -> Finding | None:
+        others = [master for master in self._masters if master is not node]
+        reachability = self._predict_reachability(node, others)
+        if not others or reachability is Reachability.LIKELY:
+            return None
+        evidence = describe_seeds(config)
+        # Nodes without a master search for the masters that they knew. After their own restart, they know only seeds.
+        if node.is_master_eligible and (not self._input.downtime or self._is_listed(node)):
+            if not self._can_elect_without(node):
+                return None
+            if self._input.downtime:
+                reachability = Reachability.UNLIKELY
+                evidence += "; the other nodes stop searching for it once they have elected a master"
+        report, outcome = (blocks, "would") if reachability is Reachability.IMPOSSIBLE else (warns, "may")
+        reason = f"the node {outcome} not find its cluster after a restart"
+        return report(reason=reason, evidence=evidence, remedy=self.advise_seeds(config))
+
+    def _predict_reachability(self, node: ObservedNode, targets: list[ObservedNode]) -> Reachability:
+        if node.name not in self.configs:
+            return Reachability.LIKELY
+        new_host = self._input.new_hosts.get(node.name)
+        address = format_address(new_host.address, "") if new_host else node.address
+        wanted = [target.address for target in targets]
+        return predict_reachability(self.configs[node.name], node.name, address, wanted, self._addresses)
+
+    def _is_listed(self, node: ObservedNode) -> bool:
+        others = (other for other in self._input.seen.nodes if other is not node)
+        return any(self._predict_reachability(other, [node]) is not Reachability.IMPOSSIBLE for other in others)
+
+    def _can_elect_without(self, node: ObservedNode) -> bool:
+        voting = self._input.seen.voting
+        voters = voting.config_ids if voting and voting.config_ids else {master.id for master in self._masters}
+        return 2 * len(voters - {node.id}) > len(voters)
+
+    def _check_identity(self, node: ObservedNode) -> Iterator[Finding]:
+        """Check the settings that the rehearsal overrides. A full-cluster restart can rename the whole cluster."""
+        config = self.configs[node.name]
+        running = self._running.get(node.name)
+        if running is None or running is config:
+            return
+        master = self.configs.get(self._input.seen.elected or "", running) if self._input.downtime else running
+        name, expected = (source.settings.get("cluster.name", str(node.engine)) for source in (config, master))
+        if name != expected and "$" not in name + expected:
+            yield blocks(
+                reason="the node would not rejoin, because it would have a different cluster name",
+                evidence=f"cluster.name would be {name} instead of {expected}",
+                remedy=advise_setting(config, "cluster.name", json.dumps(expected)),
+            )
+        for key, consequence in (("node.name", "under a different name"), ("path.data", "without its data")):
+            new, old = (",".join(map(posixpath.normpath, source.get_list(key) or ())) for source in (config, running))
+            is_comparable = new and old and "$" not in new and (key == "node.name" or new.startswith("/"))
+            if is_comparable and new != old:
+                yield warns(
+                    reason=f"the node may rejoin {consequence}, because {key} has changed since it started",
+                    evidence=f"it would be {new} instead of {old}",
+                    remedy=advise_setting(config, key, json.dumps(old)),
+                )
