@@ -411,8 +411,7 @@ async def test_paused_task_starts_no_command_until_resumed(site: SshEnvironment,
 
     class ObservedGate(PauseGate):
         def add_waiter(self) -> asyncio.Future[None]:
-            if asyncio.current_task() is self.owner:
-                paused.set()
+            paused.set()  # the paused task can be a helper of the SSH library, for which the owner then waits
             return super().add_waiter()
 
     async def run_two_commands() -> bytes:
