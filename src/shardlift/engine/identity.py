@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
+from http import HTTPStatus
 from typing import Any
 
 from shardlift.engine import calls
@@ -63,7 +64,7 @@ class ClusterIdentity:
         try:
             uuid = _parse_cluster_uuid(await self._send(node, calls.IDENTITY, timeout_s=timeout_s))
         except calls.CallError as error:
-            if not is_retryable(error.status):
+            if not is_retryable(error.status) and error.status != HTTPStatus.UNAUTHORIZED:
                 return  # the account is not allowed to read the UUID
             raise
         if uuid not in {None, expected}:

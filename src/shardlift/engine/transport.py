@@ -6,6 +6,9 @@ but cannot serve the request (it is shutting down, or there is no elected master
 exponential backoff until the timeout. The error then lists each node's failure. Requests from `RestEngine` are safe to
 retry, because they only set, clear or read values.
 
+A node without a master cannot read the security index, and returns 401 for valid credentials. That status is therefore
+final only from a second node. No third node is tried, because failed logins can lock an account.
+
 Redirects are errors, because they lead to an address that the user did not specify, such as a proxy's sign-in page.
 Responses from a different cluster are rejected (`engine.identity`).
 """
@@ -207,6 +210,7 @@ class _FailoverRequest:
         self._failures: dict[str, str] = {}
         self._status: int | None = None
         self._remedy: str | None = None
+        self._rejections: dict[str, EngineError] = {}
 
     async def run(self) -> Json:
         pause_s = _INITIAL_BACKOFF_S
@@ -217,7 +221,7 @@ class _FailoverRequest:
                     response = await self._send(name, share)
                 except CallError as error:
                     self._handle_failure(name, error)
-                    alive = alive or not (_is_connection_refused(error.cause) or _is_certificate_error(error.cause))
+                    alive = alive or _may_respond_later(error)
                 else:
                     self._transport.record_response(name)
                     return response
@@ -225,6 +229,8 @@ class _FailoverRequest:
                 break
             await asyncio.sleep(pause_s)
             pause_s = min(pause_s * 2, _MAX_BACKOFF_S)
+        if self._rejections and self._status is None:
+            raise next(iter(self._rejections.values()))
         failures = "; ".join(self._failures.values())
         raise EngineError(
             f"{self._describe_request()}: no node responded: {failures}", status=self._status, remedy=self._remedy
@@ -242,7 +248,7 @@ class _FailoverRequest:
         Each node gets half of the remaining time, and the last node gets all of it. The call's `wait_s` and
         `extra_timeout_s` are added without being halved, so the first node can use them in full.
         """
-        order = self._transport.list_endpoints()
+        order = [name for name in self._transport.list_endpoints() if name not in self._rejections]
         for position, name in enumerate(order):
             now = self._stopwatch.elapsed_s()
             extra_s = max(0.0, self._wait_until - now) + self._call.extra_timeout_s
@@ -259,15 +265,25 @@ class _FailoverRequest:
                 remedy="please report this, with the number of nodes and indices",
             ) from None
         if not is_retryable(status):
-            self._transport.record_response(name)
-            remedy = find_http_status_remedy(status, sent_credentials=self._transport.sends_credentials)
-            raise EngineError(f"{self._describe_request()}: {reason}", status=status, remedy=remedy) from None
+            self._handle_refusal(name, error)
+            return
         if _is_certificate_error(error.cause):
             self._remedy = "renew an expired certificate; if it is new, adopt the cluster again with its CA file"
         # The last attempt may have almost no time left, so its timeout must not replace the node's earlier error.
         if name not in self._failures or not isinstance(error.cause, TimeoutError):
             self._failures[name] = reason
         self._status = status if status is not None else self._status
+
+    def _handle_refusal(self, name: str, error: CallError) -> None:
+        """Raise EngineError, unless this is the first node that rejects the credentials."""
+        remedy = find_http_status_remedy(error.status, sent_credentials=self._transport.sends_credentials)
+        refusal = EngineError(f"{self._describe_request()}: {error}", status=error.status, remedy=remedy)
+        if error.status == HTTPStatus.UNAUTHORIZED and not self._rejections:
+            self._rejections[name] = refusal
+            self._failures[name] = str(error)
+            return
+        self._transport.record_response(name)  # after two rejections, the next request thus reaches a third node
+        raise refusal from None
 
     def _get_remaining_s(self) -> float:
         return self._deadline_s - self._stopwatch.elapsed_s()
@@ -282,6 +298,11 @@ def _normalize_base_url(url: str) -> str:
     if parsed.scheme == "http" and parsed.explicit_port is None:
         parsed = parsed.with_port(9200)
     return str(parsed).rstrip("/")
+
+
+def _may_respond_later(error: CallError) -> bool:
+    is_permanent = _is_connection_refused(error.cause) or _is_certificate_error(error.cause)
+    return not is_permanent and error.status != HTTPStatus.UNAUTHORIZED
 
 
 def _is_connection_refused(cause: Exception | None) -> bool:
@@ -368,7 +389,9 @@ def format_engine_error(info: object, fallback: object) -> str:
             text = f"{text}, caused by {cause}"
     else:
         text = str(error or fallback)
-    text = " ".join(text.split())
+    before, marker, quoted = " ".join(text.split()).partition(" for uri [")
+    uri, bracket, after = quoted.partition("]")
+    text = before + marker + uri.partition("?")[0] + bracket + after  # the query string can fill several lines
     return text if len(text) <= _LENGTH_MAX else text[: _LENGTH_MAX - 3] + "..."
 
 

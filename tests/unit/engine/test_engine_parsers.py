@@ -310,6 +310,11 @@ def test_in_flight_request_count_excludes_child_tasks() -> None:
     assert parsers.count_client_requests(load_response("elasticsearch-6.8.23", "tasks")) == 1
 
 
+def test_error_reason_omits_query_string() -> None:
+    error = "Incorrect HTTP method for uri [/_migration/deprecations{}] and method [GET], allowed: [POST]"
+    assert format_engine_error({"error": error.format("?filter_path=a%2Cb")}, "") == error.format("")
+
+
 def test_error_reason_ends_with_root_cause(wording) -> None:
     cause = {"type": "b", "reason": "middle", "caused_by": {"type": "c", "reason": "the\n  root"}}
     info = {"error": {"type": "a", "reason": "outer", "caused_by": cause}}

@@ -33,6 +33,7 @@ from tests.support.fake_hosts.certificates import NOW, CertificateAuthority, mak
 pytestmark = pytest.mark.slow
 
 OK = FakeResponse(200, {"ok": True})
+UNAUTHORIZED = FakeResponse(401, {"error": {"type": "security_exception", "reason": "unable to authenticate user"}})
 GET = Call("GET", "/thing")
 PUT = calls.build_put_setting_call("persistent", "a", "b")
 
@@ -59,6 +60,7 @@ async def expect_engine_error(endpoints: dict[str, str], call: Call = GET, *, ti
     [
         RESET,
         NO_MASTER,
+        UNAUTHORIZED,
         FakeResponse(500, {"error": "node closed"}),
         HANG,
         FakeResponse(200, raw=b"<html>"),
@@ -68,6 +70,27 @@ async def expect_engine_error(endpoints: dict[str, str], call: Call = GET, *, ti
 async def test_fails_over_to_next_node_on_error(bad: FakeResponse) -> None:
     async with serve_nodes(FakeNode(respond_with(bad)), FakeNode(respond_with(OK))) as endpoints:
         assert await send_call(endpoints) == {"ok": True}
+
+
+async def test_credentials_are_sent_to_only_two_nodes_that_reject_them() -> None:
+    nodes = [FakeNode(respond_with(UNAUTHORIZED)) for _ in range(3)]
+    async with serve_nodes(*nodes) as endpoints:
+        assert (await expect_engine_error(endpoints, timeout_s=60)).status == 401
+    assert [len(node.requests) for node in nodes] == [1, 1, 0]
+
+
+async def test_rejection_is_final_if_no_other_node_responds() -> None:
+    node = FakeNode(respond_with(UNAUTHORIZED))
+    async with serve_nodes(node) as endpoints:
+        error = await expect_engine_error({**endpoints, "gone": await find_unused_url()}, timeout_s=60)
+    assert (error.status, len(node.requests)) == (401, 1)
+
+
+async def test_rejecting_node_is_skipped_while_others_elect_master() -> None:
+    node = FakeNode(respond_with(UNAUTHORIZED))
+    async with serve_nodes(node, FakeNode(respond_in_sequence(NO_MASTER, OK))) as endpoints:
+        assert await send_call(endpoints, timeout_s=60) == {"ok": True}
+    assert len(node.requests) == 1
 
 
 async def test_fails_over_to_next_node_if_connection_is_refused() -> None:
