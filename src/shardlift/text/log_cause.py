@@ -36,6 +36,10 @@ _EXCEPTION = re.compile(
 _BRACKETED = re.compile(r"\w{1,80}Exception\[(.*)\];?$")  # the format of the engines' own exceptions
 _CLASS = re.compile(r"(?:[\w$]{1,80}\.){1,20}[\w$]{1,80}(?:: |$)")
 _PROBLEM = re.compile(r"(?i)error|fatal|fail|could not|cannot|unable|invalid|unrecognized|denied|no such|not found")
+_BOOTSTRAP_PREAMBLE = re.compile(
+    r" You must address the points described in the following \[\d{1,3}\] lines before starting Elasticsearch\."
+    r"(?: For more information see \[[^\] ]{1,200}\];?)?"
+)
 _OPTION = re.compile(r"Unrecognized VM option '([\w+-]+)")
 
 
@@ -99,7 +103,8 @@ def find_cause(log: Sequence[str], *, has_exited: bool = True) -> str:
 
 def sanitize_log_text(cause: str) -> str:
     """Reduce log text to one short, printable line with passwords masked."""
-    return to_printable(" ".join(mask_passwords(cause[:_LINE_MAX]).split()))[:_LENGTH_MAX]
+    line = " ".join(mask_passwords(cause[:_LINE_MAX]).split())
+    return to_printable(_BOOTSTRAP_PREAMBLE.sub("", line))[:_LENGTH_MAX]
 
 
 def find_rejected_jvm_option(line: str) -> str:

@@ -422,7 +422,9 @@ def _add_failure_details(restore: IndexRestore, nodes: Mapping[str, str]) -> Ind
     if restore.node_id not in nodes:
         return restore
     unshared = ". That node cannot see the repository's files, which all data nodes must share"
-    hint = unshared if "SnapshotMissingException" in restore.problem else ""
+    # Elasticsearch 8 reports the underlying error, which names the shard's snapshot file.
+    is_file_missing = "NoSuchFileException" in restore.problem and "snap-" in restore.problem
+    hint = unshared if is_file_missing or "SnapshotMissingException" in restore.problem else ""
     return replace(restore, problem=f"{restore.problem} on {quote_name(nodes[restore.node_id])}{hint}")
 
 

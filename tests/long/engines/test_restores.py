@@ -109,3 +109,4 @@ def test_restore_requires_printed_roles_and_survives_cli_exit(
         assert (code, failed["status"], failed["indices"]) == (1, "FAILED", {"books": "broken"}), err
         cause = "SnapshotMissingException" if engine == "opensearch" else "NoSuchFileException"
         assert cause in failed["problem"]
+        assert "cannot see the repository's files" in failed["problem"]

@@ -122,3 +122,20 @@ def test_cause_is_one_short_printable_line() -> None:
     cause = find_cause(["a.B: \x1b]0;title\x07\u202e" + "x" * 100_000, "{" * 100_000, '{"message": {"a": 1'])
     assert cause.isprintable()
     assert len(cause) <= 400
+
+
+def test_preamble_does_not_displace_failed_bootstrap_check() -> None:
+    check = (
+        "bootstrap check failure [1] of [1]: the default discovery settings are unsuitable for production use; at "
+        "least one of [discovery.seed_hosts, discovery.seed_providers, cluster.initial_master_nodes] must be configured"
+    )
+    log = [
+        "[2027-01-02T05:00:00,000][ERROR][o.e.b.Elasticsearch      ] [h1] node validation exception",
+        (
+            "[1] bootstrap checks failed. You must address the points described in the following [1] lines before "
+            "starting Elasticsearch. For more information see "
+            "[https://www.elastic.co/guide/en/elasticsearch/reference/8.19/bootstrap-checks.html]"
+        ),
+        check,
+    ]
+    assert check in find_cause(log)
