@@ -265,6 +265,25 @@ def make_elasticsearch_overrides(*roles: str) -> dict[str, object]:
     return {"engine": EngineKind.ELASTICSEARCH, "version": "8.19.0", "roles": frozenset(roles)}
 
 
+@pytest.mark.parametrize(
+    ("kind", "tier", "role", "is_rejected"),
+    [
+        ("require", "data_warm", "data_hot", True),
+        ("include", "data_warm,data_hot", "data_hot", False),
+        ("exclude", "data_hot", "data_hot", True),
+        ("exclude", "data_cold", "data_hot", False),
+        ("exclude", "data_cold", "data", True),
+    ],
+)
+def test_tier_filters_of_elasticsearch_7_apply_to_index_and_cluster(kind, tier, role, is_rejected):
+    members = make_nodes(c=make_elasticsearch_overrides(role) | {"version": "7.17.29"})
+    for where in (
+        {"indices": make_indices(**{f"{ROUTING}{kind}._tier": tier})},
+        {"persistent": {f"cluster.routing.allocation.{kind}._tier": tier}},
+    ):
+        assert ("data_tier" in find_objections(C, members=members, **where)) is is_rejected
+
+
 def test_data_tier_decider_applies_only_to_elasticsearch():
     hot_warm = make_nodes(
         a=make_elasticsearch_overrides("data_warm"),
@@ -281,9 +300,6 @@ def test_data_tier_decider_applies_only_to_elasticsearch():
         )
         == {}
     )
-    assert find_objections(
-        C, members=hot_warm, indices=make_indices(**{f"{ROUTING}require._tier": "data_warm"})
-    ).keys() == {"data_tier"}
     generic_data = make_nodes(
         a=make_elasticsearch_overrides("data_warm"),
         b=make_elasticsearch_overrides("data_hot"),

@@ -70,9 +70,9 @@ PROBLEMS = {
     "shard limit reached": (make_input_with_settings({PER_NODE: "2"}), "shard_limit_room", "2 of 2"),
     "cluster limit reached": (make_input_with_settings({PER_CLUSTER: "3"}), "shard_limit_room", "2 of 3"),
     "limit raised until the restart": (
-        make_input_with_settings({PER_NODE: "1"}, {PER_NODE: "99"}),
+        make_input_with_settings({PER_NODE: "2"}, {PER_NODE: "99"}),
         "shard_limit_room",
-        "2 of 1",
+        "2 of 2",
     ),
     "no room for a migration": (
         make_input_with_settings({PER_NODE: "9"}, indices=(make_observed_index(), make_observed_index(".kibana_1"))),
@@ -112,7 +112,10 @@ def test_harmless_condition_does_not_warn(name: str) -> None:
     assert [finding for finding in check_plan(HARMLESS[name]) if finding.rule in RULES] == []
 
 
-def test_remedy_makes_transient_shard_limit_persistent() -> None:
-    inputs, rule, _ = PROBLEMS["limit raised until the restart"]
-    (remedy,) = (finding.remedy for finding in check_plan(inputs) if finding.rule == rule)
-    assert parse_remedy_options(remedy)[0].requests == [("PUT", "/_cluster/settings", {"persistent": {PER_NODE: 102}})]
+@pytest.mark.parametrize(("limit", "severity"), [("2", WARN), ("1", Severity.BLOCK)])
+def test_remedy_makes_transient_shard_limit_persistent(limit, severity) -> None:
+    inputs = make_input_with_settings({PER_NODE: limit}, {PER_NODE: "99"})
+    (finding,) = (finding for finding in check_plan(inputs) if finding.rule == "shard_limit_room")
+    assert finding.severity is severity
+    request = ("PUT", "/_cluster/settings", {"persistent": {PER_NODE: 102}})
+    assert parse_remedy_options(finding.remedy)[0].requests == [request]

@@ -57,21 +57,23 @@ def filter(_state: AllocationState, constraints: Constraints, place: AllocationN
 def data_tier(state: AllocationState, constraints: Constraints, place: AllocationNode) -> Objection:
     """Reject a node outside the index's Elasticsearch data tier.
 
-    The node must be in the first preferred tier that exists in the cluster, or in the tiers that the index requires. A
+    The node must be in the first preferred tier that exists in the cluster, and must pass the tier filters. A
     tier still exists while its node is being evacuated. The `data` role covers all tiers.
     """
     for key, tiers in constraints.tiers:
-        if key == "include._tier_preference":
+        if key.endswith("._tier_preference"):
             roles = [other.roles for other in state.places.values() if other.present]
             available_tier = next(
                 (tier for tier in tiers if any(_is_in_tier(tier, node_roles) for node_roles in roles)), None
             )
             fits = available_tier is not None and _is_in_tier(available_tier, place.roles)
+        elif ".exclude." in key:
+            fits = not any(_is_in_tier(tier, place.roles) for tier in tiers)
         else:
-            some = all if key.startswith("require") else any
+            some = all if ".require." in key else any
             fits = some(_is_in_tier(tier, place.roles) for tier in tiers)
         if not fits:
-            return f"node does not match [index.routing.allocation.{key}] [{','.join(tiers)}]"
+            return f"node {'matches' if '.exclude.' in key else 'does not match'} [{key}] [{','.join(tiers)}]"
     return None
 
 

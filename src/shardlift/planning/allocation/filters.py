@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import fnmatch
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Protocol
 
+from shardlift.model import EngineKind, ObservedNode, Version
 from shardlift.planning.allocation.limits import parse_list_setting
 
 _KINDS = ("require", "include", "exclude")
+_FIRST_TIER_FILTERS, _END_OF_TIER_FILTERS = Version(7, 10, 0), Version(8, 0, 0)
+
+TierFilters = tuple[tuple[str, tuple[str, ...]], ...]
+"""Each data tier setting, with its tiers."""
 
 
 class FilterableNode(Protocol):
@@ -66,6 +71,19 @@ def parse_allocation_filters(settings: Mapping[str, str], scope: str) -> tuple[A
         if terms:
             filters.append(AllocationFilter(scope, kind, terms))
     return tuple(filters)
+
+
+def list_tier_settings(nodes: Iterable[ObservedNode]) -> list[str]:
+    """Return the settings that the nodes' `DataTierAllocationDecider` applies. Elasticsearch 8 has only one."""
+    elasticsearch = [node for node in nodes if node.engine is EngineKind.ELASTICSEARCH and node.flavor != "oss"]
+    keys = ["index.routing.allocation.include._tier_preference"] if elasticsearch else []
+    if any(_FIRST_TIER_FILTERS <= node.version < _END_OF_TIER_FILTERS for node in elasticsearch):
+        keys += [f"{scope}.routing.allocation.{kind}._tier" for scope in ("cluster", "index") for kind in _KINDS]
+    return keys
+
+
+def parse_tier_filters(settings: Mapping[str, str], keys: Iterable[str]) -> TierFilters:
+    return tuple((key, parse_list_setting(value)) for key in keys if (value := settings.get(key)))
 
 
 def is_filter_match(node: FilterableNode, key: str, values: tuple[str, ...], kind: str) -> bool:

@@ -8,7 +8,6 @@ from dataclasses import dataclass, field
 from shardlift.model import (
     AWARENESS_ATTRIBUTES,
     ClusterSettings,
-    EngineKind,
     Node,
     Observation,
     ObservedIndex,
@@ -17,7 +16,13 @@ from shardlift.model import (
     Version,
     get_forced_awareness_key,
 )
-from shardlift.planning.allocation.filters import AllocationFilter, parse_allocation_filters
+from shardlift.planning.allocation.filters import (
+    AllocationFilter,
+    TierFilters,
+    list_tier_settings,
+    parse_allocation_filters,
+    parse_tier_filters,
+)
 from shardlift.planning.allocation.limits import (
     compute_max_used_bytes,
     detect_zone_attribute,
@@ -78,7 +83,7 @@ class Constraints:
     """
 
     filters: tuple[AllocationFilter, ...]
-    tiers: tuple[tuple[str, tuple[str, ...]], ...]
+    tiers: TierFilters
     mounted: str
 
     @property
@@ -330,17 +335,20 @@ def _add_indices(state: AllocationState, seen: Observation) -> None:
     }
     filters = parse_allocation_filters(effective, "cluster")
     enable = effective.get("cluster.routing.allocation.enable") or "all"
-    has_tiers = any(node.engine is EngineKind.ELASTICSEARCH for node in seen.nodes)
+    tier_keys = list_tier_settings(seen.nodes)
+    cluster_tiers = parse_tier_filters(effective, tier_keys)
     known: dict[_ConstraintsKey, Constraints] = {}
     for index in seen.indices:
         state.indices[index.name] = _build_index(
-            index, _get_constraints(index, filters, known, tiers=has_tiers), enable
+            index,
+            _get_constraints(index, filters, known, cluster_tiers + parse_tier_filters(index.settings, tier_keys)),
+            enable,
         )
     for copy in seen.shards:
         if copy.index not in state.indices:
             bare = ObservedIndex(copy.index, None, None, 1, len(seen.groups[copy.group]) - 1, closed=False, settings={})
             state.indices[copy.index] = _build_index(
-                bare, _get_constraints(bare, filters, known, tiers=has_tiers), enable
+                bare, _get_constraints(bare, filters, known, cluster_tiers), enable
             )
 
 
@@ -358,27 +366,20 @@ def _build_index(seen: ObservedIndex, constraints: Constraints, enable: str) -> 
     )
 
 
-_ConstraintsKey = tuple[tuple[AllocationFilter, ...], tuple[tuple[str, tuple[str, ...]], ...], str]
+_ConstraintsKey = tuple[tuple[AllocationFilter, ...], TierFilters, str]
 
 
 def _get_constraints(
     index: ObservedIndex,
     cluster: tuple[AllocationFilter, ...],
     known: dict[_ConstraintsKey, Constraints],
-    *,
-    tiers: bool,
+    tiers: TierFilters,
 ) -> Constraints:
-    prefix = "index.routing.allocation."
-    wanted = tuple(
-        (f"{kind}.{key}", parse_list_setting(value))
-        for kind, key in (("include", "_tier_preference"), ("require", "_tier"), ("include", "_tier"))
-        if tiers and (value := index.settings.get(f"{prefix}{kind}.{key}"))
-    )
     mounted = index.settings.get("index.store.type", "") if index.is_searchable_snapshot else ""
     if mounted == "snapshot":
         mounted = "partial" if index.settings.get("index.store.snapshot.partial") == "true" else ""
     index_filters = parse_allocation_filters(index.settings, "index") if index.settings else ()
-    sort = (cluster + index_filters, wanted, mounted)
+    sort = (cluster + index_filters, tiers, mounted)
     return known.setdefault(sort, Constraints(*sort))
 
 

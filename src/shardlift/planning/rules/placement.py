@@ -166,10 +166,10 @@ def shard_limit_room(rule_input: RuleInput) -> Iterator[Finding]:
 
     Above that limit, no index can be created, so rollovers fail and clients lose writes. Elasticsearch 6.8 only logs a
     message, so there the rule warns, unless the limit would still be exceeded after the upgrade. With `--downtime`, all
-    nodes count. The rule also warns if the limit leaves no room for a new index after the task, or fewer than 10 shards
-    for the migration of Kibana or Dashboards.
+    nodes count, but a transient limit does not. The rule also warns if the limit leaves no room for a new index after
+    the task, or fewer than 10 shards for the migration of Kibana or Dashboards.
     """
-    settings = rule_input.seen.settings
+    settings = replace(rule_input.seen.settings, transient={}) if rule_input.downtime else rule_input.seen.settings
     target = rule_input.image
     all_nodes = len(get_expected_data_nodes(rule_input))
     nodes = all_nodes if rule_input.downtime else count_evacuation_targets(rule_input)
@@ -190,11 +190,14 @@ def shard_limit_room(rule_input: RuleInput) -> Iterator[Finding]:
     lasting = not value.isdecimal() or int(value) * all_nodes < shards
     enforced |= lasting and (target.engine is EngineKind.OPENSEARCH or target.version >= _FIRST_SHARDS_MAX)
     report = blocks if enforced else warns
+    cleared = " without the transient value" * (
+        rule_input.downtime and _SHARDS_MAX in rule_input.seen.settings.transient
+    )
     enough = format_settings_update(settings, {_SHARDS_MAX: _suggest_limit(shards, nodes)})
     yield report(
         reason=f"{'after the restart' if rule_input.downtime else 'while a node is down'}, the cluster exceeds its "
         "shard limit, and no index can be created",
-        evidence=f"{shards} shards of open indices on {nodes} data nodes, {_SHARDS_MAX} is {value}",
+        evidence=f"{shards} shards of open indices on {nodes} data nodes, {_SHARDS_MAX} is {value}{cleared}",
         remedy=advise("{}, which leaves room for new indices; or add a data node; or delete unneeded indices", enough),
     )
 
