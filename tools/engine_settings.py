@@ -20,12 +20,12 @@ import httpx
 from jgo.maven import MavenContext
 
 from shardlift.config.settings import load_settings
-from shardlift.hosts.configuration.translation import BOOTSTRAP
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
 from shardlift.hosts.local import jvm
 from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind, Image, Version
+from shardlift.model.discovery import BOOTSTRAP
 from tests.support.engine.cluster import get_shared_images_dir, run_real_cluster
 
 ROOT = Path(__file__).parents[1]

@@ -233,6 +233,15 @@ RUNNING_WORK = Call(
         "filter_path": join_fields("tasks.", ("node", "id", "action", "parent_task_id")) + ",node_failures.type",
     },
 )
+RUNNING_WORK_DETAILS = Call(
+    "GET",
+    RUNNING_WORK.path,
+    {
+        **RUNNING_WORK.params,
+        "detailed": "true",
+        "filter_path": f"{RUNNING_WORK.params['filter_path']},tasks.description",
+    },
+)
 DANGLING = Call("GET", "/_dangling", {"filter_path": "dangling_indices.index_name,_nodes.failed"})
 RUNNING_SNAPSHOTS = Call("GET", "/_snapshot/_status", {"filter_path": "snapshots.snapshot"}, master=True)
 _RETAINED = "nodes.*.indices.shards.*.*."

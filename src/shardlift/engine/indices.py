@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 from urllib.parse import quote
 
 from shardlift.engine import calls, parsers, samples
 from shardlift.engine.client_reindex import ClientReindexer
+from shardlift.engine.index_roles import fetch_index_roles
 from shardlift.engine.read_filters import detect_read_filters
 from shardlift.engine.transport import Json, Transport, format_engine_error
 from shardlift.errors import EngineError
 from shardlift.model import WRITE_BLOCK, EngineKind, IndexBody, ReindexTask, Version
+from shardlift.model.index_roles import IndexRoles
 from shardlift.model.read_filters import ReadFilters
 from shardlift.text.quoting import request
 
@@ -117,6 +119,12 @@ class RestIndices:
     async def fetch_read_filters(self) -> ReadFilters:
         return await detect_read_filters(self._transport)
 
+    async def fetch_roles(self) -> IndexRoles:
+        return await fetch_index_roles(self._transport)
+
+    async def fetch_mapping_parts(self, paths: Sequence[str]) -> Mapping[str, Mapping[str, Any]]:
+        return parse_state_mappings(await self._transport.request(build_mapping_parts_call(paths)))
+
     async def start_reindex(self, old: str, new: str, per_second: int) -> str:
         types = max(await self._fetch_versions()).major in {1, 7}
         response = await self._transport.request(calls.build_reindex_call(old, new, per_second, types=types))
@@ -201,6 +209,17 @@ class RestIndices:
         if not versions:
             raise EngineError("GET /_nodes: no node reported its version")
         return versions
+
+
+def build_mapping_parts_call(paths: Sequence[str]) -> calls.Call:
+    params = {"filter_path": calls.join_fields("metadata.indices.*.mappings.*.", tuple(paths))}
+    return calls.Call("GET", "/_cluster/state/metadata", params, extra_timeout_s=calls.STATE_TIMEOUT_S, master=True)
+
+
+def parse_state_mappings(state: Json) -> dict[str, Mapping[str, Any]]:
+    """Return each index's mapping. The cluster state lists it under its mapping type, such as `_doc`."""
+    indices = state.get("metadata", {}).get("indices", {})
+    return {name: mapping for name, index in indices.items() for mapping in index["mappings"].values()}
 
 
 def build_document_stats_call(name: str) -> calls.Call:

@@ -441,10 +441,19 @@ def count_running_snapshots(body: Json) -> int:
 
 
 def parse_running_tasks(body: Json) -> tuple[str, ...] | None:
-    """Return the top-level tasks in `_tasks?group_by=none`, or None if a node did not respond."""
+    """Return the top-level tasks in `_tasks?group_by=none`, or None if a node did not respond.
+
+    Kibana's poll for due tasks is omitted, because Kibana repeats it every three seconds. Its migrations use a
+    versioned index name, so they are included.
+    """
     if body.get("node_failures"):
         return None
-    top_level = (task for task in body.get("tasks", ()) if "parent_task_id" not in task)
+    top_level = (
+        task
+        for task in body.get("tasks", ())
+        if "parent_task_id" not in task
+        and not task.get("description", "").startswith("update-by-query [.kibana_task_manager]")
+    )
     return tuple(sorted(f"{task['action']} (task {task['node']}:{task['id']})" for task in top_level))
 
 

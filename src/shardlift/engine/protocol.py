@@ -29,6 +29,7 @@ from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.backups import Mount
 from shardlift.model.cluster_objects import Body, ClusterObjects, ObjectKind
 from shardlift.model.comparison import IndexMetadata, Query
+from shardlift.model.index_roles import IndexRoles
 from shardlift.model.read_filters import ReadFilters
 from shardlift.model.restore import NameKind, ObservedRestores, RestoreSpec, SnapshotContents
 from shardlift.model.system_indices import IndexDocument
@@ -74,6 +75,12 @@ class IndicesApi(Protocol):
 
     async def fetch_read_filters(self) -> ReadFilters:
         """Return the security filters that hide documents or fields from the account."""
+
+    async def fetch_roles(self) -> IndexRoles:
+        """Return the index privileges of Elasticsearch's roles, or the reason why they are unreadable."""
+
+    async def fetch_mapping_parts(self, paths: Sequence[str]) -> Mapping[str, Mapping[str, Any]]:
+        """Return at least these `filter_path` parts of all mappings, by index name. Needs no index privileges."""
 
     async def start_reindex(self, old: str, new: str, per_second: int) -> str:
         """Start copying the documents missing from the new index, throttled to `per_second`. Return the task ID."""

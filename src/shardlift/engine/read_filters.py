@@ -22,10 +22,10 @@ _API_PREFIXES = {"opensearch-security": _OPENSEARCH_PREFIX, "opendistro_security
 _OTHER_SECURITY_PLUGINS = re.compile(r"search-?guard|readonlyrest")
 # Built-in roles of the security plugin. They have no filters and cannot be modified.
 _STATIC_ROLES = frozenset({"all_access", "own_index"})
-_ERRORS = frozenset({400, 403, 404, 405, 500})
+SECURITY_API_ERRORS = frozenset({400, 403, 404, 405, 500})
 # Responses from a cluster without security. Releases with mapping types interpret the path as a document path.
 # Elasticsearch 7 provides the API even if security is disabled.
-_UNSECURED = re.compile(
+UNSECURED = re.compile(
     r"no handler found for uri|Incorrect HTTP method for uri|index_not_found_exception|invalid_index_name_exception"
     r"|exception: Security must be explicitly enabled"
 )
@@ -33,21 +33,24 @@ _OPENSEARCH_FILTERS = {"dls": FilterKind.DOCUMENTS, "fls": FilterKind.FIELDS, "m
 _ELASTICSEARCH_FILTERS = {"query": FilterKind.DOCUMENTS, "field_security": FilterKind.FIELDS}
 
 PLUGINS = Call("GET", "/_nodes/plugins", {"filter_path": "nodes.*.version,nodes.*.plugins.name"})
-PRIVILEGES = Call("GET", "/_security/user/_privileges", accepted_statuses=_ERRORS)
+PRIVILEGES = Call("GET", "/_security/user/_privileges", accepted_statuses=SECURITY_API_ERRORS)
 
 
 def build_account_call(prefix: str) -> Call:
-    return Call("GET", f"{prefix}/authinfo", {"filter_path": "roles"}, accepted_statuses=_ERRORS)
+    return Call("GET", f"{prefix}/authinfo", {"filter_path": "roles"}, accepted_statuses=SECURITY_API_ERRORS)
 
 
 def build_whoami_call(prefix: str) -> Call:
-    return Call("GET", f"{prefix}/whoami", {"filter_path": "is_admin"}, accepted_statuses=_ERRORS)
+    return Call("GET", f"{prefix}/whoami", {"filter_path": "is_admin"}, accepted_statuses=SECURITY_API_ERRORS)
 
 
 def build_roles_call(prefix: str) -> Call:
     """Build the request for role definitions. The response omits hidden roles."""
     return Call(
-        "GET", f"{prefix}/api/roles", {"filter_path": "*.index_permissions,*.static"}, accepted_statuses=_ERRORS
+        "GET",
+        f"{prefix}/api/roles",
+        {"filter_path": "*.index_permissions,*.static"},
+        accepted_statuses=SECURITY_API_ERRORS,
     )
 
 
@@ -81,7 +84,7 @@ async def is_security_enabled(transport: Transport) -> bool:
     if "opensearch-security" not in parse_plugin_names(await transport.request(PLUGINS)):
         return False
     account = await transport.request(build_account_call(_OPENSEARCH_PREFIX))
-    return "error" not in account or not _UNSECURED.search(format_engine_error(account, account))
+    return "error" not in account or not UNSECURED.search(format_engine_error(account, account))
 
 
 async def _detect_filters(transport: Transport) -> ReadFilters:
@@ -156,4 +159,4 @@ def parse_privilege_filters(body: Json) -> ReadFilters:
 
 def _interpret_error(call: Call, body: Json) -> ReadFilters:
     reason = format_engine_error(body, "")
-    return ReadFilters() if _UNSECURED.search(reason) else ReadFilters(unknown=f"{call.method} {call.path}: {reason}")
+    return ReadFilters() if UNSECURED.search(reason) else ReadFilters(unknown=f"{call.method} {call.path}: {reason}")

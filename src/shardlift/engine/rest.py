@@ -113,7 +113,7 @@ class RestEngine(RestSnapshots, Engine):
             else self.fetch_settings(defaults=True),
             self._fetch_optional(self._transport.request(calls.STATS_WITH_SIZES)),
             self._fetch_optional(self._fetch(calls.RUNNING_SNAPSHOTS, parsers.count_running_snapshots)),
-            self._fetch_optional(self._fetch(calls.RUNNING_WORK, parsers.parse_running_tasks)),
+            self._fetch_optional(self._fetch_running_work()),
         )
         if self._transport.names.ids != known_ids:  # the other responses may have an emptied node's reported name
             return await self.observe(
@@ -162,6 +162,13 @@ class RestEngine(RestSnapshots, Engine):
             readiness=ready,
         )
         return await self._add_backups(seen, abandoned, verifications) if backups else seen
+
+    async def _fetch_running_work(self) -> tuple[str, ...] | None:
+        """Return the running operations. Descriptions contain whole scripts, so they are only requested if needed."""
+        work = await self._fetch(calls.RUNNING_WORK, parsers.parse_running_tasks)
+        if any("update/byquery" in task for task in work or ()):
+            return await self._fetch(calls.RUNNING_WORK_DETAILS, parsers.parse_running_tasks)
+        return work
 
     async def fetch_nodes(self) -> tuple[ObservedNode, ...]:
         return (await self._fetch_members())[0]

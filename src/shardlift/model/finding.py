@@ -27,6 +27,7 @@ class FindingTag(StrEnum):
     SNAPSHOT_POSSIBLE = "snapshot_possible"
     ALLOCATION_CAN_BE_ENABLED = "allocation_can_be_enabled"
     DOWNTIME_POSSIBLE = "downtime_possible"
+    PATH_WILL_WAIT = "path_will_wait"
     NO_OLD_PACKAGE = "no_old_package"
 
 

@@ -77,8 +77,10 @@ class ReindexPlan:
 
     `findings`: the indices that Shardlift cannot rebuild, each with a remedy.
     `not_in_snapshot`: the indices to rebuild that are not in any snapshot, or None if unknown.
+    `warnings`: what to do before the rebuild, such as extending a role.
     """
 
     rebuilds: tuple[Rebuild, ...]
     findings: tuple[Finding, ...] = ()
     not_in_snapshot: tuple[str, ...] | None = None
+    warnings: tuple[Finding, ...] = ()

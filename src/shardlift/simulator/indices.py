@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 from shardlift.errors import EngineError
 from shardlift.model import IndexBody, ReindexTask
+from shardlift.model.index_roles import IndexRoles
 from shardlift.model.read_filters import ReadFilters
 from shardlift.simulator import reindexing
 from shardlift.simulator.entities import IndexSpec, SimIndex
@@ -75,6 +76,13 @@ class SimIndices:
     async def fetch_read_filters(self) -> ReadFilters:
         """Return no filters, because the engines' security features are not simulated."""
         return ReadFilters()
+
+    async def fetch_roles(self) -> IndexRoles:
+        return IndexRoles()
+
+    async def fetch_mapping_parts(self, paths: Sequence[str]) -> Mapping[str, Mapping[str, Any]]:  # noqa: ARG002
+        async with self._call("read_mappings") as world:
+            return {name: index.mappings for name, index in world.indices.items()}
 
     async def start_reindex(self, old: str, new: str, per_second: int) -> str:
         async with self._call("begin_reindex", f"{old} {new}", effect=True) as world:

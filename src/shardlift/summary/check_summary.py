@@ -79,6 +79,9 @@ def build_upgrade_verdict(
         note = f"It is partially upgraded: {remaining} of {len(cluster.nodes)} nodes remain."
     else:
         note = "" if named else f"{goal.version} is the latest version within one upgrade."
+    if manual := {finding.subject for finding in findings if finding.tag is FindingTag.PATH_WILL_WAIT}:
+        old = format_count(len(manual), "old index", "old indices")
+        note = join_text((note, f"Shardlift cannot rebuild {old}, so the upgrade will wait for you."))
     if len(hops) > 1 and hops[0].recovery_method is RecoveryMethod.ROLLBACK:
         finalize = command("shardlift task finalize {}", cluster.name)
         note = join_text((note, as_message(f"After each hop, the upgrade waits until you run `{finalize}`")))

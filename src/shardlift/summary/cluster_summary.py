@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from shardlift.hosts.kinds import get_cluster_type
-from shardlift.model import Cluster, ClusterStatus, EngineKind, Health, Image, TaskKind, Version, WaitKind
+from shardlift.model import Cluster, ClusterStatus, EngineKind, Health, Image, ReindexPlan, TaskKind, Version, WaitKind
 from shardlift.model.containers import advise_adoption
 from shardlift.model.downtime import has_left_cluster_down
 from shardlift.model.upgrade_path import UpgradePath
@@ -318,9 +318,12 @@ def is_blocked_by_old_indices(cluster_state: ClusterState) -> bool:
 
 
 def summarize_upgrade_path(
-    cluster_state: ClusterState, goal: Image | None, *, may_act: bool, may_rebuild: bool, old_indices: int | None = None
+    cluster_state: ClusterState, goal: Image | None, *, may_act: bool, may_rebuild: bool, old: ReindexPlan | None = None
 ) -> Summary:
-    """Summarize an upgrade path that has no running task. `goal` is the target of its next hop."""
+    """Summarize an upgrade path that has no running task.
+
+    `goal` is the target of its next hop, and `old` is the plan for the indices that are too old for it.
+    """
     cluster = cluster_state.cluster
     path = cluster_state.path
     assert path is not None, "checked by the caller"
@@ -353,8 +356,12 @@ def summarize_upgrade_path(
         )
     findings = waits.evidence.get("findings")
     finding_list = findings if isinstance(findings, list) else []
-    if is_blocked_by_old_indices(cluster_state) and not path.reindex:
-        indices = format_count(old_indices or len(finding_list), "index is", "indices are")
+    if old and old.findings and not path.reindex:  # a rebuild alone would not let the path continue
+        refused = {finding.subject for finding in old.findings}
+        others = [finding for finding in finding_list if finding["subject"] not in refused]
+        finding_list = [*(finding.as_dict() for finding in old.findings), *others]
+    elif is_blocked_by_old_indices(cluster_state) and not path.reindex:
+        indices = format_count(len(old.rebuilds if old else ()) or len(finding_list), "index is", "indices are")
         who = "you" if may_rebuild else "an administrator"
         can = "Shardlift can" if may_rebuild else "An administrator can have Shardlift"
         admin_fact = build_action_required_fact(

@@ -17,6 +17,7 @@ from shardlift.summary.cluster_summary import (
     summarize_upgrade_path,
 )
 from shardlift.summary.data import AuditRecord, Fact, Summary
+from shardlift.summary.kibana import add_kibana_reminder
 from shardlift.summary.logins import format_login_test_reminder
 from shardlift.summary.phase import Phase
 from shardlift.summary.recovery_options import describe_point_of_no_return
@@ -61,6 +62,7 @@ async def summarize_task_or_upgrade_path(
     If the cluster has a problem that the task does not account for, the summary reports that problem instead.
     """
     summary = await _select_summary(service, cluster_state, records, may_act=may_act, may_rebuild=may_rebuild)
+    summary = add_kibana_reminder(summary, cluster_state.task, awaits_approval=cluster_state.phase is Phase.APPROVAL)
     if cluster_state.is_interrupted:
         summary = summarize_unattended_task(cluster_state, summary.actions)
     elif cluster_state.unattended:
@@ -110,10 +112,7 @@ async def _select_summary(
     if path is not None and phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
         goal = find_target_image(service, cluster_state.cluster, path.hops[path.begun].image_id)
         old = await plan_old_index_rebuild(service, cluster_state)
-        indices = len(old.rebuilds) + len(old.findings) if old else None
-        return summarize_upgrade_path(
-            cluster_state, goal, may_act=may_act, may_rebuild=may_rebuild, old_indices=indices
-        )
+        return summarize_upgrade_path(cluster_state, goal, may_act=may_act, may_rebuild=may_rebuild, old=old)
     assert task is not None, "all other phases have a task"
     summary = summarize_task(
         cluster_state, await load_task_audit_records(service, task) if records is None else records, may_act=may_act

@@ -32,6 +32,8 @@ from shardlift.planning.paths.copy_evidence import (
     build_protected_index_obstacle,
     find_filter_obstacle,
 )
+from shardlift.planning.paths.index_conversion import convert_definition
+from shardlift.planning.paths.rebuild_obstacles import has_complete_source
 from shardlift.planning.paths.reindexing import (
     RATE_INITIAL,
     build_deferred_settings,
@@ -41,7 +43,6 @@ from shardlift.planning.paths.reindexing import (
     find_rollover_alias,
     find_template_settings,
     get_rebuild_marker,
-    has_complete_source,
     is_replacement_for,
 )
 from shardlift.planning.rules.rule_input import format_index_setting_request
@@ -199,7 +200,21 @@ class Reindexer:
             name = old.data_stream
         if name is not None:
             await self._retry_while_unreachable(lambda: self._write_api.rollover(name, old.name))
-        await self._write_api.create(build_replacement_index(old, new))
+        oldest = min(await self._retry_while_unreachable(self._engine.fetch_nodes), key=lambda node: node.release)
+        definition = convert_definition(build_replacement_index(old, new), oldest.engine, oldest.version)
+        try:
+            await self._write_api.create(definition)
+        except EngineError as error:
+            if error.status != HTTPStatus.BAD_REQUEST:
+                raise
+            raise EngineError(
+                f"the engine refused to create a copy of {old.name}, which is unchanged: {error.message}",
+                status=error.status,
+                remedy=advise(
+                    "fix that and try again, or reindex it into an index with a corrected definition; "
+                    "`shardlift docs paths#old-indices` shows how, and when a write block is enough"
+                ),
+            ) from error
 
     async def _override_template_settings(self, new: str) -> None:
         """Override any index template settings that would alter documents copied into the new index.

@@ -7,6 +7,7 @@ have a write block.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import replace
 
 import structlog
 
@@ -16,8 +17,11 @@ from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.context import AbortedError
 from shardlift.execution.supervision import run_supervised
 from shardlift.model import Cluster, EngineKind, Image, Rebuild, ReindexPlan, Wait, WaitKind
+from shardlift.model.index_roles import IndexRoles
 from shardlift.model.job import Job
 from shardlift.model.requests import build_upgrade_intent
+from shardlift.planning.advice.system_indices import is_system_index
+from shardlift.planning.paths.rebuild_roles import check_role_coverage
 from shardlift.planning.paths.reindexing import (
     exclude_blocked_rebuilds,
     find_rebuild_problem,
@@ -30,7 +34,7 @@ from shardlift.text.remedy import Remedy, advise
 from shardlift.work.checks.check import check_cluster_rules
 from shardlift.work.copy_checks import find_copy_obstacles
 from shardlift.work.index_rebuilder import ProgressCallback, Reindexer
-from shardlift.work.job_context import LONG_RETRY_DELAY_S, JobContext, format_error_with_remedy
+from shardlift.work.job_context import LONG_RETRY_DELAY_S, RETRY_DELAY_S, JobContext, format_error_with_remedy
 from shardlift.work.system_indices.checks import SystemIndexChecker, can_read_protected_indices
 from shardlift.work.system_indices.job_steps import clean_up_hosts_after_rebuild, create_system_index_rebuilder
 
@@ -59,9 +63,16 @@ async def find_old_indices(
                     image.reference,
                 ),
             )
+        oldest = min(observation.nodes, key=lambda node: node.release)
+        is_elasticsearch = oldest.engine is EngineKind.ELASTICSEARCH
+        roles = await engine.indices.fetch_roles() if old and is_elasticsearch else IndexRoles()
         bodies = {}
         for index in old:
-            body = None if index.closed else await engine.indices.fetch_index(index.name)
+            # Elasticsearch rejects any request for some system indices, such as the GeoIP databases.
+            is_unreadable = index.settings.get("index.blocks.metadata") == "true" or (
+                is_elasticsearch and is_system_index(index)
+            )
+            body = None if index.closed or is_unreadable else await engine.indices.fetch_index(index.name)
             if body is not None:
                 bodies[index.name] = body
         if system_indices and all(node.engine is EngineKind.OPENSEARCH for node in observation.nodes):
@@ -69,7 +80,7 @@ async def find_old_indices(
             in_place = await checker.select_indices(observation, bodies)
             plan = await checker.exclude_unready_indices(plan_rebuilds(observation, image, bodies, in_place), bodies)
         else:
-            plan = plan_rebuilds(observation, image, bodies)
+            plan = plan_rebuilds(observation, image, bodies, secured=roles.may_be_secured)
             if plan.rebuilds and await can_read_protected_indices(engine, observation):
                 checker = SystemIndexChecker(cluster, engine, backend.get_cluster_driver(cluster))
                 plan = await checker.exclude_protected_indices(plan)
@@ -78,7 +89,8 @@ async def find_old_indices(
             for rebuild in plan.rebuilds
             if rebuild.new and not rebuild.in_place and rebuild.index in bodies
         ]
-        return exclude_blocked_rebuilds(plan, await find_copy_obstacles(engine.indices, copied))
+        plan = exclude_blocked_rebuilds(plan, await find_copy_obstacles(engine.indices, copied))
+        return replace(plan, warnings=tuple(check_role_coverage(plan.rebuilds, roles, oldest.version)))
 
 
 async def find_indices_without_backup(
@@ -112,10 +124,14 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
     """
     if not job.request.reindex or (image := ctx.find_next_image(job)) is None:
         return None
-    plan = ReindexPlan(job.rebuilds) if job.rebuilds else await _plan_required_rebuilds(ctx, job, image)
+    try:
+        plan = ReindexPlan(job.rebuilds) if job.rebuilds else await _plan_required_rebuilds(ctx, job, image)
+    except (RefusedError, EngineError) as error:
+        reason = f"Shardlift could not plan the rebuilds for {image.reference}: " + format_error_with_remedy(error)
+        return ctx.make_blocked_status(image, reason, RETRY_DELAY_S)
     rebuilds = plan.rebuilds
     if not rebuilds:
-        return await _explain_refusal(ctx, image, plan) if job.request.system_indices and plan.findings else None
+        return await _explain_refusal(ctx, job, image, plan)
     if not await ctx.journal.record_job_rebuilds(job.id, rebuilds):
         raise AbortedError("an operator aborted the job")
 
@@ -134,7 +150,7 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
         await cancel_rebuilds(ctx, job)
     if not await ctx.journal.record_job_rebuilds(job.id, ()):
         raise AbortedError("an operator aborted the job")
-    return waits
+    return waits or await _explain_refusal(ctx, job, image, plan)
 
 
 async def cancel_rebuilds(ctx: JobContext, job: Job) -> None:
@@ -162,17 +178,19 @@ def _ignore_progress(_done: int, _total: int) -> None:
     pass
 
 
-async def _explain_refusal(ctx: JobContext, image: Image, plan: ReindexPlan) -> Wait:
-    """Return a blocked status that names the unmet requirement for a system index rebuild.
+async def _explain_refusal(ctx: JobContext, job: Job, image: Image, plan: ReindexPlan) -> Wait | None:
+    """Return a blocked status that reports why indices cannot be rebuilt, or None if there are none.
 
-    The hop's regular check would only suggest `--system-indices`, which the job already uses.
+    The hop's regular check would only suggest the rebuild that the job has already tried.
     """
-    await ctx.admission.clean_up_hosts(ctx.cluster, ctx.journal.lease)
+    if not plan.findings:
+        return None
+    if job.request.system_indices:
+        await ctx.admission.clean_up_hosts(ctx.cluster, ctx.journal.lease)
+    delay_s = _RECHECK_DELAY_S if job.request.system_indices else RETRY_DELAY_S
     first = plan.findings[0]
     reason = Remedy(f"{first.subject}: {first.reason} ({first.evidence}). Remedy: {first.remedy}", first.commands)
-    return ctx.make_blocked_status(
-        image, reason, _RECHECK_DELAY_S, findings=[finding.as_dict() for finding in plan.findings]
-    )
+    return ctx.make_blocked_status(image, reason, delay_s, findings=[finding.as_dict() for finding in plan.findings])
 
 
 async def _plan_required_rebuilds(ctx: JobContext, job: Job, image: Image) -> ReindexPlan:
@@ -186,11 +204,12 @@ async def _plan_required_rebuilds(ctx: JobContext, job: Job, image: Image) -> Re
     )  # it can be taken later
     try:
         report, _ = await check_cluster_rules(backend, ctx.admission.clock, ctx.cluster, image, intent)
-        if {finding.rule for finding in report.blocking} == {"index_compatible"}:
-            return await find_old_indices(backend, ctx.cluster, image, system_indices=job.request.system_indices)
     except (RefusedError, EngineError) as error:
         _log.info("no index rebuilt", cluster=ctx.cluster.name, error=error.message)
-    return ReindexPlan(())
+        return ReindexPlan(())
+    if {finding.rule for finding in report.blocking} != {"index_compatible"}:
+        return ReindexPlan(())
+    return await find_old_indices(backend, ctx.cluster, image, system_indices=job.request.system_indices)
 
 
 async def _run_rebuilds(

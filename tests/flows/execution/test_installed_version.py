@@ -61,7 +61,7 @@ class PackageHosts(SimDriver):
 
 @pytest.fixture
 def hosts(lab: SimulationLab, monkeypatch: pytest.MonkeyPatch) -> PackageHosts:
-    driver = PackageHosts(lab.world, lab._interceptor)
+    driver = PackageHosts(lab.world, lab.interceptor)
     driver.replaced = {}
     monkeypatch.setattr(lab.service.backend, "get_cluster_driver", lambda _cluster: driver)
     return driver

@@ -55,8 +55,8 @@ class RevertibleSimBackend(SimBackend):
 
 @pytest.fixture
 def hosts(lab: SimulationLab) -> RevertibleSimDriver:
-    backend = RevertibleSimBackend(lab.world, (OLD, NEW), lab._interceptor)
-    backend.reverting = RevertibleSimDriver(lab.world, lab._interceptor)
+    backend = RevertibleSimBackend(lab.world, (OLD, NEW), lab.interceptor)
+    backend.reverting = RevertibleSimDriver(lab.world, lab.interceptor)
     lab.service.backend = backend
     return backend.reverting
 

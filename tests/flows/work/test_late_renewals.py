@@ -126,8 +126,8 @@ async def machine(lab: SimulationLab) -> StalledProcess:
 async def slow(machine: StalledProcess) -> StalledProcess:
     """Return the `machine` fixture with slow hosts."""
     lab = machine.lab
-    backend = StallingBackend(lab.world, (OLD, NEW), lab._interceptor)
-    backend.busy = StallingDriver(lab.world, lab._interceptor)
+    backend = StallingBackend(lab.world, (OLD, NEW), lab.interceptor)
+    backend.busy = StallingDriver(lab.world, lab.interceptor)
     backend.busy.database, backend.busy.calls = machine.database, machine.calls
     service = Service(lab.service.store.database, backend, lab.service.settings, lab.clock, "test:busy")
     return replace(machine, lab=replace(lab, service=service))

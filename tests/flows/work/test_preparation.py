@@ -91,8 +91,8 @@ class SlowPreparationBackend(SimBackend):
 
 @pytest.fixture
 async def slow(lab: SimulationLab) -> SimulationLab:
-    backend = SlowPreparationBackend(lab.world, (OLDER, OLD, NEW), lab._interceptor)
-    backend.slow = SlowPreparationDriver(lab.world, lab._interceptor)
+    backend = SlowPreparationBackend(lab.world, (OLDER, OLD, NEW), lab.interceptor)
+    backend.slow = SlowPreparationDriver(lab.world, lab.interceptor)
     backend.slow.calls = []
     return replace(lab, service=Service(lab.service.store.database, backend, lab.service.settings, lab.clock, "test:1"))
 

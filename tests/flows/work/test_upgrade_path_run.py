@@ -218,6 +218,17 @@ async def start_path_needing_reindex(lab: SimulationLab) -> None:
     await fake_task_success(lab)
 
 
+@pytest.mark.slow
+async def test_path_reports_error_that_prevents_planning_of_rebuilds(lab: SimulationLab) -> None:
+    def refuse(_when: str, what: str, _where: str) -> None:
+        if what == "read_index":
+            raise EngineError("access is reserved", status=400)
+
+    await start_path_needing_reindex(lab)
+    lab.interceptor.read_fault = refuse
+    assert "access is reserved" in (await run_until_done_or_blocked(lab)).waiting_for
+
+
 def assert_indices_unchanged(lab: SimulationLab) -> None:
     assert {name: index.is_writable for name, index in lab.world.indices.items()} == {"index-0": True, "index-1": True}
 

@@ -9,8 +9,10 @@ import pytest
 
 from shardlift.engine import calls, parsers
 from shardlift.errors import EngineError
-from shardlift.model import WRITE_BLOCK, EngineKind, IndexBody
+from shardlift.model import WRITE_BLOCK, EngineKind, IndexBody, Version
+from shardlift.model.index_roles import IndexGrant, IndexRoles
 from shardlift.model.read_filters import FilterKind, ReadFilter, ReadFilters
+from shardlift.planning.paths.index_conversion import INSPECTED_MAPPING_PATHS, iter_unconvertible_parts
 from tests.support.answers.recording import ADMIN, READER
 from tests.support.answers.scene_context import SceneContext
 
@@ -96,6 +98,40 @@ async def scene_read_filters(stage: SceneContext) -> None:
     assert (await indices.count("books"), await indices.count_stored_documents("books", 2)) == (0, 4)
     await stage.send_request(f"DELETE {api}/rolesmapping/filtered")
     await stage.send_request(f"DELETE {api}/roles/filtered")
+
+
+async def scene_rebuild_forecast(stage: SceneContext) -> None:
+    """Read the mapping parts and the roles with which a check predicts index rebuilds."""
+    keyword, source = {"type": "keyword"}, {"excludes": ["notes"]}
+    is_chained = not stage.facts.is_at_least("8.0.0", "3.0.0")
+    raw = keyword | ({"fields": {"again": keyword}} if is_chained else {})
+    mappings = {"_source": source, "properties": {"title": keyword | {"fields": {"raw": raw}}, "strategy": keyword}}
+    await stage.create_index("books", {}, mappings=mappings if stage.facts.is_at_least("7.0.0") else {"book": mappings})
+    parts = (await stage.reader.indices.fetch_mapping_parts(INSPECTED_MAPPING_PATHS))["books"]
+    assert parts["_source"] == source
+    assert len(list(iter_unconvertible_parts(parts, EngineKind.ELASTICSEARCH, Version(8, 19, 0)))) == is_chained
+    if stage.facts.engine is EngineKind.OPENSEARCH:
+        return
+    roles = await stage.admin.indices.fetch_roles()
+    if not stage.facts.secured:
+        assert roles == IndexRoles()
+        return
+    assert IndexGrant("superuser", "*", frozenset({"all"}), is_built_in=True) in roles.grants
+    assert "security/role/get" in (await stage.upgrader.indices.fetch_roles()).read_error
+
+
+async def scene_kibana_poll(stage: SceneContext) -> None:
+    """Tell Kibana's poll for due tasks from its migration, which names the index instead of the alias."""
+    if not stage.facts.reindex:
+        return
+    index, alias = "kibana_task_manager_001", ".kibana_task_manager"
+    await stage.create_index(index, {}, 1, aliases={alias: {}})
+    slowly = "_update_by_query?wait_for_completion=false&conflicts=proceed&scroll_size=1&requests_per_second=0.01"
+    for name in (alias, index):
+        await stage.send_request(f"POST {name}/{slowly}")
+    assert len(parsers.parse_running_tasks(await stage.transports[READER].request(calls.RUNNING_WORK)) or ()) == 2
+    assert len((await stage.reader.observe()).running_work or ()) == 1
+    await stage.send_request("POST _tasks/_cancel?actions=*byquery&wait_for_completion=true")
 
 
 def _count_created(response: Any) -> int:

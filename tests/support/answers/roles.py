@@ -52,6 +52,7 @@ _EXPECTED_DENIALS = (
     'PUT /_cluster/settings {"persistent": {"refused"',  # a scene records the permission error
     "POST /_snapshot/denied/_verify",  # a scene shows that the read-only role cannot verify
     "GET /_plugins/_security/api/roles",  # the filters of a role that cannot be read count as unknown
+    "GET /_security/role",  # the plan warns that it cannot check the roles
     "GET /_plugins/_security/api/securityconfig",  # the check reports that it cannot read the login methods
     "DELETE /_snapshot/%23",  # only probes for a privilege
 )

@@ -47,8 +47,9 @@ class ClusterViews:
 
 
 @pytest.fixture
-async def views(fast_home: Path) -> AsyncIterator[ClusterViews]:
-    async with open_lab(fast_home, nodes=2, data_only=1) as lab:
+async def views(fast_home: Path, request: pytest.FixtureRequest) -> AsyncIterator[ClusterViews]:
+    marker = request.node.get_closest_marker("lab")
+    async with open_lab(fast_home, **(marker.kwargs if marker else {"nodes": 2, "data_only": 1})) as lab:
         api = ApiClient(lab.service, create_app(lab.service, clock=lab.clock), lab.clock)
         token = (await lab.service.keys.create(lab.cluster.project_id, administrator=True)).token
         yield ClusterViews(lab, api.app, await sign_in_with_token(api, token), token)

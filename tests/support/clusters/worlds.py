@@ -60,14 +60,17 @@ FaultHook = Callable[[str, str, str], None]
 
 
 class LabInterceptor:
-    """An interceptor that calls the `fault` hook before and after each call that has side effects."""
+    """An interceptor that calls the `fault` hook before and after each call that has side effects.
+
+    Before any other call, it calls `read_fault`.
+    """
 
     def __init__(self) -> None:
         self.fault: FaultHook = lambda _when, _what, _where: None
+        self.read_fault = self.fault
 
     async def before_call(self, call: str, where: str, *, effect: bool) -> None:
-        if effect:
-            self.fault("before", call, where)
+        (self.fault if effect else self.read_fault)("before", call, where)
 
     async def after_call(self, call: str, where: str, *, effect: bool) -> None:
         if effect:
@@ -108,15 +111,15 @@ class SimulationLab:
     world: SimWorld
     cluster: Cluster
     clock: Clock
-    _interceptor: LabInterceptor
+    interceptor: LabInterceptor
 
     @property
     def fault(self) -> FaultHook:
-        return self._interceptor.fault
+        return self.interceptor.fault
 
     @fault.setter
     def fault(self, fault: FaultHook) -> None:
-        self._interceptor.fault = fault
+        self.interceptor.fault = fault
 
     @asynccontextmanager
     async def use_state_dir(self, home: Path) -> AsyncIterator[SimulationLab]:

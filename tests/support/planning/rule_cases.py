@@ -192,6 +192,13 @@ WARNS: dict[str, RuleInput] = {
     "others_in_order": make_rule_input(
         readiness=Readiness(), indices=(make_observed_index(), make_observed_index(".kibana_1"))
     ),
+    "enterprise_search_removed": make_elasticsearch_9_input(
+        indices=tuple(
+            make_observed_index(name, created_by=ES, created_on=Version(8, 19, 0))
+            for name in ("books", ".ent-search-actastic-engines_v26")
+        )
+    ),
+    "latest_patch_first": make_elasticsearch_9_input(operated=True),
     "wazuh_supported": make_rule_input(
         nodes=tuple(make_observed_node(name, home="/usr/share/wazuh-indexer") for name in NAMES)
     ),

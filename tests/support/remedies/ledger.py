@@ -68,7 +68,7 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     ),
     "cluster_state._suggest_fewer_replicas": VerifiedRemedy(1),
     "full_restart.no_transient_settings": VerifiedRemedy(1, _DOWNTIME),
-    "hosts._advise_index_rebuild": VerifiedRemedy(2, _RUNBOOK),
+    "hosts._advise_index_rebuild": VerifiedRemedy(1, _RUNBOOK),
     "archived_settings.no_archived_settings": VerifiedRemedy(2, _ARCHIVED),
     "archived_settings.format_archived_settings_removal": VerifiedRemedy(1, _ARCHIVED),
     "leftovers._find_write_blocks": VerifiedRemedy(2, f"{_EXISTING}test_remedies_remove_index_and_cluster_blocks"),
@@ -94,7 +94,7 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "remedies._suggest_closed_index_remedy": UnverifiedRemedy(
         2, "`closed_indices_replicated` blocks first, with the same requests"
     ),
-    "remedies._suggest_data_tier_remedy": VerifiedRemedy(1),
+    "remedies._suggest_data_tier_remedy": VerifiedRemedy(2, but="the cluster settings of Elasticsearch 7"),
     "remedies._suggest_enabling_allocation": VerifiedRemedy(2),
     "remedies._suggest_filter_remedy": VerifiedRemedy(
         3, but="a list that has the task's own node, which unit/planning/test_remedies.py has"
@@ -125,11 +125,16 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "rejection._find_closed_index_obstacle": VerifiedRemedy(
         1, "long/engines/test_rejection_closed_index.py::test_canary_rejection_preserves_shards_of_closed_index"
     ),
-    "reindexing._UNFOLLOW": UnverifiedRemedy(4, _MODULE.format("x-pack-ccr")),
+    "rebuild_obstacles._UNFOLLOW": UnverifiedRemedy(4, _MODULE.format("x-pack-ccr")),
     "index_rebuilder._find_resumable_copy": VerifiedRemedy(1, _REBUILD),
-    "reindexing._check_index_content": VerifiedRemedy(2, but="a name that is too long"),
-    "reindexing._check_index_type": UnverifiedRemedy(2, _MODULE.format("searchable-snapshots, and frozen-indices")),
-    "reindexing._check_index_state": VerifiedRemedy(3),
+    "rebuild_obstacles._check_index_content": VerifiedRemedy(1),
+    "rebuild_obstacles.advise_write_block": VerifiedRemedy(
+        1, "long/hosts/test_legacy_elasticsearch.py::test_legacy_node_reaches_9_with_all_documents", but="data streams"
+    ),
+    "rebuild_obstacles._check_index_type": UnverifiedRemedy(
+        2, _MODULE.format("searchable-snapshots, and frozen-indices")
+    ),
+    "rebuild_obstacles._check_index_state": VerifiedRemedy(3),
     "index_rebuilder._undo_rebuild": VerifiedRemedy(1, _REBUILD),
     "runbook._iter_last_copy_actions": VerifiedRemedy(1, _RUNBOOK),
     "runbook._build_setting_action": VerifiedRemedy(1, _RUNBOOK),

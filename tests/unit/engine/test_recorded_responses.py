@@ -45,6 +45,7 @@ ENGINE_SPECIFIC = {
         *("readiness.DEPRECATIONS_6", "readiness.parse_v6_deprecations"),
         *("readiness.DATE_FORMATS", "readiness.parse_date_formats"),
         *("restores.PRIVILEGES", "restores.parse_missing_privileges"),
+        *("index_roles.ROLES", "index_roles.parse_index_roles"),
         *("read_filters.PRIVILEGES", "read_filters.parse_privilege_filters"),
         "read_filters._interpret_error",  # long/engines/test_filtered_accounts.py runs it on OpenSearch
     },

@@ -28,7 +28,8 @@ ES, OS = EngineKind.ELASTICSEARCH, EngineKind.OPENSEARCH
         ((ES, "7.10.2"), (ES, "8.19.0"), False),
         ((ES, "8.17.0"), (ES, "9.0.0"), False),
         ((ES, "8.19.0"), (ES, "9.0.0"), False),
-        ((ES, "8.19.5"), (ES, "9.0.8"), True),  # released on the same day
+        ((ES, "8.19.5"), (ES, "9.0.8"), False),  # 9.0 lacks a node feature of 8.19
+        ((ES, "8.18.8"), (ES, "9.0.8"), True),  # released on the same day
         ((ES, "8.18.0"), (ES, "9.0.0"), True),  # same, although built two days apart
         ((ES, "9.1.10"), (ES, "9.2.0"), False),
         ((ES, "8.18.8"), (ES, "8.19.0"), False),

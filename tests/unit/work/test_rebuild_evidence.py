@@ -53,7 +53,10 @@ def make_restricted_rebuilder(
     engine = lab.service.backend.open_engine(lab.cluster)
     indices = RestrictedIndices(engine.indices, filters, hidden)
     restricted: Any = SimpleNamespace(
-        indices=indices, fetch_shards=engine.fetch_shards, fetch_nodes_with_load=engine.fetch_nodes_with_load
+        fetch_nodes=engine.fetch_nodes,
+        indices=indices,
+        fetch_shards=engine.fetch_shards,
+        fetch_nodes_with_load=engine.fetch_nodes_with_load,
     )
     return Reindexer(restricted, lab.clock, lambda: None, lambda _copied, _total: None), indices
 

@@ -93,4 +93,4 @@ def _print_reindex_plan(plan: Document, cluster: str, image: str) -> None:
             advise("To take a snapshot first, run `shardlift snapshot create {}`", cluster),
             indent=0,
         )
-    add_findings(sheet, plan["findings"]).print()
+    add_findings(sheet, [*plan["findings"], *plan.get("warnings", ())]).print()

@@ -84,16 +84,24 @@ def _add_upgrade_path_section(sheet: OutputBuffer, hops: Sequence[Document], clu
         rules = sorted({finding["rule"] for finding in hop["findings"] if finding["severity"] == "block"})
         blocked = [f"blocked by {format_names(rules)}"] if rules else []
         sheet.text("; ".join((f"{source} to {target}", *amounts, *blocked)), indent=2, lead=f"{number}  ")
+        manual = set(hop.get("cannot_rebuild", ()))  # an older server omits it
         if old := hop["rebuild_first"]:
-            how = command("shardlift reindex {} --for {}", cluster, hop["to"])
-            remedy = (
-                "Shardlift first copies each one into a new index, then deletes the old one. Each index is read-only "
-                "during its copy."
-                if reindex
-                else f"With --reindex, Shardlift rebuilds them. Otherwise the upgrade waits here until you run `{how}`"
-            )
             sheet.text(
                 f"This version cannot open {pluralize(len(old), 'index', 'indices')}: {format_names(old)}.", indent=5
+            )
+        if manual:
+            sheet.text(
+                f"The upgrade waits here until you resolve the warnings about {format_names(sorted(manual))}.", indent=5
+            )
+        if len(old) > len(manual):
+            each, them = ("each of the others", "the others") if manual else ("each one", "them")
+            how = command("shardlift reindex {} --for {}", cluster, hop["to"])
+            remedy = (
+                f"Shardlift first copies {each} into a new index, then deletes the old one. Each index is read-only "
+                "during its copy."
+                if reindex
+                else f"With --reindex, Shardlift rebuilds {them}. Otherwise the upgrade waits here until you run "
+                f"`{how}`"
             )
             add_remedy(sheet, remedy, [how], indent=5)
             if reindex and (warning := describe_missing_snapshots(hop.get("not_in_snapshot"))):

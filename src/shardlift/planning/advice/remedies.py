@@ -11,7 +11,7 @@ from shardlift.planning.advice.remedy_requests import (
     format_settings_reset,
     format_settings_update,
 )
-from shardlift.planning.allocation.filters import AllocationFilter, parse_allocation_filters
+from shardlift.planning.allocation.filters import AllocationFilter, list_tier_settings, parse_allocation_filters
 from shardlift.planning.allocation.limits import parse_limit_setting
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.text.quoting import request
@@ -139,13 +139,15 @@ def _suggest_enabling_allocation(rule_input: RuleInput, name: str, index: Observ
     return format_settings_reset(rule_input.seen.settings, {ALLOCATION_ENABLE: "all"})
 
 
-def _suggest_data_tier_remedy(_rule_input: RuleInput, name: str, index: ObservedIndex | None) -> str:
+def _suggest_data_tier_remedy(rule_input: RuleInput, name: str, index: ObservedIndex | None) -> str:
     tiers = tuple(f"index.routing.allocation.{kind}._tier" for kind in ("require", "include", "exclude"))
     keys = [key for key, value in sorted(index.settings.items() if index else ()) if key.startswith(tiers) and value]
-    add = "add a node to that tier"
-    return (
-        advise("{}, or {}{}", add, format_index_update([name], dict.fromkeys(keys)), _RESTORE_REMINDER) if keys else add
-    )
+    settings = rule_input.seen.settings
+    cluster_keys = [key for key in list_tier_settings(rule_input.seen.nodes) if settings.get_effective_value(key)]
+    requests = [format_index_update([name], dict.fromkeys(keys))] if keys else []
+    requests += [format_settings_reset(settings, dict.fromkeys(cluster_keys, ""))] if cluster_keys else []
+    add = "add a node to an allowed tier"
+    return advise("{}, or {}{}", add, join_remedies(" and ", requests), _RESTORE_REMINDER) if requests else add
 
 
 def _suggest_closed_index_remedy(rule_input: RuleInput, name: str, _index: ObservedIndex | None) -> str:

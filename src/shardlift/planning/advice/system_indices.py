@@ -5,7 +5,9 @@ A remedy never suggests simply deleting a system index.
 
 from __future__ import annotations
 
-from shardlift.model import EngineKind, Observation, ObservedIndex, Version
+import re
+
+from shardlift.model import EngineKind, Image, Observation, ObservedIndex, ObservedNode, Version
 from shardlift.text.quoting import request
 from shardlift.text.remedy import advise
 
@@ -13,6 +15,13 @@ from shardlift.text.remedy import advise
 _ELASTIC_SECURITY = ".security"
 SECURITY_INDEX = ".opendistro_security"
 _FIRST_MIGRATION = Version(7, 16, 0)
+_FIRST_RESTRICTED = Version(8, 0, 0)
+# From `ReservedRolesStore` and `KibanaOwnedReservedRoleDescriptors`. The Upgrade Assistant adds the optional prefix.
+_STACK_INDEX = re.compile(
+    r"\.(reindexed-v\d-)?"
+    r"(kibana|siem-signals|lists-|items-|internal\.|alerts-|reporting-|apm-|fleet-|ml-|monitoring-|management-beats)"
+)
+UPGRADE_ASSISTANT = "migrate it with the Upgrade Assistant, under Stack Management in Kibana"
 
 
 def is_system_index(index: ObservedIndex) -> bool:
@@ -28,9 +37,18 @@ def is_plugin_index(index: ObservedIndex) -> bool:
     return is_system_index(index) or (index.name.startswith(".") and not index.name.startswith(".rebuilt-"))
 
 
-def is_disposable_index(index: ObservedIndex) -> bool:
-    """Return whether the index holds only the results of finished engine tasks, which clients need only briefly."""
-    return index.name == ".tasks"
+def is_stack_index(index: ObservedIndex, target: Image) -> bool:
+    """Return whether Kibana or another Elastic feature will access the index with a built-in role."""
+    return target.engine is EngineKind.ELASTICSEARCH and _STACK_INDEX.match(index.name) is not None
+
+
+def is_disposable_index(index: ObservedIndex, oldest: ObservedNode, *, secured: bool) -> bool:
+    """Return whether the index holds only the results of finished engine tasks, and Shardlift can delete it.
+
+    With security, Elasticsearch 8 denies that even to `superuser`. Its own migration covers the index.
+    """
+    is_restricted = secured and oldest.engine is EngineKind.ELASTICSEARCH and oldest.version >= _FIRST_RESTRICTED
+    return index.name == ".tasks" and not is_restricted
 
 
 def describe_system_index_rebuild(index: ObservedIndex, seen: Observation, cluster: str = "", image: str = "") -> str:

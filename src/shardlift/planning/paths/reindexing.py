@@ -7,40 +7,32 @@ records which index it replaces (`_meta.shardlift`).
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import replace
 from typing import Any
 
 from shardlift.model import (
     WRITE_BLOCK,
     EngineKind,
-    Finding,
     Image,
     IndexBody,
     Observation,
     ObservedIndex,
-    ObservedNode,
     Rebuild,
     ReindexPlan,
     Version,
-    get_low_watermark_headroom,
 )
-from shardlift.planning.advice.remedy_requests import format_index_deletion
-from shardlift.planning.advice.system_indices import describe_system_index_rebuild, is_disposable_index, is_system_index
+from shardlift.planning.advice.system_indices import is_disposable_index
 from shardlift.planning.estimates.recovery_rate import LoadLevel
 from shardlift.planning.paths.copy_evidence import CopyObstacle
+from shardlift.planning.paths.rebuild_obstacles import RebuildCheck, build_rebuild_finding
 from shardlift.planning.paths.versions import find_index_incompatibility, find_index_version_problem
-from shardlift.planning.rules.rule_input import blocks, format_index_setting_request
-from shardlift.text.formatting import format_size
-from shardlift.text.quoting import request
-from shardlift.text.remedy import advise, join_remedies
 
 # Documents per second. The minimum is fairly high, because clients may be unable to write until the copy finishes.
 RATE_INITIAL = 4_000
 RATE_MIN = 1_000
 RATE_MAX = 1_000_000
 _FIRST_WITHOUT_TYPES = Version(7, 0, 0)  # `_reindex` in 6.8 preserves mapping types, which version 7 removed
-_FIRST_MODIFY = Version(7, 16, 0)  # OpenSearch has no `_data_stream/_modify`
-_NAME_MAX_BYTES = 255
 _REBUILT_NAME = re.compile(r"(\.?)rebuilt-\d+-(.+)")
 # The engine sets these itself, or rejects them for a new index.
 _NOT_COPIED = re.compile(
@@ -50,9 +42,6 @@ _NOT_COPIED = re.compile(
 )
 # These would process the documents again during the copy, or let a lifecycle policy act on an incomplete index.
 _DEFERRED_SETTINGS = frozenset({"index.default_pipeline", "index.final_pipeline", "index.lifecycle.name"})
-# Only an index that is paused and closed can stop following.
-_UNFOLLOW = ("POST {}/_ccr/pause_follow", "POST {}/_close", "POST {}/_ccr/unfollow", "POST {}/_open")
-_OTHER_BLOCKS = tuple(f"index.blocks.{kind}" for kind in ("metadata", "read_only", "read_only_allow_delete", "read"))
 
 
 def list_incompatible_indices(seen: Observation, image: Image) -> tuple[ObservedIndex, ...]:
@@ -69,33 +58,39 @@ def find_rebuild_problem(seen: Observation, image: Image) -> str | None:
 
 
 def plan_rebuilds(
-    seen: Observation, image: Image, bodies: Mapping[str, IndexBody], in_place: Collection[str] = ()
+    seen: Observation,
+    image: Image,
+    bodies: Mapping[str, IndexBody],
+    in_place: Collection[str] = (),
+    *,
+    secured: bool = False,
 ) -> ReindexPlan:
     """Plan rebuilds of the indices that are too old, smallest first.
 
     `bodies` maps index names to their definitions, and may omit closed indices. `in_place` lists the system indices to
-    rebuild under their own names. They come first, so that Dashboards is stopped only briefly.
+    rebuild under their own names. They come first, so that Dashboards is stopped only briefly. `secured` is whether
+    Elasticsearch's security may be enabled.
     """
     old = list_incompatible_indices(seen, image)
-    sizes = {index.name: _get_index_size_bytes(seen, index.name) for index in old}
+    check = RebuildCheck(seen, image)
+    sizes = {index.name: check.get_size_bytes(index.name) for index in old}
     rebuilds = []
     findings = []
-    oldest = min(seen.nodes, key=lambda node: node.release)
     for index in sorted(
         old, key=lambda candidate: (candidate.name not in in_place, sizes[candidate.name] or 0, candidate.name)
     ):
         body = bodies.get(index.name, IndexBody(index.name))
         size_bytes = sizes[index.name]
-        if is_disposable_index(index):
+        if is_disposable_index(index, check.oldest, secured=secured):
             rebuilds.append(Rebuild(index.name, None, size_bytes, blocks_writes=False))
             continue
-        problem = next(_iter_rebuild_findings(seen, index, body, oldest, in_place=index.name in in_place), None)
+        new = index.name if index.name in in_place else make_rebuilt_index_name(index.name, check.oldest.version)
+        problem = check.find_obstacle(index, body, new)
         if problem is not None:
             findings.append(problem)
         elif index.name in in_place:
             rebuilds.append(Rebuild(index.name, index.name, size_bytes, uuid=body.uuid))
         else:
-            new = make_rebuilt_index_name(index.name, oldest.version)
             rebuilds.append(Rebuild(index.name, new, size_bytes, body.data_stream, _can_receive_writes(body)))
     return ReindexPlan(tuple(rebuilds), tuple(findings))
 
@@ -106,9 +101,8 @@ def exclude_blocked_rebuilds(plan: ReindexPlan, obstacles: Mapping[str, CopyObst
         build_rebuild_finding(name, obstacle.reason, obstacle.evidence, obstacle.remedy)
         for name, obstacle in obstacles.items()
     )
-    return ReindexPlan(
-        tuple(rebuild for rebuild in plan.rebuilds if rebuild.index not in obstacles), (*plan.findings, *findings)
-    )
+    rebuilds = tuple(rebuild for rebuild in plan.rebuilds if rebuild.index not in obstacles)
+    return replace(plan, rebuilds=rebuilds, findings=(*plan.findings, *findings))
 
 
 def list_indices_without_snapshot(names: Iterable[str], seen: Observation) -> tuple[str, ...] | None:
@@ -154,11 +148,6 @@ def build_replacement_index(old: IndexBody, new: str) -> IndexBody:
 def find_template_settings(new: IndexBody) -> dict[str, None]:
     """Return a settings update that removes the pipelines and policy that a template added to the empty new index."""
     return dict.fromkeys(sorted(_DEFERRED_SETTINGS & new.settings.keys()))
-
-
-def has_complete_source(index: IndexBody) -> bool:
-    source = index.mappings.get("_source", {})
-    return not (str(source.get("enabled")).lower() == "false" or source.get("excludes") or source.get("includes"))
 
 
 def get_rebuild_marker(new: IndexBody) -> Mapping[str, Any]:
@@ -228,127 +217,3 @@ def _can_receive_writes(body: IndexBody) -> bool:
     """
     rolled_over = any(alias.get("is_write_index") is False for alias in body.aliases.values())
     return not (body.is_write_blocked or body.data_stream is not None or rolled_over or find_rollover_alias(body))
-
-
-def _get_index_size_bytes(seen: Observation, index: str) -> int | None:
-    sizes = [copy.size_bytes for copy in seen.shards if copy.index == index and copy.node is not None]
-    return None if None in sizes or not sizes else sum(size or 0 for size in sizes)
-
-
-def _iter_rebuild_findings(
-    seen: Observation, index: ObservedIndex, body: IndexBody, oldest: ObservedNode, *, in_place: bool
-) -> Iterator[Finding]:
-    """Yield a finding for each reason why the index cannot be rebuilt."""
-    for reason, evidence, remedy in (
-        *_check_index_state(seen, index),
-        *_check_index_type(index, seen, in_place=in_place),
-        *_check_index_content(index, body, oldest),
-    ):
-        yield build_rebuild_finding(index.name, reason, evidence, remedy)
-
-
-def build_rebuild_finding(index: str, reason: str, evidence: str, remedy: str) -> Finding:
-    reason = f"Shardlift cannot rebuild this index: {reason}"
-    return blocks(index, reason=reason, evidence=evidence, remedy=remedy, rule="index_compatible")
-
-
-def _check_index_state(seen: Observation, index: ObservedIndex) -> Iterator[tuple[str, str, str]]:
-    if index.closed:
-        yield (
-            "it is closed",
-            "state close",
-            advise(
-                "{}, then try again; or {}", request("POST {}/_open", index.name), format_index_deletion(index.name)
-            ),
-        )
-    if block_keys := [key for key in _OTHER_BLOCKS if index.settings.get(key) == "true"]:
-        # While metadata is blocked, the engine accepts only a request that removes such a block and changes nothing
-        # else.
-        lifts = join_remedies(" and ", (format_index_setting_request(index.name, key, None) for key in block_keys))
-        yield ("an index block prevents it", f"{' and '.join(block_keys)}: true", lifts + ", then try again")
-    missing = [
-        group
-        for group, copies in seen.groups.items()
-        if group[0] == index.name and not any(copy.primary and copy.is_serving for copy in copies)
-    ]
-    if missing:
-        shards = ", ".join(str(shard) for _, shard in missing)
-        yield (
-            "a primary is not started",
-            f"shard {shards}",
-            "start the node that holds it, or restore the index from a snapshot",
-        )
-    size_bytes = _get_index_size_bytes(seen, index.name)
-    free_bytes = _sum_free_bytes(seen)
-    if size_bytes is not None and free_bytes is not None and size_bytes > free_bytes:
-        yield (
-            "there is not enough disk space for a second copy of it",
-            f"its size is {format_size(size_bytes)}, and {format_size(free_bytes)} are free below the low watermark",
-            "free up disk space, or add a data node",
-        )
-
-
-def _check_index_type(index: ObservedIndex, seen: Observation, *, in_place: bool) -> Iterator[tuple[str, str, str]]:
-    if index.is_searchable_snapshot:
-        yield (
-            "it is a searchable snapshot",
-            f"index.store.type is {index.settings['index.store.type']}",
-            advise("restore it from its snapshot as a regular index; only then {}", format_index_deletion(index.name)),
-        )
-    if index.is_frozen:
-        yield (
-            "it is frozen, so a reindex would copy nothing",
-            "index.frozen is true",
-            request("POST {}/_unfreeze", index.name),
-        )
-    if index.is_follower:
-        yield (
-            "it follows an index in a remote cluster",
-            "a CCR follower",
-            advise(
-                "to convert it to a regular index permanently: {}",
-                join_remedies(", ", (request(template, index.name) for template in _UNFOLLOW)),
-            ),
-        )
-    if is_system_index(index) and not in_place:
-        yield (
-            "it is a system index",
-            "the engine or a plugin stores its own data in it",
-            describe_system_index_rebuild(index, seen),
-        )
-
-
-def _check_index_content(index: ObservedIndex, body: IndexBody, oldest: ObservedNode) -> Iterator[tuple[str, str, str]]:
-    if not has_complete_source(body):
-        yield (
-            "it does not store complete documents",
-            f"_source is {dict(body.mappings['_source'])}",
-            advise("fill a new index from the original data source; only then {}", format_index_deletion(index.name)),
-        )
-    modifies = oldest.engine is EngineKind.ELASTICSEARCH and oldest.version >= _FIRST_MODIFY
-    if body.data_stream is not None and not modifies:
-        yield (
-            f"{oldest.engine} {oldest.version} cannot replace a backing index of a data stream",
-            f"it belongs to the data stream {body.data_stream}",
-            "reindex it into another data stream, or wait until the retention policy deletes the index",
-        )
-    name = make_rebuilt_index_name(index.name, oldest.version)
-    if len(name.encode()) > _NAME_MAX_BYTES:
-        yield (
-            "its new name would be too long",
-            name,
-            advise("reindex it into an index with a shorter name; only then {}", format_index_deletion(index.name)),
-        )
-
-
-def _sum_free_bytes(seen: Observation) -> int | None:
-    """Return the total free bytes below the low watermark on all data nodes, or None if any disk is unknown."""
-    free = 0
-    for node in seen.nodes:
-        if node.is_data_node:
-            if node.disk_total_bytes is None or node.disk_available_bytes is None:
-                return None
-            free += max(
-                0, node.disk_available_bytes - (get_low_watermark_headroom(seen.settings, node.disk_total_bytes) or 0)
-            )
-    return free

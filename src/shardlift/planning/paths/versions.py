@@ -24,7 +24,8 @@ _SOURCES: dict[
     (_ES, 7, 0): ((_ES, Version(7, 0, 0), Version(8, 0, 0)),),
     (_ES, 8): ((_ES, Version(7, 17, 0), Version(9, 0, 0)),),
     (_ES, 9): ((_ES, Version(8, 19, 0), Version(10, 0, 0)),),
-    (_ES, 9, 0): ((_ES, Version(8, 18, 0), Version(10, 0, 0)),),
+    # 9.0 lacks the node feature `data_stream.failure_store`, so it cannot join 8.19 (`NodeJoinExecutor`).
+    (_ES, 9, 0): ((_ES, Version(8, 18, 0), Version(8, 19, 0)), (_ES, Version(9, 0, 0), Version(9, 1, 0))),
     # The transport handshake fails between Elasticsearch 7.0 and OpenSearch.
     (_OS, 1): (
         (_ES, Version(6, 8, 0), Version(7, 0, 0)),
@@ -52,6 +53,10 @@ _OLDEST_READ_ONLY: dict[tuple[EngineKind, int], Version] = {(_ES, 9): Version(7,
 _BREAKING = {
     _ES: "https://www.elastic.co/docs/release-notes/elasticsearch/breaking-changes",
     _OS: "https://docs.opensearch.org/latest/breaking-changes/",
+}
+_EARLIER_BREAKING = {
+    (_ES, 7): "https://www.elastic.co/guide/en/elasticsearch/reference/7.17/breaking-changes-7.0.html",
+    (_ES, 8): "https://www.elastic.co/guide/en/elasticsearch/reference/8.19/migrating-8.0.html",
 }
 # From this major version on, a node must know the transport protocol of all older releases.
 _FIRST_IN_ORDER = 8
@@ -84,7 +89,7 @@ def find_breaking_changes_url(running: Iterable[tuple[EngineKind, Version]], ima
     """Return the URL of the vendor's breaking changes, or None if the major version stays the same."""
     if all((engine, version.major) == (image.engine, image.version.major) for engine, version in running):
         return None
-    return _BREAKING[image.engine]
+    return _EARLIER_BREAKING.get((image.engine, image.version.major), _BREAKING[image.engine])
 
 
 def find_index_version_problem(

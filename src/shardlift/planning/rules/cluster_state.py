@@ -134,7 +134,8 @@ def no_running_snapshot(rule_input: RuleInput) -> Iterator[Finding]:
 def no_running_work(rule_input: RuleInput) -> Iterator[Finding]:
     """No reindex, update by query, delete by query, force merge, shrink, split or clone is running.
 
-    Stopping its node would leave it incomplete. A running task waits up to `SHARDLIFT_SAFETY_TIMEOUT_S`.
+    Stopping its node would leave it incomplete. A running task waits up to `SHARDLIFT_SAFETY_TIMEOUT_S`. The rule
+    ignores the update by query with which Kibana polls for its own tasks.
     """
     work = rule_input.seen.running_work
     if work is None:

@@ -75,7 +75,7 @@ def bootstrap_over(rule_input: RuleInput) -> Iterator[Finding]:
     for name, config in sorted(check.configs.items()):
         for key in filter(config.get_list, sorted(BOOTSTRAP)):
             if SEED_SETTINGS & config.settings.keys() or config.settings.get(DISCOVERY_TYPE) == "single-node":
-                remedy = f"remove the setting in {config.location}; it is only needed to bootstrap a new cluster"
+                remedy = f"remove {key} in {config.location}; it is only needed to bootstrap a new cluster"
             else:
                 remedy = advise(
                     "first {}. Only then remove {}, because a node without any discovery setting may not start",

@@ -8,15 +8,21 @@ from collections.abc import Iterator
 from shardlift.model import EngineKind, Finding, HostReport, Image, ObservedIndex, ObservedPlugin, Rehearsal, Version
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.remedy_requests import format_index_deletion
-from shardlift.planning.advice.system_indices import describe_system_index_rebuild, is_disposable_index, is_system_index
-from shardlift.planning.paths.versions import can_open_read_only, find_index_incompatibility, find_upgrade_problem
+from shardlift.planning.advice.system_indices import (
+    UPGRADE_ASSISTANT,
+    describe_system_index_rebuild,
+    is_disposable_index,
+    is_stack_index,
+    is_system_index,
+)
+from shardlift.planning.paths.rebuild_obstacles import advise_write_block
+from shardlift.planning.paths.versions import find_index_incompatibility, find_upgrade_problem
 from shardlift.planning.rules.next_start import check_host_environment
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_host_reports, rule
 from shardlift.releases.built_in_plugins import is_built_in_plugin
 from shardlift.releases.dates import list_known_releases
 from shardlift.text.formatting import format_names, format_release
-from shardlift.text.quoting import request
 from shardlift.text.remedy import advise
 
 _REHEARSAL_FINDINGS = {  # the finding constructor, reason and remedy for each rehearsal result
@@ -82,20 +88,12 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
     for engine, version in sorted(seen):
         reason = find_upgrade_problem(engine, version, rule_input.image.engine, rule_input.image.version)
         if reason is not None:
-            is_downgrade = engine is rule_input.image.engine and rule_input.image.version < version
             yield blocks(
                 reason=f"{format_release(f'{engine}:{version}')} cannot be upgraded to "
                 f"{format_release(rule_input.image.reference)} in one "
                 f"{'step' if rule_input.downtime else 'rolling upgrade'}",
                 evidence=reason,
-                remedy=advise(
-                    "choose a newer version (`shardlift image list`); to downgrade, {}", _advise_downgrade(rule_input)
-                )
-                if is_downgrade
-                else advise(
-                    "run `shardlift upgrade CLUSTER --to IMAGE`, which finds an upgrade path with several hops; or "
-                    "choose a different target (`shardlift image list`)"
-                ),
+                remedy=_advise_other_hop(rule_input, engine, version),
             )
 
     yield from _check_release_known(rule_input)
@@ -120,6 +118,20 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
             ),
             remedy="create a new OpenSearch cluster and restore a snapshot into it, or reindex from the old cluster",
         )
+
+
+def _advise_other_hop(rule_input: RuleInput, engine: EngineKind, version: Version) -> str:
+    target = rule_input.image
+    if engine is target.engine and target.version < version:
+        return advise(
+            "choose a newer version (`shardlift image list`); to downgrade, {}", _advise_downgrade(rule_input)
+        )
+    if engine is target.engine is EngineKind.ELASTICSEARCH and (target.version.major, target.version.minor) == (9, 0):
+        return advise("choose 9.1 or later (`shardlift image list`), because only 8.18 can be upgraded to 9.0")
+    return advise(
+        "run `shardlift upgrade CLUSTER --to IMAGE`, which finds an upgrade path with several hops; or choose a "
+        "different target (`shardlift image list`)"
+    )
 
 
 def _check_release_known(rule_input: RuleInput) -> Iterator[Finding]:
@@ -162,7 +174,8 @@ def index_compatible(rule_input: RuleInput) -> Iterator[Finding]:
 
     A single index that is too old prevents all upgraded nodes from joining. An unreadable `index.version.created` also
     blocks. The rule runs again before each node, because restoring a snapshot can bring back an old index. See
-    `shardlift docs paths#old-indices` for the remedies.
+    `shardlift docs paths#old-indices` for the remedies. In an upgrade path, it warns about each index that Shardlift
+    cannot rebuild between the hops, and about Elasticsearch roles that do not cover a rebuilt index.
     """
     for index in rule_input.seen.indices:
         reason = find_index_incompatibility(rule_input.image, index)
@@ -179,9 +192,12 @@ def _advise_index_rebuild(rule_input: RuleInput, index: ObservedIndex) -> str:
     """Return the remedy for an index that is too old. Shardlift can rebuild indices only in registered clusters."""
     cluster = rule_input.cluster
     name = index.name
-    if is_system_index(index) and not (cluster.id and is_disposable_index(index)):
+    oldest = min(rule_input.seen.nodes, key=lambda node: node.release)
+    if is_system_index(index) and not (cluster.id and is_disposable_index(index, oldest, secured=rule_input.operated)):
         registered = cluster.name if cluster.id else ""
         return describe_system_index_rebuild(index, rule_input.seen, registered, rule_input.image.reference)
+    if is_stack_index(index, rule_input.image):
+        return UPGRADE_ASSISTANT
     options = (
         advise("rebuild all old indices with `shardlift reindex {} --for {}`", cluster.name, rule_input.image.reference)
         if cluster.id
@@ -189,8 +205,8 @@ def _advise_index_rebuild(rule_input: RuleInput, index: ObservedIndex) -> str:
     )
     if is_system_index(index):
         return options
-    if can_open_read_only(rule_input.image, index):
-        options += advise("; or {}, if it no longer receives writes", request("PUT {}/_block/write", name))
+    if write_block := advise_write_block(index, rule_input.image, oldest.version):
+        options += advise("; or {}", write_block)
     return advise("{}; or {}", options, format_index_deletion(name))
 
 

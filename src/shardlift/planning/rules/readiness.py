@@ -25,9 +25,9 @@ OVERRIDE = "compatibility.override_main_response_version"
 _SECURITY = "/_plugins/_security/api/validate"
 _DEPRECATIONS = "/_migration/deprecations"
 _ELASTIC_PROGRAM = re.compile(r"(beat|logstash|kibana|elasticsearch)[\w-]{0,64}/(\d{1,9})\.", re.IGNORECASE)
+_DEPRECATED_SETTING = re.compile(r"[Ss]etting \[([\w.-]+)\] is deprecated")  # as in `NodeDeprecationChecks`
 _EXPIRES_NOW = timedelta(days=1)
 _EXPIRES_SOON = timedelta(days=14)
-_DASHBOARDS = ".kibana"
 _SECURITY_INDEX = ".opendistro_security"
 _OPENSEARCH_3 = 3
 _FIRST_AFTER_XPACK_PREFIX = 7
@@ -114,7 +114,8 @@ def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
     """The Elasticsearch deprecation API (`GET _migration/deprecations`) reports nothing for the next major version.
 
     A `critical` deprecation blocks, unless the upgrade itself resolves it. Other deprecations are warnings, and so is a
-    rejected request. Old indices are covered by `index_compatible`.
+    rejected request. Old indices are covered by `index_compatible`. With host access, the rule omits the node settings
+    that Shardlift translates, such as `node.master`.
     """
     ready = rule_input.seen.readiness
     target = rule_input.image
@@ -137,9 +138,11 @@ def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
     groups: dict[tuple[str, str, bool], list[Deprecation]] = {}
     too_old = {index.name for index in rule_input.seen.indices if find_index_incompatibility(target, index)}
     for deprecation in ready.deprecations:
-        # `index_compatible` reports old indices. Shardlift translates the files of its own nodes.
+        # `index_compatible` reports old indices.
         is_old = deprecation.rebuild or (deprecation.group == "index_settings" and deprecation.subject in too_old)
-        if not is_old and (deprecation.group != "node_settings" or rule_input.operated):
+        is_own = deprecation.group == "node_settings" and not rule_input.operated  # Shardlift wrote these files
+        is_translated = rule_input.can_translate_config and _can_translate(rule_input, deprecation)
+        if not (is_old or is_own or is_translated):
             groups.setdefault(
                 (deprecation.group, deprecation.message, deprecation.critical and not deprecation.resolved_by_upgrade),
                 [],
@@ -155,6 +158,16 @@ def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
+def _can_translate(rule_input: RuleInput, deprecation: Deprecation) -> bool:
+    """Return whether the deprecation is about a line in the nodes' files that Shardlift can rename or remove."""
+    match = _DEPRECATED_SETTING.match(deprecation.message) if deprecation.group == "node_settings" else None
+    settings = rule_input.seen.settings
+    if match is None or match[1] in {*settings.persistent, *settings.transient}:
+        return False
+    removed = find_removed_setting(match[1], rule_input.image.engine, rule_input.image.version)
+    return removed is not None and not removed.decide
+
+
 def _advise_deprecation_fix(rule_input: RuleInput, deprecations: list[Deprecation]) -> str:
     """Return a request that resolves a group of identical deprecations, or a pointer to their documentation."""
     settings = rule_input.seen.settings
@@ -165,10 +178,13 @@ def _advise_deprecation_fix(rule_input: RuleInput, deprecations: list[Deprecatio
     if deprecation.settings and deprecation.group == "index_settings":
         alike = [other.subject for other in deprecations if other.settings == deprecation.settings]
         return format_index_update(alike, dict.fromkeys(deprecation.settings))
+    alternative = "; or upgrade with host access, so that Shardlift translates it" * _can_translate(
+        rule_input, deprecation
+    )
     return (
         f"follow {deprecation.url or 'the breaking changes of the target version'}, "
         f"and verify that {_format_deprecations_request(rule_input)} "
-        "no longer lists it"
+        f"no longer lists it{alternative}"
     )
 
 
@@ -380,50 +396,3 @@ def certificates_valid(rule_input: RuleInput) -> Iterator[Finding]:
             evidence=f"the certificate at {format_names(urls)} is valid until {end:%Y-%m-%d %H:%M} UTC",
             remedy="renew it first, and also check the transport certificates",
         )
-
-
-@rule(RuleStage.PLAN, kinds=UPGRADES, only_if=is_release_change, verified_if=has_readiness_data)
-def others_in_order(rule_input: RuleInput) -> Iterator[Finding]:
-    """Warns about monitoring clusters and remote clusters, and about Kibana or Dashboards before a major upgrade.
-
-    Upgrade remote clusters first, and a follower before its leader. Stop Kibana or Dashboards before the upgrade, and
-    start only the new version, because two versions overwrite each other's saved objects.
-    """
-    seen = rule_input.seen
-    target = rule_input.image
-    if seen.readiness is None:
-        return
-    dashboards = [index.name for index in seen.indices if index.name.startswith(_DASHBOARDS)]
-    if dashboards and any(
-        (node.engine, node.version.major) != (target.engine, target.version.major) for node in seen.nodes
-    ):
-        yield warns(
-            reason="Kibana or OpenSearch Dashboards uses this cluster, and running two versions of it loses changes",
-            evidence=format_names(dashboards),
-            remedy="stop all its instances before the upgrade; after the last node, start only the new version",
-        )
-    files = (key for host in seen.readiness.hosts for key in host.settings)
-    keys = {*seen.settings.persistent, *seen.settings.transient, *files}
-    if any(map(_is_monitoring_exporter_setting, keys)):
-        yield warns(
-            reason="the cluster sends metrics to a monitoring cluster, which must not run an older version",
-            evidence=min(filter(_is_monitoring_exporter_setting, keys)),
-            remedy="upgrade the monitoring cluster first",
-        )
-    remotes = {key.split(".")[2] for key in keys if _is_remote_cluster_setting(key)}
-    line = target.engine, target.version.major, target.version.minor
-    if remotes and any((node.engine, node.version.major, node.version.minor) != line for node in seen.nodes):
-        yield warns(
-            reason="the cluster has remote clusters, so the upgrade order matters",
-            evidence=format_names(sorted(remotes)),
-            remedy="for cross-cluster search, upgrade the remote clusters first; for replication, upgrade the "
-            "follower first; GET _remote/info lists them",
-        )
-
-
-def _is_monitoring_exporter_setting(key: str) -> bool:
-    return key.startswith("xpack.monitoring.exporters.") and key.endswith(".host")
-
-
-def _is_remote_cluster_setting(key: str) -> bool:
-    return key.startswith("cluster.remote.") and key.endswith((".seeds", ".proxy_address"))

@@ -27,6 +27,7 @@ from shardlift.planning.rules import (
     reallocation,
     removed_settings,
     rollback_data,
+    stack,
     write_clients,
     zones,
 )
@@ -99,7 +100,9 @@ RULES = (
     write_clients.date_formats_compatible,
     readiness.own_java_fits,
     readiness.jvm_options_fit,
-    readiness.others_in_order,
+    stack.others_in_order,
+    stack.enterprise_search_removed,
+    stack.latest_patch_first,
     products.wazuh_supported,
     products.graylog_supported,
     readiness.certificates_valid,

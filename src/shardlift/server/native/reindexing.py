@@ -43,6 +43,7 @@ class ReindexPlanDocument(Document):
 
     rebuilds: list[RebuildDocument] = Field(description="Those that Shardlift can rebuild, in this order")
     findings: list[FindingDocument] = Field(description="Those that it cannot rebuild, and what to do")
+    warnings: list[FindingDocument] = Field(description="What to do before the rebuild, such as extending a role")
     not_in_snapshot: list[str] | None = Field(
         description="The indices to rebuild that are in no snapshot; null if the snapshots could not be read"
     )

@@ -24,6 +24,7 @@ from shardlift.planning.estimates.initial_estimate import estimate_duration_rang
 from shardlift.planning.estimates.new_indices import warn_about_new_indices
 from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT
 from shardlift.planning.full_restart_options import validate_full_restart_options
+from shardlift.planning.paths.rebuild_forecast import RebuildInput
 from shardlift.planning.paths.upgrade_path import choose_next_release
 from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.rule_input import RuleInput
@@ -34,7 +35,7 @@ from shardlift.system.clock import SystemClock
 from shardlift.system.machine import is_local_address
 from shardlift.work.checks.check import as_full_cluster_restart, build_rule_input
 from shardlift.work.checks.observation import observe_cluster_for_check
-from shardlift.work.checks.path_check import check_hops, find_hops
+from shardlift.work.checks.path_check import check_hops, fetch_rebuild_input, find_hops
 from shardlift.work.checks.reports import CheckReport, UpgradePathReport
 from shardlift.work.checks.threads import run_in_thread_if_large
 
@@ -81,7 +82,10 @@ async def check_cluster_by_url(backend: ClusterBackend, access: Access, request:
     engine, name = await connect_to_cluster(access)
     async with engine:
         seen = await observe_cluster_for_check(engine, SystemClock(), readiness=True)
-    upgrade = _resolve_upgrade(backend, name, seen, request)
+        upgrade = _resolve_upgrade(backend, name, seen, request)
+        rebuilds = RebuildInput()
+        if upgrade.needs_path:
+            rebuilds = await fetch_rebuild_input(engine, seen, upgrade.target, system_indices=request.system_indices)
     cluster = upgrade.cluster
     intent = build_upgrade_intent(upgrade.cluster, request)
     check, _ = await _check_hop(seen, cluster, upgrade.target, intent)
@@ -95,7 +99,7 @@ async def check_cluster_by_url(backend: ClusterBackend, access: Access, request:
     path = None
     if upgrade.needs_path:
         first, rule_input = await _check_hop(seen, cluster, upgrade.require_upgrade_path()[0], intent)
-        path = UpgradePathReport("", await check_hops(first, rule_input, upgrade.hops, None))
+        path = UpgradePathReport("", await check_hops(first, rule_input, upgrade.hops, None, rebuilds))
     is_local = await asyncio.to_thread(is_local_address, urlsplit(access.urls[0]).hostname or "")
     refused = tuple(sorted(engine.refused))
     return UrlCheckReport(cluster, seen, upgrade.target, check, low_s, high_s, refused, is_local, path)

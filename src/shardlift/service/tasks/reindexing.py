@@ -100,9 +100,8 @@ class IndexRebuilder:
             for rebuild in (*unfinished, *plan.rebuilds)
             if rebuild.in_place or rebuild.index not in names
         }
-        plan = ReindexPlan(
-            tuple(rebuilds.values()), tuple(finding for finding in plan.findings if finding.subject not in names)
-        )
+        findings = tuple(finding for finding in plan.findings if finding.subject not in names)
+        plan = replace(plan, rebuilds=tuple(rebuilds.values()), findings=findings)
         for job in await self._jobs.list_active(JobKind.REINDEX, cluster.id) if unfinished else ():
             # An index that has become eligible since then must not prevent the interrupted job from resuming.
             obstacle = CopyObstacle("an earlier rebuild must finish first", f"job {job.id}", "try again afterwards")

@@ -12,7 +12,7 @@ from shardlift.planning.rules.rule_input import blocks
 from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade
 from shardlift.work.admission import Admission, require_plan
 from shardlift.work.checks.check import check_requested_operation, check_rules, require_idle_for_check
-from shardlift.work.checks.path_check import check_hops
+from shardlift.work.checks.path_check import check_hops, fetch_rebuild_input
 from shardlift.work.checks.reports import CheckReport, HopReport
 from shardlift.work.checks.task_history import add_node_duration_estimate
 from shardlift.work.checks.threads import run_in_thread_if_large
@@ -52,7 +52,11 @@ class UpgradeChecker:
         check, rule_input = await check_rules(admission.backend, admission.clock, cluster, images[0], intent)
         if rehearses:
             check = await self._check_first_hop(cluster, images[0], replace(intent, rehearse=True))
-        return await check_hops(await self._add_snapshot_findings(upgrade, check), rule_input, images, hosts)
+        async with admission.backend.open_engine(cluster) as engine:
+            rebuilds = await fetch_rebuild_input(
+                engine, rule_input.seen, upgrade.target, system_indices=request.system_indices
+            )
+        return await check_hops(await self._add_snapshot_findings(upgrade, check), rule_input, images, hosts, rebuilds)
 
     async def _check_first_hop(self, cluster: Cluster, image: Image, intent: Intent) -> CheckReport:
         admission = self._admission

@@ -5,14 +5,19 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from shardlift.errors import RefusedError
+from shardlift.engine.protocol import Engine
+from shardlift.errors import EngineError, RefusedError
 from shardlift.hosts.protocol import Hosts
-from shardlift.model import Cluster, Finding, Image
+from shardlift.model import Cluster, EngineKind, Finding, Image, Observation
+from shardlift.model.index_roles import IndexRoles
+from shardlift.planning.paths.index_conversion import INSPECTED_MAPPING_PATHS
 from shardlift.planning.paths.later_hops import predict_rule_input
-from shardlift.planning.paths.reindexing import list_indices_without_snapshot
+from shardlift.planning.paths.rebuild_forecast import RebuildInput, predict_rebuild_findings
+from shardlift.planning.paths.reindexing import list_incompatible_indices, list_indices_without_snapshot
 from shardlift.planning.paths.upgrade_path import find_upgrade_path, plan_hops
 from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.planning.rules.stack import warn_about_kibana_between_hops
 from shardlift.text.remedy import advise
 from shardlift.work.checks.reports import CheckReport, HopReport
 from shardlift.work.checks.threads import run_in_thread_if_large
@@ -45,8 +50,22 @@ def make_no_upgrade_path_error(cluster: Cluster, target: Image, via: Sequence[st
     )
 
 
+async def fetch_rebuild_input(
+    engine: Engine, seen: Observation, target: Image, *, system_indices: bool
+) -> RebuildInput:
+    """Read the mappings and roles, but only if some index is too old for the path's final target."""
+    if not list_incompatible_indices(seen, target):
+        return RebuildInput()
+    roles = await engine.indices.fetch_roles() if target.engine is EngineKind.ELASTICSEARCH else IndexRoles()
+    known = RebuildInput(roles=roles, system_indices=system_indices)
+    try:
+        return replace(known, mappings=await engine.indices.fetch_mapping_parts(INSPECTED_MAPPING_PATHS))
+    except EngineError as error:
+        return replace(known, read_error=error.message)
+
+
 async def check_hops(
-    first: CheckReport, rule_input: RuleInput, images: Sequence[Image], hosts: Hosts | None
+    first: CheckReport, rule_input: RuleInput, images: Sequence[Image], hosts: Hosts | None, rebuilds: RebuildInput
 ) -> tuple[HopReport, ...]:
     """Check each hop of an upgrade path, and return one report per image.
 
@@ -54,8 +73,11 @@ async def check_hops(
     its URL.
     """
     cluster = rule_input.cluster
-    checks = [first]
     planned = plan_hops((cluster.engine, cluster.version), images, rule_input.seen.indices)
+    before = await run_in_thread_if_large(
+        rule_input.seen, predict_rebuild_findings, rule_input.seen, planned[0], rebuilds
+    )
+    checks = [replace(first, findings=(*first.findings, *before))]
     for at, image in enumerate(images[1:], 1):
         later = predict_rule_input(rule_input, planned[: at + 1], images[at - 1])
         if hosts is not None:
@@ -63,7 +85,12 @@ async def check_hops(
             java_problem = await hosts.find_java_problem(image)
             later = replace(later, image_plugins=plugins, java_problem=java_problem)
         known = {_make_key(finding) for check in checks for finding in check.findings}
-        checks.append(await run_in_thread_if_large(later.seen, _check_later_hop, later, known))
+        check = await run_in_thread_if_large(later.seen, _check_later_hop, later, known)
+        between = await run_in_thread_if_large(
+            later.seen, predict_rebuild_findings, rule_input.seen, planned[at], rebuilds
+        )
+        between += tuple(warn_about_kibana_between_hops(later))
+        checks.append(replace(check, findings=(*between, *check.findings)))
     return tuple(
         [
             HopReport(

@@ -115,6 +115,11 @@ class HopReport:
     not_in_snapshot: tuple[str, ...] | None = None
 
     @property
+    def cannot_rebuild(self) -> tuple[str, ...]:
+        """The old indices that need an operator before this hop."""
+        return tuple(finding.subject for finding in self.check.findings if finding.tag is FindingTag.PATH_WILL_WAIT)
+
+    @property
     def blocking(self) -> tuple[Finding, ...]:
         """The findings that block the upgrade path."""
         return self.check.blocking

@@ -13,7 +13,8 @@ from shardlift.model import Cluster, Finding, IndexBody, Node, Observation, Rebu
 from shardlift.model.system_indices import StartupSettings
 from shardlift.planning.advice.system_indices import is_plugin_index
 from shardlift.planning.paths.copy_evidence import CopyObstacle
-from shardlift.planning.paths.reindexing import build_rebuild_finding, exclude_blocked_rebuilds
+from shardlift.planning.paths.rebuild_obstacles import build_rebuild_finding
+from shardlift.planning.paths.reindexing import exclude_blocked_rebuilds
 from shardlift.planning.paths.security_settings import is_protected_index
 from shardlift.planning.paths.system_requirements import (
     RebuildFacts,

@@ -27,7 +27,8 @@ from shardlift.engine.state_recovery import GATEWAY_REMEDY, NOT_RECOVERED
 from shardlift.errors import EngineError, FencedError, RefusedError, ShardliftError
 from shardlift.model import WRITE_BLOCK, IndexBody, Rebuild
 from shardlift.model.system_indices import DELETE_TIMEOUT_S, SavedIndex
-from shardlift.planning.paths.reindexing import has_complete_source, is_replacement_for
+from shardlift.planning.paths.rebuild_obstacles import has_complete_source
+from shardlift.planning.paths.reindexing import is_replacement_for
 from shardlift.planning.paths.system_definitions import (
     build_final_settings,
     build_ingest_blocked_index,

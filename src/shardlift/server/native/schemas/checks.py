@@ -255,6 +255,7 @@ class HopReportDocument(Document):
     not_in_snapshot: list[str] | None = Field(
         default=None, description="Those of them that are in no snapshot; null if that is unknown"
     )
+    cannot_rebuild: list[str] = Field(default=[], description="Those of them that Shardlift cannot rebuild")
     findings: list[BareFindingDocument] = make_nested_field("check.findings", "Findings that no earlier hop has")
     commands: Annotated[list[str], BeforeValidator(_list_commands)] = make_nested_field(
         "check.findings", "The commands and requests in their remedies"

@@ -1,0 +1,85 @@
+"""Checks of an Elasticsearch cluster with Kibana, GeoIP databases, roles and the deprecation API."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from dataclasses import replace
+
+import pytest
+
+from shardlift.engine.rest import RestEngine
+from shardlift.engine.transport import Transport
+from shardlift.model import EngineKind
+from shardlift.planning.rules.readiness import deprecations_resolved
+from shardlift.simulator.builder import make_sim_image
+from tests.support.clusters.elastic_stack import GEOIP, ElasticStack
+from tests.support.clusters.observations import HOST, NAMES, make_rule_input
+from tests.support.clusters.rest_cluster import RestNode, serve_cluster
+
+KIBANA, SIGNALS = ".kibana_7.17.29_001", ".siem-signals-default-000001"
+MAPPINGS = {name: {} for name in ("books", GEOIP, ".tasks", KIBANA, SIGNALS)} | {
+    "metrics": {"_source": {"enabled": False}}
+}
+ROLES = {"librarian": {"indices": [{"names": ["books*"], "privileges": ["read", "write"]}]}}
+TRANSLATED = ("node.master", "node.data", "xpack.monitoring.enabled", "bootstrap.system_call_filter")
+
+
+@contextmanager
+def serve_stack(version, **more):
+    cluster = ElasticStack([RestNode(f"data-{at}", version) for at in range(3)], mappings=MAPPINGS, roles=ROLES, **more)
+    with serve_cluster(cluster) as url:
+        cluster.http_address = url.removeprefix("http://")
+        yield url
+
+
+async def test_only_translated_node_settings_stop_blocking_and_only_with_host_access():
+    stored = "cluster.routing.allocation.disk.include_relocations"
+    others = ("cluster.routing.allocation.disk.watermark.enable_for_single_data_node=false", "plugin.unknown", stored)
+    with serve_stack("7.17.29", deprecated=TRANSLATED + others, persistent={stored: "true"}) as url:
+        async with RestEngine(Transport({"data-0": url}, request_timeout_s=60)) as engine:
+            seen = await engine.observe(readiness=True)
+    by_hand = make_rule_input(seen=seen, operated=True, image=make_sim_image("8.19.21", EngineKind.ELASTICSEARCH))
+    for rule_input, expected in (
+        (by_hand, TRANSLATED + others),
+        (replace(by_hand, hosts_later=True), others),
+        (replace(by_hand, hosts={NAMES[0]: HOST}), others),
+    ):
+        blocking = [finding.reason for finding in deprecations_resolved(rule_input) if finding.severity == "block"]
+        assert blocking == [f"Setting [{key}] is deprecated" for key in expected]
+
+
+@pytest.mark.slow
+def test_path_check_reports_kibana_versions_roles_and_later_obstacles(shardlift, wording):
+    with serve_stack("7.17.29") as url:
+        route = shardlift("check", url, "--to", "9.5.3", "--json")[1]["route"]
+        text = shardlift("check", url, "--to", "9.5.3")[1]
+    assert route["ok"]
+    assert set(route["hops"][1]["cannot_rebuild"]) == MAPPINGS.keys() - {"books"}
+    for hop in route["hops"]:
+        version = hop["to"].partition(":")[2]
+        assert any(f"upgrade Kibana to {version}" in finding["remedy"] for finding in hop["findings"])
+    assert "8.19/migrating-8.0" in route["hops"][0]["read_first"]
+    assert text.partition("Plan of hop 1")[0] == wording
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("refused", "subject"), [((), "role librarian"), (("/_security/role",), "books")])
+def test_reindex_leaves_indices_of_elastic_to_their_own_migrations(shardlift, refused, subject, wording):
+    with serve_stack("8.19.21", refused=refused) as url:
+        assert shardlift("cluster", "adopt", "prod", url)[0] == 0
+        code, plan, _ = shardlift("reindex", "prod", "--for", "9.5.3", "--check", "--json")
+        assert shardlift("reindex", "prod", "--for", "9.5.3", "--check")[2] == wording
+    assert (code, [rebuild["new"] for rebuild in plan["rebuilds"]]) == (3, ["rebuilt-8-books"])
+    assert {finding["subject"]: finding["commands"][:1] for finding in plan["findings"]} == {
+        **{name: ["POST _migration/system_features"] for name in (GEOIP, ".tasks", KIBANA)},
+        SIGNALS: [],
+        "metrics": ["PUT metrics/_block/write"],
+    }
+    assert [warning["subject"] for warning in plan["warnings"]] == [subject]
+
+
+def test_9_0_is_not_reached_through_8_19(shardlift):
+    with serve_stack("7.17.29") as url:
+        code, report, _ = shardlift("check", url, "--to", "9.0.8", "--json")
+    assert (code, report.get("route")) == (3, None)
+    assert any("9.1 or later" in finding["remedy"] for finding in report["findings"])
