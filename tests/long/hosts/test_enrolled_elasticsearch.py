@@ -35,13 +35,15 @@ def follow_discovery_remedies(operator):
 
 
 def decide_on_canary(operator, logins, decision):
+    """Return the hosts that the upgrade changed. The others keep their rehearsal's result for a day."""
     books = operator.books
-    operator.upgrade_canary(TARGET)
+    canary = operator.upgrade_canary(TARGET)
     assert sorted(fetch_node_versions(books)) == [VERSION, VERSION, TARGET]
     assert logins.list_working_hosts() == list(books.hosts)
     operator.run("task", decision, "books", "--watch")
     task = operator.wait_for(lambda current: current["status"] != "RUNNING")
     assert (task["status"], task["execute_times"]) == ("SUCCESS", 1)
+    return [canary] if decision == "reject" else books.hosts
 
 
 @pytest.mark.parametrize(("decision", "version"), [("approve", TARGET), ("reject", VERSION)])
@@ -57,8 +59,8 @@ async def test_canary_is_approved_or_rejected_without_retry(rack, fast_home, mon
         follow_discovery_remedies(operator)
         async with generate_traffic([f"https://{get_host_address(host)}:9200" for host in books.hosts], books.ca):
             with repeat_in_background(check_logins, 1) as rounds:
-                await asyncio.to_thread(decide_on_canary, operator, logins, decision)
-        await wait_for_host_cleanup(rack, recovered=decision == "reject")
+                changed = await asyncio.to_thread(decide_on_canary, operator, logins, decision)
+        await wait_for_host_cleanup(rack, changed, recovered=decision == "reject")
     print(f"{len(rounds)} rounds of logins")
     assert rounds
     assert fetch_node_versions(books) == [version] * len(books.hosts)
