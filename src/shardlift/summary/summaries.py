@@ -62,7 +62,7 @@ async def summarize_task_or_upgrade_path(
     If the cluster has a problem that the task does not account for, the summary reports that problem instead.
     """
     summary = await _select_summary(service, cluster_state, records, may_act=may_act, may_rebuild=may_rebuild)
-    summary = add_kibana_reminder(summary, cluster_state.task, awaits_approval=cluster_state.phase is Phase.APPROVAL)
+    summary = add_kibana_reminder(summary, cluster_state)
     if cluster_state.is_interrupted:
         summary = summarize_unattended_task(cluster_state, summary.actions)
     elif cluster_state.unattended:

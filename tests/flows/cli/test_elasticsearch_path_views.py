@@ -31,7 +31,7 @@ async def wait_for_operator_or_end(views):
 
 
 async def test_each_approval_and_final_message_name_kibana_version(views):
-    lab = views.lab
+    lab, tasks = views.lab, []
     lab.world.create_index(IndexSpec(".kibana_1", 1, 1, 1000))
     await lab.clock.sleep(60)
     await start_path(lab, reindex=True, policy=Policy(canary=True))
@@ -39,10 +39,11 @@ async def test_each_approval_and_final_message_name_kibana_version(views):
         for image in IMAGES[1:]:
             assert f"upgrade Kibana to {image.version}" in await wait_for_operator_or_end(views)
             lab.world.indices[".kibana_1"].created_on = IMAGES[1].version  # Elasticsearch's own migration
-            (task,) = await lab.service.store.list_running_tasks(lab.cluster.id)
-            await lab.service.approve(task.id)
+            tasks += await lab.service.store.list_running_tasks(lab.cluster.id)
+            await lab.service.approve(tasks[-1].id)
         await wait_for_operator_or_end(views)
-    assert "Kibana runs version 9.5.3" in str(await views.get(f"tasks/{task.id}/status"))
+    first, last = [str(await views.get(f"tasks/{task.id}/status")) for task in tasks]
+    assert ("Kibana runs version" in first, "Kibana runs version 9.5.3" in last) == (False, True)
 
 
 @pytest.mark.parametrize("reindex", [False, True])

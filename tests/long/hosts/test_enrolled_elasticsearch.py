@@ -40,7 +40,9 @@ def decide_on_canary(operator, logins, decision):
     canary = operator.upgrade_canary(TARGET)
     assert sorted(fetch_node_versions(books)) == [VERSION, VERSION, TARGET]
     assert logins.list_working_hosts() == list(books.hosts)
-    operator.run("task", decision, "books", "--watch")
+    assert f"upgrade Kibana to {TARGET}" in operator.run("status", "books")
+    printed = operator.run("task", decision, "books", "--watch")
+    assert (f"Kibana runs version {TARGET}" in printed) is (decision == "approve")
     task = operator.wait_for(lambda current: current["status"] != "RUNNING")
     assert (task["status"], task["execute_times"]) == ("SUCCESS", 1)
     return [canary] if decision == "reject" else books.hosts
@@ -50,6 +52,7 @@ def decide_on_canary(operator, logins, decision):
 async def test_canary_is_approved_or_rejected_without_retry(rack, fast_home, monkeypatch, decision, version):
     books = open_enrolled_cluster(rack)
     books.request("PUT", "/books?wait_for_active_shards=all", {"settings": {"number_of_shards": 3}}).raise_for_status()
+    books.request("PUT", "/.kibana_1?wait_for_active_shards=all").raise_for_status()
     logins = NativeLogins(books)
 
     def check_logins():

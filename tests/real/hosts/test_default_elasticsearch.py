@@ -34,6 +34,7 @@ def test_auto_configured_node_is_upgraded_and_rolled_back(rack, tmp_path, fast_h
         open_shelves(books) as shelves,
     ):
         shelves.populate()
+        books.request("PUT", "/.kibana_1", {"settings": {"number_of_replicas": 0}}).raise_for_status()
         findings = fetch_findings(fast_home, "check", *_REQUEST)
         assert "node_finds_cluster" not in findings
         follow_settings_remedy(rack, findings["bootstrap_over"])
@@ -49,6 +50,7 @@ def test_auto_configured_node_is_upgraded_and_rolled_back(rack, tmp_path, fast_h
         # Progress is polled, so its last line can be missed. A failed rehearsal blocks, and an inconclusive one warns.
         assert ("rehearsing the start" in printed, "could not verify" in printed) == (True, False)
         assert "[bootstrap_over]" not in printed
+        assert f"Kibana runs version {TARGET}" in printed
         assert (fetch_node_versions(books), shelves.fetch_documents()) == ([TARGET], documents)
         assert logins.list_working_hosts() == ["h1"]
         shelves.modify_data()

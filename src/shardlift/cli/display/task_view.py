@@ -192,7 +192,7 @@ def add_result_details(sheet: OutputBuffer, tracker: TaskTracker, retry: str, ab
         sheet.add_fields(
             {"cluster": live["health"] if live and summary.get("state") == "trouble" else "", "note": notes}, indent=2
         )
-        reminders = [step for step in summary.get("steps", ()) if step["rule"] == "others_in_order"]
+        reminders = [step for step in summary.get("steps", ()) if step.get("rule") == "others_in_order"]
         add_next_steps(sheet, {"commands": (), "steps": reminders, "actions": ()}, {})
         return
     if summary.get("detail"):
