@@ -101,7 +101,7 @@ def test_node_starts_after_remedies_for_gateway_and_awareness(rack, tmp_path, fa
     restart()
     with adopt_with_printed_account(books, fast_home, monkeypatch):
         gateway = fetch_findings(fast_home, *_RESTART, "--check")["cluster_can_form"]
-        awareness = {"persistent": {"cluster.routing.allocation.awareness.attributes": "rack"}}
+        awareness = {"transient": {"cluster.routing.allocation.awareness.attributes": "rack"}}
         books.request("PUT", "/_cluster/settings", awareness).raise_for_status()
         rolling = ("restart", "books", "--check")  # always blocked for a single node
         (attribute,) = re.findall(
@@ -109,5 +109,6 @@ def test_node_starts_after_remedies_for_gateway_and_awareness(rack, tmp_path, fa
         )
         edit_settings(rack, "h1", f"{attribute}: a", remove=gateway["evidence"].split()[0])
         restart()
+        books.request("PUT", "/_cluster/settings", awareness).raise_for_status()
         assert "zones_present" not in fetch_findings(fast_home, *rolling, code=3)
         assert "gateway.expected" not in str(fetch_findings(fast_home, *_RESTART, "--check"))
