@@ -17,9 +17,13 @@ from tests.support.compose.docker_engine import REGISTRY, run_docker_engine
 from tests.support.compose.examples import NEW, OLD, start_opensearch
 from tests.support.compose.images import HELPER
 from tests.support.compose.projects import create_temporary_project
+from tests.support.diagnosis.package_node import URL as LEGACY_URL
 from tests.support.engine.secured import ADMIN
 from tests.support.manual_samples import write_sample
 from tests.support.real_hosts.books import HOSTS, BooksCluster
+from tests.support.real_hosts.default_elasticsearch import TARGET, build_default_debs, open_enrolled_cluster
+from tests.support.real_hosts.legacy_elasticsearch import create_legacy_node
+from tests.support.real_hosts.packages import build_all_packages
 from tests.support.real_hosts.rack import BACKUPS, run_temporary_rack
 from tests.support.real_hosts.small_cluster import open_small_cluster
 from tests.support.terminal import run_in_terminal
@@ -98,12 +102,38 @@ def record_compose(state_dir: Path) -> None:
         write_sample("diagnose.md", "diagnosis", diagnosis[: diagnosis.index("\n 2. ")])
 
 
+def select_paragraphs(screen: str, *markers: str) -> str:
+    """Return the first paragraph that contains each marker."""
+    paragraphs = screen.split("\n\n")
+    return "\n\n".join(next(paragraph for paragraph in paragraphs if marker in paragraph) for marker in markers)
+
+
+def record_elasticsearch(state_dir: Path) -> None:
+    """Record the checks of a 7.17 node, and of three enrolled nodes."""
+    build_default_debs()
+    build_all_packages()
+    with run_temporary_rack(len(HOSTS)) as rack:
+        os.environ["SHARDLIFT_SSH_CONFIG"] = str(rack.home / "ssh_config")
+        cluster = open_enrolled_cluster(rack)
+        capture_screen(state_dir, f"cluster adopt logs {cluster.url} --user admin --ca {cluster.ca} --ssh ops@")
+        screen = capture_screen(state_dir, f"check logs --to {TARGET}", code=3)
+        write_sample("elasticsearch.md", "discovery", select_paragraphs(screen, "node_finds_cluster"))
+        capture_screen(state_dir, "cluster forget logs")
+    with run_temporary_rack(1) as rack:
+        os.environ["SHARDLIFT_SSH_CONFIG"] = str(rack.home / "ssh_config")
+        create_legacy_node(rack, state_dir)
+        capture_screen(state_dir, f"cluster adopt prod {LEGACY_URL} --ssh ops@")
+        screen = capture_screen(state_dir, f"check prod --to {TARGET} --downtime", code=3)
+        write_sample("elasticsearch.md", "path", select_paragraphs(screen, "node_can_start", "index_compatible"))
+
+
 def main() -> None:
     scenes = {
         "tutorial": record_tutorial,
         "cluster": record_cluster,
         "single-node": record_single_node,
         "compose": record_compose,
+        "elasticsearch": record_elasticsearch,
     }
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--scenes", nargs="+", choices=scenes, default=list(scenes))
