@@ -17,11 +17,11 @@ from tests.support.compose.docker_engine import REGISTRY, run_docker_engine
 from tests.support.compose.examples import NEW, OLD, start_opensearch
 from tests.support.compose.images import HELPER
 from tests.support.compose.projects import create_temporary_project
-from tests.support.diagnosis.package_node import URL as LEGACY_URL
 from tests.support.engine.secured import ADMIN
 from tests.support.manual_samples import write_sample
 from tests.support.real_hosts.books import HOSTS, BooksCluster
 from tests.support.real_hosts.default_elasticsearch import TARGET, build_default_debs, open_enrolled_cluster
+from tests.support.real_hosts.legacy_elasticsearch import URL as LEGACY_URL
 from tests.support.real_hosts.legacy_elasticsearch import create_legacy_node
 from tests.support.real_hosts.packages import build_all_packages
 from tests.support.real_hosts.rack import BACKUPS, run_temporary_rack

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from shardlift.diagnosis.evidence import NodeEvidence, NodeRelease
 from shardlift.diagnosis.steps import RecoveryStep, StepKind
 from shardlift.model import EngineKind, Image, PlannedHop
+from shardlift.model.security_default import SECURITY
 from shardlift.planning.advice.manual_upgrade import is_official_plugin
 from shardlift.planning.paths.upgrade_path import find_upgrade_path, plan_hops
 from shardlift.text.formatting import format_names, format_release
@@ -20,7 +21,6 @@ from shardlift.text.remedy import quote_shell_argument
 _VALID_NAME = re.compile(r"[A-Za-z][A-Za-z0-9._-]{0,31}")
 _TLS_SETTINGS = ("plugins.security.ssl.http.enabled", "xpack.security.http.ssl.enabled")
 _ROLLING_NODES_MIN = 3
-_SECURITY = "xpack.security.enabled"
 _FIRST_SECURED_MAJOR = 8
 
 
@@ -81,7 +81,7 @@ def iter_upgrade_steps(
             warning = "This deletes the rollback data."
             yield RecoveryStep(StepKind.UPGRADE, "", "Test your application, then finalize", (finalize,), warning)
         if _enables_security(hop, members):
-            text = f"Set {_SECURITY} on every node, because Elasticsearch 8 enables security unless it is false"
+            text = f"Set {SECURITY} on every node, because Elasticsearch 8 enables security unless it is false"
             yield RecoveryStep(StepKind.UPGRADE, "", text)
         if hop.rebuild:
             yield _make_reindex_step(name, hop)
@@ -91,7 +91,7 @@ def iter_upgrade_steps(
 
 
 def _enables_security(hop: PlannedHop, members: Sequence[NodeEvidence]) -> bool:
-    is_unset = any(node.has_x_pack and _SECURITY not in node.settings for node in members)
+    is_unset = any(node.has_x_pack and SECURITY not in node.settings for node in members)
     return is_unset and hop.version.major < _FIRST_SECURED_MAJOR <= hop.image.version.major
 
 
@@ -123,6 +123,6 @@ def _build_url(node: NodeEvidence) -> str:
             host = str(address)
     port = settings.get("http.port", "").partition("-")[0]
     has_tls = any(settings.get(name) == "true" for name in _TLS_SETTINGS)
-    is_disabled = settings.get("plugins.security.disabled") == "true" or settings.get(_SECURITY) == "false"
+    is_disabled = settings.get("plugins.security.disabled") == "true" or settings.get(SECURITY) == "false"
     scheme = "https" if has_tls and not is_disabled else "http"
     return f"{scheme}://{f'[{host}]' if ':' in host else host}:{port if port.isdecimal() else 9200}"

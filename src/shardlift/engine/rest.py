@@ -134,7 +134,11 @@ class RestEngine(RestSnapshots, Engine):
                 self._fetch_optional(count_long_lived_searches(self._fetch, nodes, stats)),
             )
             ready = replace(
-                ready, served=served, open_searches=searches or {}, endpoints=len(self._transport.list_endpoints())
+                ready,
+                served=served,
+                open_searches=searches or {},
+                endpoints=len(self._transport.list_endpoints()),
+                sends_credentials=self._transport.sends_credentials,
             )
             settings = parsers.merge_master_awareness_settings(
                 settings, next((host.settings for host in ready.hosts if host.node == elected), {})

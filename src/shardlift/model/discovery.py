@@ -11,13 +11,12 @@ SEED_PROVIDERS = ("discovery.seed_providers", "discovery.zen.hosts_provider")
 SEED_SETTINGS = frozenset({*SEED_HOSTS, *SEED_PROVIDERS})
 BOOTSTRAP = frozenset({"cluster.initial_master_nodes", "cluster.initial_cluster_manager_nodes"})
 DISCOVERY_TYPE = "discovery.type"
-SECURITY = "xpack.security.enabled"
 HOSTS_FILE = "unicast_hosts.txt"  # the engine reads it again while it runs
 
 
 @dataclass(frozen=True, slots=True)
 class DiscoveryConfig:
-    """A node's discovery, network and identity settings, and `SECURITY`. Lists are joined with commas.
+    """A node's discovery, network and identity settings, and `xpack.security.enabled`. Lists are joined with commas.
 
     `settings`: a variable with an unknown value remains as `${NAME}`.
     `location`: where an operator changes the settings.

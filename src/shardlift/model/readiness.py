@@ -82,6 +82,7 @@ class Readiness:
     `containers`: the nodes that run in a container.
     `data_mounts`: the mounts of the data paths, by node name. They are fetched only if there are containers.
     `endpoints`: the number of URLs that Shardlift uses to reach the cluster.
+    `sends_credentials`: whether Shardlift logs in with a password, an API key or a token.
     `authentication`: the enabled authentication methods.
     `unknown_settings`: the nodes that did not report their settings, or that hide their paths.
     """
@@ -102,3 +103,4 @@ class Readiness:
     unknown_settings: frozenset[str] = frozenset()
     endpoints: int | None = None
     authentication: tuple[AuthenticationMethod, ...] | None = None
+    sends_credentials: bool = False

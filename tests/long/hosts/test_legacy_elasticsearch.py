@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 
+import pytest
+
 from tests.support.cli_process import run_cli_command
-from tests.support.diagnosis.package_node import HOST, URL
+from tests.support.diagnosis.package_node import PackageNode
 from tests.support.real_hosts.books import BooksCluster
 from tests.support.real_hosts.default_elasticsearch import TARGET, VERSION
 from tests.support.real_hosts.default_operator import edit_settings, follow_settings_remedy
-from tests.support.real_hosts.legacy_elasticsearch import DOCUMENTS, create_legacy_node, fill_index
+from tests.support.real_hosts.legacy_elasticsearch import DOCUMENTS, HOST, URL, create_legacy_node, fill_index
 from tests.support.real_hosts.operators import CliOperator
 from tests.support.remedies.remedy_parser import parse_remedy_options
 
@@ -26,6 +28,12 @@ _UNCONVERTIBLE = {
 _READ_ONLY = sorted(["metrics", "excerpts", *_UNCONVERTIBLE])
 
 
+@pytest.fixture
+def node(rack, fast_home):
+    create_legacy_node(rack, fast_home)
+    return PackageNode(rack, fast_home, "elasticsearch")
+
+
 def fetch_hits(client, index):
     search = {"size": 1000, "docvalue_fields": ["page", "day"], "query": {"range": {"day": {"gte": "2020-01-01"}}}}
     hits = client.post(f"/{index}/_search", json=search).raise_for_status().json()["hits"]["hits"]
@@ -33,10 +41,9 @@ def fetch_hits(client, index):
     return {hit["_id"]: (hit.get("_source"), hit["fields"]) for hit in hits}
 
 
-def test_legacy_node_reaches_9_with_all_documents(rack, fast_home, monkeypatch):
+def test_legacy_node_reaches_9_with_all_documents(rack, node, fast_home, monkeypatch):
     monkeypatch.setenv("SHARDLIFT_SSH_CONFIG", str(rack.home / "ssh_config"))
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")
-    node = create_legacy_node(rack, fast_home)
     operator = CliOperator(BooksCluster(rack, fast_home, "elasticsearch", hosts=(HOST,)), fast_home)
     with node.open_client() as client:
         for name, mappings in (_UNCONVERTIBLE | {"excerpts": {"_source": {"excludes": ["page"]}}}).items():
@@ -72,8 +79,7 @@ def test_legacy_node_reaches_9_with_all_documents(rack, fast_home, monkeypatch):
         assert statuses == {"orders": 201, "shrunk": 201} | dict.fromkeys(_READ_ONLY, 403)
 
 
-def test_new_version_starts_after_remedies_of_check_without_host_access(rack, fast_home):
-    node = create_legacy_node(rack, fast_home)
+def test_new_version_starts_after_remedies_of_check_without_host_access(rack, node, fast_home):
     findings = json.loads(run_cli_command(fast_home, "check", URL, "--to", VERSION, "--json", code=3))["findings"]
     for finding in (
         finding for finding in findings if finding["remedy"].startswith("remove it from elasticsearch.yml")
@@ -84,5 +90,5 @@ def test_new_version_starts_after_remedies_of_check_without_host_access(rack, fa
     node.install(VERSION)
     node.start()
     with node.open_client() as client:
-        assert client.get("/").json()["version"]["number"] == VERSION
+        assert client.get("/_cat/nodes?h=version").text.split() == [VERSION]
         assert fetch_hits(client, "orders").keys() == DOCUMENTS.keys()

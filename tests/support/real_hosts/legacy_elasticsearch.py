@@ -7,16 +7,19 @@ from pathlib import Path
 
 import httpx
 
-from tests.support.diagnosis.package_node import HOST, PackageNode
 from tests.support.real_hosts.books import JVM_OPTIONS, BooksCluster
 from tests.support.real_hosts.default_operator import edit_settings
 from tests.support.real_hosts.packages import ELASTICSEARCH_7
-from tests.support.real_hosts.rack import Rack
+from tests.support.real_hosts.rack import Rack, get_host_address
 
+HOST = "h1"
+URL = f"http://{get_host_address(HOST)}:9200"
 DOCUMENTS = {str(number): {"page": number, "day": f"2020-01-{number % 28 + 1:02}"} for number in range(200)}
-_SOURCES = """
+_INSTALL = f"""
 printf 'deb [trusted=yes] file:/srv/share/%s ./\\n' repo-elastic-7 repo-elastic-default |
-    sudo tee /etc/apt/sources.list.d/local.list && sudo apt-get -qq update
+    sudo tee /etc/apt/sources.list.d/local.list && sudo apt-get -qq update &&
+    sudo apt-get -qqy install elasticsearch={ELASTICSEARCH_7} </dev/null &&
+    sudo tee /etc/elasticsearch/jvm.options.d/heap.options
 """
 _SETTINGS = (
     "http.host: 0.0.0.0",
@@ -40,20 +43,17 @@ _REMOVED_SETTINGS = {
 }
 
 
-def create_legacy_node(rack: Rack, home: Path) -> PackageNode:
+def create_legacy_node(rack: Rack, home: Path) -> None:
     """Start the node with the indices `orders`, `shrunk` and `metrics`. The last has no `_source`."""
-    node = PackageNode(rack, home, "elasticsearch")
     BooksCluster(rack, home, hosts=(HOST,)).boot(saved=False)
-    node.run(_SOURCES)
-    node.install(ELASTICSEARCH_7)
-    node.write_config("jvm.options.d/heap.options", JVM_OPTIONS)
+    rack.run(HOST, _INSTALL, JVM_OPTIONS.encode())
     edit_settings(rack, HOST, *_SETTINGS)
-    node.start()
-    with node.open_client() as client:
+    rack.run(HOST, "sudo systemctl daemon-reload && sudo systemctl enable -q --now elasticsearch")
+    with httpx.Client(base_url=URL, timeout=150) as client:
+        client.get("/_cluster/health?wait_for_status=green").raise_for_status()
         fill_index(client, "orders", _CONVERTIBLE, **_REMOVED_SETTINGS)
         fill_index(client, "metrics", {"_source": {"enabled": False}})
         _create_shrunk_index(client)
-    return node
 
 
 def fill_index(client: httpx.Client, name: str, mappings: object, **settings: object) -> None:

@@ -204,10 +204,28 @@ def test_advice_for_compose_uses_service_names():
     ],
 )
 def test_settings_that_are_not_translated_block_without_rehearsal(config, evidence):
+    assert [finding.evidence for finding in find_blockers_for_8(config)] == evidence
+
+
+def find_blockers_for_8(config, **more):
     rule_input = make_input(
         config,
         nodes=(make_observed_node(NAMES[0], "7.17.29", engine=ES),),
         image=replace(NEW, engine=ES, version=Version(8, 19, 0)),
         hosts={NAMES[0]: HOST},
+        **more,
     )
-    assert [item.evidence for item in find(rule_input, "node_can_start") if item.severity == "block"] == evidence
+    return [finding for finding in find(rule_input, "node_can_start") if finding.severity == "block"]
+
+
+@pytest.mark.parametrize(
+    ("observed", "value"),
+    [
+        ({}, "false"),
+        ({"readiness": Readiness(sends_credentials=True)}, "true"),
+        ({"running": {"xpack.security.transport.ssl.enabled": "true"}}, "true"),
+    ],
+)
+def test_remedy_does_not_disable_security_that_a_paid_license_enables(observed, value):
+    (finding,) = find_blockers_for_8(DiscoveryConfig({}), **observed)
+    assert finding.remedy.split("`")[1] == f"xpack.security.enabled: {value}"

@@ -12,11 +12,11 @@ from shardlift.model.discovery import (
     BOOTSTRAP,
     DISCOVERY_TYPE,
     HOSTS_FILE,
-    SECURITY,
     SEED_PROVIDERS,
     SEED_SETTINGS,
     DiscoveryConfig,
 )
+from shardlift.model.security_default import SECURITY
 
 _ADDRESSES = {f"{layer}.{name}" for layer in ("network", "transport") for name in ("host", "bind_host", "publish_host")}
 _PORTS = {"transport.port", "transport.tcp.port", "transport.profiles.default.port"}

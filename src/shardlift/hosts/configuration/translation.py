@@ -14,9 +14,9 @@ from shardlift.errors import DriverError
 from shardlift.hosts.configuration.change import ConfigChange
 from shardlift.hosts.configuration.yaml_settings import Edits, Setting, SettingsFile
 from shardlift.model import EngineKind, Version
-from shardlift.model.discovery import BOOTSTRAP, SECURITY
+from shardlift.model.discovery import BOOTSTRAP
+from shardlift.model.security_default import KEEP_SECURITY_REMEDY, SECURITY
 from shardlift.releases.removed_settings import find_removed_setting_value
-from shardlift.text.remedy import advise
 
 # Elasticsearch 8 replaced these booleans by node.roles. Each line overrides the ones above it.
 _ROLE_FLAGS = {
@@ -94,7 +94,7 @@ def translate_settings(own: bytes, source: EngineRelease, target: EngineRelease)
         raise DriverError(
             f"{file.name} does not set {SECURITY}, and {target} enables security by default, which requires TLS "
             "between nodes",
-            remedy=advise("add `{}: false`, or set up TLS and add `{}: true`; then try again", SECURITY, SECURITY),
+            remedy=KEEP_SECURITY_REMEDY,
         )
     return _apply_translation(own, file, target, Edits(), [])
 

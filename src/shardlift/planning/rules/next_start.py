@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from shardlift.model import EngineKind, Finding, HostReport, TaskKind
-from shardlift.model.discovery import SECURITY
+from shardlift.model import EngineKind, Finding, HostReport, Readiness, TaskKind
+from shardlift.model.security_default import KEEP_SECURITY_REMEDY, SECURITY
 from shardlift.planning.advice.discovery import advise_setting
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RuleStage, has_host_reports, rule
@@ -94,8 +94,17 @@ def _check_untranslated_settings(name: str, host: HostReport, rule_input: RuleIn
             name,
             reason=f"{target.reference} enables security by default, which requires TLS between nodes",
             evidence=f"{SECURITY} is not set",
-            remedy=advise("{}; or set up TLS, and set it to true", advise_setting(config, SECURITY, "false")),
+            remedy=advise("{}; or set up TLS, and set it to true", advise_setting(config, SECURITY, "false"))
+            if _is_known_to_be_unsecured(rule_input.seen.readiness)
+            else KEEP_SECURITY_REMEDY,
         )
+
+
+def _is_known_to_be_unsecured(ready: Readiness | None) -> bool:
+    """Return whether Shardlift needs no login. Client certificates and anonymous access require security settings."""
+    if ready is None or ready.sends_credentials or ready.unknown_settings:
+        return False
+    return not any(key.startswith("xpack.security.") for host in ready.hosts for key in host.settings)
 
 
 def _check_data_path_can_be_emptied(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
