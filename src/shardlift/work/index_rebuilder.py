@@ -200,7 +200,9 @@ class Reindexer:
             name = old.data_stream
         if name is not None:
             await self._retry_while_unreachable(lambda: self._write_api.rollover(name, old.name))
-        oldest = min(await self._retry_while_unreachable(self._engine.fetch_nodes), key=lambda node: node.release)
+        if not (nodes := await self._retry_while_unreachable(self._engine.fetch_nodes)):
+            raise EngineError("no node reported its version", remedy="try again when the nodes respond")
+        oldest = min(nodes, key=lambda node: node.release)
         definition = convert_definition(build_replacement_index(old, new), oldest.engine, oldest.version)
         try:
             await self._write_api.create(definition)

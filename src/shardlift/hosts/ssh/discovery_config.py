@@ -12,7 +12,7 @@ from shardlift.hosts.configuration.discovery import load_discovery_config, split
 from shardlift.model.discovery import DiscoveryConfig
 
 _VENDOR_COMMAND = re.compile(
-    r"\S*/bin/(systemd-entrypoint|elasticsearch|opensearch)( (-p|--pidfile) \S+| --?[a-z]+)*",
+    r"\S*/bin/(systemd-entrypoint|elasticsearch|opensearch)( (-p|--pidfile) [^\s-]\S*| --?[a-z]+)*",
 )
 _VENDOR_PREPARATION = "/dev/shm/performanceanalyzer"  # noqa: S108 - OpenSearch's unit creates this directory
 

@@ -41,7 +41,7 @@ def predict_rebuild_findings(seen: Observation, hop: PlannedHop, known: RebuildI
     """
     names = set(hop.rebuild)
     indices = tuple(index for index in seen.indices if index.name in names)
-    if not indices:
+    if not indices or not seen.nodes:
         return ()
     nodes = tuple(replace(node, engine=hop.engine, version=hop.version) for node in seen.nodes)
     bodies = {

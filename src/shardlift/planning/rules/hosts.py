@@ -192,7 +192,9 @@ def _advise_index_rebuild(rule_input: RuleInput, index: ObservedIndex) -> str:
     """Return the remedy for an index that is too old. Shardlift can rebuild indices only in registered clusters."""
     cluster = rule_input.cluster
     name = index.name
-    oldest = min(rule_input.seen.nodes, key=lambda node: node.release)
+    oldest = min(rule_input.seen.nodes, key=lambda node: node.release, default=None)
+    if oldest is None:
+        return "check again when the nodes respond, because the remedy depends on their version"
     if is_system_index(index) and not (cluster.id and is_disposable_index(index, oldest, secured=rule_input.operated)):
         registered = cluster.name if cluster.id else ""
         return describe_system_index_rebuild(index, rule_input.seen, registered, rule_input.image.reference)
