@@ -18,6 +18,7 @@ from shardlift.model import EngineKind, SshAccess, Version
 from shardlift.model.access import ComposeProject
 
 _MASTERS = "cluster.initial_master_nodes"
+_REPLACEMENT = {"discovery.seed_providers": "settings"}  # the service has no other discovery setting
 _SEVEN, _EIGHT = (EngineRelease(EngineKind.ELASTICSEARCH, Version.parse(version)) for version in ("7.17.29", "8.19.21"))
 _SERVICES = f"""\
 x-env: &env
@@ -56,7 +57,9 @@ async def assert_masters_are_unset(project, files: ProjectFiles) -> None:
     preview = await files.preview(apply=edits)
 
     assert project.record_files() == original
-    assert get_environment(preview, "search").keys() <= {"X"}
+    was_set = get_environment(sources.model, "search") != {_MASTERS: ""}
+    settings = {name: value for name, value in get_environment(preview, "search").items() if name != "X"}
+    assert settings == (_REPLACEMENT if was_set else {})
     assert list_changed_services(sources.model, preview) == {"search"}
     for _ in range(2):  # a sub-step can run twice
         await files.rewrite(apply=edits)
@@ -91,7 +94,7 @@ async def test_setting_in_project_env_file_is_blanked_only_before_version_8(proj
     edits = (await remove_bootstrap_variables(files, sources, "search", _SEVEN)).edits
     for _ in range(2):
         await files.rewrite(apply=edits)
-        assert get_environment(await files.resolve(), "search") == {_MASTERS: ""}
+        assert get_environment(await files.resolve(), "search") == {_MASTERS: "", **_REPLACEMENT}
 
 
 async def test_error_identifies_env_file_overridden_by_service(project, files: ProjectFiles) -> None:
