@@ -82,7 +82,15 @@ def open_enrolled_cluster(rack: Rack) -> BooksCluster:
     """Return three enrolled nodes. The first call installs them, and later calls boot copies of their disks."""
     name = f"enrolled-{base.hash_source_files(Path(__file__))}"
     books = _describe_cluster(rack, build_cached_disks(name, partial(_save_enrolled_cluster, rack)), len(HOSTS))
-    books.reset()
+    books.boot(saved=True, others=True)
+    # The first node has no seed hosts, so it must run before the others elect a master and stop searching for it.
+    first, *others = books.hosts
+    for host in others:
+        rack.run(host, "sudo systemctl stop elasticsearch")
+    rack.run(first, "timeout 300 sh -c 'until ss -Hltn sport = :9300 | grep -q .; do sleep 1; done'")
+    for host in others:
+        rack.run(host, "sudo systemctl start --no-block elasticsearch")
+    books.wait_until_ready()
     return books
 
 
