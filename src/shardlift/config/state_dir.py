@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from shardlift.errors import BusyError, ShardliftError, UsageError
+from shardlift.text.remedy import advise
 
 if TYPE_CHECKING:  # slow to import, and commands that only query a server need no lock
     from filelock import FileLock
@@ -316,18 +317,19 @@ def make_missing_database_error(database: Path, existing_files: tuple[str, ...],
             "the PostgreSQL database is empty, but this state directory is not new: "
             f"it contains {', '.join(existing_files)}"
         )
-        remedy = (
+        remedy = advise(
             "correct SHARDLIFT_DATABASE_URL; or fill that database, with `shardlift home copy --to postgresql` from "
-            f"this state directory or with `shardlift restore FILE` from a backup; or, {start_over}"
+            "this state directory or with `shardlift restore FILE` from a backup; or, {}",
+            start_over,
         )
     elif any(name.startswith(_RETIRED_DB_PREFIX) for name in existing_files):
         message = f"the database of {state_dir} was copied to PostgreSQL, and the old one is no longer used"
-        remedy = "set SHARDLIFT_DATABASE_URL; to switch back, then run `shardlift home copy --to sqlite`"
+        remedy = advise("set SHARDLIFT_DATABASE_URL; to switch back, then run `shardlift home copy --to sqlite`")
     else:
         message = (
             f"the database {database} is missing or empty, but the state directory contains {', '.join(existing_files)}"
         )
-        remedy = f"restore a backup with `shardlift restore FILE`; or, {start_over}"
+        remedy = advise("restore a backup with `shardlift restore FILE`; or, {}", start_over)
     return UsageError(message, field="SHARDLIFT_HOME", value=str(state_dir), remedy=remedy)
 
 

@@ -16,6 +16,7 @@ from shardlift.config.settings import Settings
 from shardlift.config.state_dir import prepare_state_dir
 from shardlift.errors import UsageError
 from shardlift.server.backends import open_home_service
+from shardlift.text.remedy import advise
 
 _log = structlog.get_logger(__name__)
 
@@ -25,7 +26,7 @@ def run_worker(settings: Settings, on_ready: Callable[[], None]) -> int:
     if not settings.database_url:
         raise UsageError(
             "a worker requires the PostgreSQL database of its servers, but SHARDLIFT_DATABASE_URL is not set",
-            remedy="set it to the same value as for `shardlift serve`; a single server does not need a worker",
+            remedy=advise("set it to the same value as for `shardlift serve`; a single server does not need a worker"),
         )
     prepare_state_dir(settings.home)
     uvloop.run(_run_until_signal(settings, on_ready))

@@ -30,6 +30,7 @@ from shardlift.config.text_files import decode_text
 from shardlift.errors import BusyError, ShardliftError, UsageError
 from shardlift.store.tables import access_key, cluster
 from shardlift.text.quoting import command
+from shardlift.text.remedy import advise
 
 _PREFIX = "v1."
 _KEY_BYTES = 32
@@ -102,7 +103,9 @@ class Encryption:
         """Decrypt a secret. Raises EncryptionError if the key is missing, or the ciphertext or row does not match."""
         key_id = parse_key_id(encrypted)
         if key_id is None:
-            raise EncryptionError(f"the secret of {row} is not encrypted", remedy="start `shardlift serve` once")
+            raise EncryptionError(
+                f"the secret of {row} is not encrypted", remedy=advise("start `shardlift serve` once")
+            )
         if key_id not in self._keys:
             self._reload_keys()  # another process may have rotated the master key since
         key = self._keys.get(key_id)
@@ -167,8 +170,10 @@ class Encryption:
         if stat.S_IMODE(info.st_mode) & 0o027:
             raise self._build_error(
                 f"other users can read or change the master key {self.path}",
-                remedy=f"run `{command('chmod 600 {}', self.path)}`; if it may have been exposed, also run "
-                "`shardlift masterkey rotate`",
+                remedy=advise(
+                    "run `{}`; if it may have been exposed, also run `shardlift masterkey rotate`",
+                    command("chmod 600 {}", self.path),
+                ),
             )
         keys = self._read_keys()
         self._keys = {_compute_key_id(key): AESGCM(key) for key in keys}

@@ -98,7 +98,7 @@ def decrypt_connection_settings(encryption: Encryption, target: Cluster) -> Acce
     """Decrypt the connection settings and credentials of an adopted cluster. Raises EngineError if it has none."""
     if target.access is None:
         adopt_command = advise_adoption(target)
-        raise EngineError(f"Shardlift has no credentials for {target.name}", remedy=f"run `{adopt_command}`")
+        raise EngineError(f"Shardlift has no credentials for {target.name}", remedy=advise("run `{}`", adopt_command))
     return from_json(Access, encryption.decrypt(target.access, format_access_label(target.id)))
 
 

@@ -25,6 +25,7 @@ from shardlift.store.database import STALL_TIMEOUT_S, Database, DatabaseStalledE
 from shardlift.store.tables import audit_chain, metadata
 from shardlift.system.deadlines import active_timeout
 from shardlift.system.pausing import defer_pause
+from shardlift.text.remedy import advise
 
 _log = structlog.get_logger(__name__)
 
@@ -403,7 +404,9 @@ def _require_no_other_clients(connection: Connection) -> None:
         others = connection.exec_driver_sql(_OTHER_CLIENTS).scalars().all()
     raise BusyError(
         f"other Shardlift processes are using the PostgreSQL database, from these addresses: {', '.join(others)}",
-        remedy="stop every `shardlift serve` and `shardlift worker` that uses this database, then repeat the command",
+        remedy=advise(
+            "stop every `shardlift serve` and `shardlift worker` that uses this database, then repeat the command"
+        ),
     )
 
 

@@ -18,6 +18,7 @@ from shardlift.config.text_files import read_file_or_stdin
 from shardlift.errors import UsageError
 from shardlift.system.pem import convert_to_pem, load_pem_cert_chain
 from shardlift.text.quoting import command
+from shardlift.text.remedy import advise
 
 _CERT = "SHARDLIFT_TLS_CERT_FILE"
 _KEY = "SHARDLIFT_TLS_KEY_FILE"
@@ -140,8 +141,11 @@ def _load_private_key(path: Path) -> PrivateKeyTypes:
             f"the private key in {path} is encrypted, and `shardlift serve` cannot prompt for its password",
             field=_KEY,
             value=str(path),
-            remedy=f"run `{command('openssl pkey -in {} -out plain.pem && chmod 600 plain.pem', path)}`, then "
-            f"set {_KEY} to plain.pem",
+            remedy=advise(
+                "run `{}`, then set {} to plain.pem",
+                command("openssl pkey -in {} -out plain.pem && chmod 600 plain.pem", path),
+                _KEY,
+            ),
         ) from None
     except ValueError:
         raise UsageError(

@@ -27,6 +27,7 @@ from shardlift.model import EngineKind, InstanceType, Strategy
 from shardlift.model.values import parse_comma_list
 from shardlift.text.formatting import format_main_roles, format_timestamp, pluralize
 from shardlift.text.quoting import command, request
+from shardlift.text.remedy import advise
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -210,7 +211,7 @@ def _confirm_deletion(cluster: Document) -> None:
             f"cluster {name} cannot be deleted: a task is running",
             field="cluster",
             value=name,
-            remedy=f"wait for the task or abort it; `{command('shardlift task list {}', name)}` shows it",
+            remedy=advise("wait for the task or abort it; `{}` shows it", command("shardlift task list {}", name)),
         )
     consequence = f"this deletes cluster {name}, its {len(cluster['nodes'])} nodes, and all their data and snapshots"
     require_terminal(consequence, f"run `{command('shardlift cluster delete {} --yes', name)}`")

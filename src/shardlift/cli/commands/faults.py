@@ -15,6 +15,7 @@ from shardlift.errors import UsageError, parse_value
 from shardlift.model import FaultKind
 from shardlift.model.values.numbers import parse_duration
 from shardlift.text.formatting import pluralize
+from shardlift.text.remedy import advise
 
 app = typer.Typer(no_args_is_help=True, help="Inject faults into simulated clusters.")
 
@@ -88,7 +89,10 @@ def clear(
     """Clear one fault or all faults, and repair their effects."""
     if (fault is None) is not every:
         raise UsageError(
-            "specify a fault ID, or --all", field="fault", value=fault, remedy="`shardlift fault list` shows the IDs"
+            "specify a fault ID, or --all",
+            field="fault",
+            value=fault,
+            remedy=advise("`shardlift fault list` shows the IDs"),
         )
     cleared = get_api_client(context, in_process_only=True).delete(
         "faults", *([fault] if fault else []), cluster=cluster

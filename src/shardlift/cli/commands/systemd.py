@@ -18,6 +18,7 @@ from shardlift.cli.connection.session import reject_url_option
 from shardlift.cli.display.output import AsJson, print_json, print_notice
 from shardlift.config.state_dir import SYSTEM_SETTINGS, SYSTEM_STATE_DIR, write_private_file
 from shardlift.errors import BusyError, ShardliftError, UsageError
+from shardlift.text.remedy import advise
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -95,7 +96,9 @@ def _require_systemd() -> None:
     if not Path("/run/systemd/system").is_dir():
         raise UsageError(
             "this machine does not run systemd",
-            remedy="start `shardlift serve` with your service manager; `--print` shows the systemd unit as a model",
+            remedy=advise(
+                "start `shardlift serve` with your service manager; `--print` shows the systemd unit as a model"
+            ),
         )
     if os.geteuid() != 0:
         raise UsageError("only root can install or remove a service", remedy="repeat the command with sudo")
@@ -137,8 +140,12 @@ def _require_usable_state_dir() -> None:
             f"{SYSTEM_STATE_DIR} contains local clusters created by root, which the service cannot manage",
             field="SHARDLIFT_HOME",
             value=str(SYSTEM_STATE_DIR),
-            remedy="delete them with `shardlift cluster delete`; or keep them in a different state directory: stop "
-            f"their engines, then run `mv {SYSTEM_STATE_DIR} {SYSTEM_STATE_DIR}-root`",
+            remedy=advise(
+                "delete them with `shardlift cluster delete`; or keep them in a different state directory: stop "
+                "their engines, then run `mv {} {}-root`",
+                SYSTEM_STATE_DIR,
+                SYSTEM_STATE_DIR,
+            ),
         )
 
 

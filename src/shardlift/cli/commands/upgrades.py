@@ -66,6 +66,7 @@ from shardlift.planning.full_restart_options import validate_full_restart_option
 from shardlift.summary.rebuilds import STOP_DASHBOARDS
 from shardlift.text.formatting import format_release
 from shardlift.text.quoting import command
+from shardlift.text.remedy import advise
 
 ClusterOrUrl = Annotated[
     str,
@@ -159,14 +160,14 @@ def check(
                 "a rehearsal requires access to the hosts",
                 field="--rehearse",
                 value=cluster,
-                remedy="run `shardlift cluster adopt NAME URL --ssh USER@`, then check NAME",
+                remedy=advise("run `shardlift cluster adopt NAME URL --ssh USER@`, then check NAME"),
             )
         if snapshot or gate or window:
             raise UsageError(
                 "--snapshot, --gate and --window require an adopted cluster",
                 field="cluster",
                 value=cluster,
-                remedy="run `shardlift cluster adopt NAME URL`, then check NAME",
+                remedy=advise("run `shardlift cluster adopt NAME URL`, then check NAME"),
             )
         validate_full_restart_options(Policy(canary=bool(canary), downtime=downtime))
         access = build_cluster_access(
@@ -248,7 +249,7 @@ def _print_check_result(
 
 def _make_missing_target_error(client: NativeApiClient, ref: str) -> UsageError:
     """Build the error for a missing --to option, listing the releases that a single upgrade can reach."""
-    remedy = "add --to with a version from `shardlift image list`"
+    remedy = advise("add --to with a version from `shardlift image list`")
     with suppress(ShardliftError):  # the usage error takes precedence
         kinds = (
             client.get("clusters", ref, "targets", upgrade_type=upgrade_type)
@@ -264,7 +265,9 @@ def _make_missing_target_error(client: NativeApiClient, ref: str) -> UsageError:
         for image in images:
             versions.setdefault(format_release(image["reference"]).partition(" ")[0], {})[image["version"]] = None
         possible = "; or ".join(f"{engine} {', '.join(numbers)}" for engine, numbers in versions.items())
-        remedy = f"choose one, for example `{command('shardlift upgrade {} --to {}', ref, images[0]['reference'])}`"
+        remedy = advise(
+            "choose one, for example `{}`", command("shardlift upgrade {} --to {}", ref, images[0]["reference"])
+        )
         return UsageError(f"--to is missing. {ref} can be upgraded directly to {possible}", remedy=remedy)
     return UsageError("--to is missing", remedy=remedy)
 
@@ -310,8 +313,10 @@ def upgrade(
     if ":" in cluster:  # names never contain a colon. Do not echo the URL, which may contain a password
         raise NotFoundError(
             "`upgrade` takes the name of an adopted cluster, not a URL",
-            remedy="run `shardlift cluster adopt NAME URL --ssh USER@`, which does not change the cluster, "
-            f"and then `{command('shardlift upgrade NAME --to {}', to or 'VERSION')}`",
+            remedy=advise(
+                "run `shardlift cluster adopt NAME URL --ssh USER@`, which does not change the cluster, and then `{}`",
+                command("shardlift upgrade NAME --to {}", to or "VERSION"),
+            ),
         )
     if to is None:
         raise _make_missing_target_error(client, cluster)

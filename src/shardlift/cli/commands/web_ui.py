@@ -12,6 +12,7 @@ from shardlift.cli.connection.local_server import get_os_username
 from shardlift.cli.connection.session import get_cli_session
 from shardlift.cli.display.output import AsJson, print_json, print_notice
 from shardlift.errors import UsageError
+from shardlift.text.remedy import advise
 
 
 def open_page(
@@ -27,7 +28,8 @@ def open_page(
     client = session.get_client()
     if not session.has_server():
         raise UsageError(
-            "the web UI requires a server, and none is running for this state directory", remedy="run `shardlift serve`"
+            "the web UI requires a server, and none is running for this state directory",
+            remedy=advise("run `shardlift serve`"),
         )
     link = client.post("page-links", body={"person": get_os_username(), "shared": share})
     if as_json:

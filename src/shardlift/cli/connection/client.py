@@ -18,6 +18,7 @@ from urllib.request import BaseHandler, HTTPRedirectHandler, HTTPSHandler, Proxy
 
 from shardlift.cli.connection.deadline import CommandDeadline
 from shardlift.errors import ShardliftError, UsageError, deserialize_error
+from shardlift.text.remedy import advise
 
 Document = dict[str, Any]
 
@@ -129,7 +130,7 @@ class NativeApiClient:
         if status == HTTPStatus.UNAUTHORIZED:
             return UsageError(
                 f"{self._application.name} rejected the token",
-                remedy="set SHARDLIFT_TOKEN to the token that `shardlift credentials` shows on the server",
+                remedy=advise("set SHARDLIFT_TOKEN to the token that `shardlift credentials` shows on the server"),
             )
         if "message" in document:
             return deserialize_error(document, UsageError if status == HTTPStatus.BAD_REQUEST else ShardliftError)

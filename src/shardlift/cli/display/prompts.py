@@ -8,6 +8,7 @@ import typer
 
 from shardlift.errors import UsageError
 from shardlift.text.quoting import to_printable
+from shardlift.text.remedy import advise
 
 
 def is_interactive() -> bool:
@@ -40,4 +41,4 @@ def require_confirmation(question: str, consequence: str, command: str) -> None:
     """Prompt the user for confirmation. Raises UsageError if they decline or there is no terminal."""
     require_terminal(consequence, f"run `{command}`")
     if not typer.confirm(to_printable(question), default=False, err=True):
-        raise UsageError("nothing was changed", remedy=f"run `{command}` to start without a prompt")
+        raise UsageError("nothing was changed", remedy=advise("run `{}` to start without a prompt", command))

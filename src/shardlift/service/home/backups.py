@@ -25,6 +25,7 @@ from shardlift.store import sqlite
 from shardlift.store.copying import copy_rows, count_rows, pause_restored_tasks, reassign_clusters
 from shardlift.store.encryption import Encryption, load_used_key_ids
 from shardlift.store.sqlite_schema import is_empty
+from shardlift.text.remedy import advise
 
 _DATABASE = "shardlift.db"
 _KEY = "master.key"
@@ -182,7 +183,8 @@ def _unpack_backup(file: IO[bytes], database: Path) -> dict[str, str]:
 
 def _make_invalid_backup_error(reason: str) -> UsageError:
     return UsageError(
-        f"the file is not a complete Shardlift backup: {reason}", remedy="specify a file created by `shardlift backup`"
+        f"the file is not a complete Shardlift backup: {reason}",
+        remedy=advise("specify a file created by `shardlift backup`"),
     )
 
 

@@ -16,6 +16,7 @@ from shardlift.config.text_files import parse_toml
 from shardlift.errors import UsageError
 from shardlift.model.requests import Credentials
 from shardlift.model.values.addresses import build_url
+from shardlift.text.remedy import advise
 
 if TYPE_CHECKING:  # The CLI reads the profile without the service, which is slow to import.
     from shardlift.service.service import Service
@@ -44,7 +45,9 @@ def load_profile(path: Path) -> Credentials | None:
     except (OSError, ValueError, KeyError, TypeError):
         raise UsageError(
             f"{path} has no usable [default] section",
-            remedy="restore it from a backup; or move it elsewhere, then run `shardlift key create --project NAME`",
+            remedy=advise(
+                "restore it from a backup; or move it elsewhere, then run `shardlift key create --project NAME`"
+            ),
         ) from None
 
 
