@@ -7,9 +7,10 @@ the job, so a retry after a crash finds the existing snapshot instead of creatin
 from __future__ import annotations
 
 from dataclasses import replace
+from datetime import timedelta
 
 from shardlift.errors import BusyError, FencedError, RefusedError, ShardliftError
-from shardlift.model import Image, Severity, SnapshotState, Wait, WaitKind, get_next_window_start
+from shardlift.model import Image, Severity, Snapshot, SnapshotState, Wait, WaitKind, get_next_window_start
 from shardlift.model.job import Job
 from shardlift.model.snapshot import VerificationStatus
 from shardlift.planning.rules.backups import indices_backed_up
@@ -21,13 +22,42 @@ from shardlift.work.job_context import RETRY_DELAY_S, JobContext, format_error_w
 _POLL_S = 2.0
 _SNAPSHOT_RULES = {indices_backed_up.id, way_back_exists.id}
 _PER_HOP_MAX = 3  # if clients keep creating indices, the path waits for an operator instead of filling the repository
+_INITIAL_MAX = 5
+_MAX_AGE = timedelta(hours=1)
 
 
 async def take_initial_snapshot(ctx: JobContext, job: Job) -> Wait | None:
     """Take a snapshot before the first hop, and wait until it is complete."""
     if job.task_ids or not job.request.snapshot or (image := ctx.find_next_image(job)) is None:
         return None
-    return _check_maintenance_window(ctx, job) or await _ensure_snapshot(ctx, f"before-{job.id[:8]}", image)
+    name = _get_initial_name(job, 1)
+    if waits := _check_maintenance_window(ctx, job) or await _ensure_snapshot(ctx, name, image):
+        return waits
+    existing = await _list_initial_snapshots(ctx, job)
+    return await _ensure_snapshot(ctx, existing[-1].seen.name, image) if len(existing) > 1 else None
+
+
+async def choose_fresh_snapshot_name(ctx: JobContext, job: Job) -> str | None:
+    """Return the name for another snapshot if the first hop was blocked for so long that the last one is outdated."""
+    existing = [] if job.task_ids or not job.request.snapshot else await _list_initial_snapshots(ctx, job)
+    ended_at = existing[-1].seen.ended_at if 0 < len(existing) < _INITIAL_MAX else None
+    is_outdated = ended_at is not None and ctx.get_time_from_now(0) - ended_at > _MAX_AGE
+    return _get_initial_name(job, len(existing) + 1) if is_outdated else None
+
+
+async def start_snapshot(ctx: JobContext, name: str, image: Image) -> Wait:
+    return await _ensure_snapshot(ctx, name, image) or _make_snapshot_wait(ctx, name)
+
+
+def _get_initial_name(job: Job, number: int) -> str:
+    return f"before-{job.id[:8]}" + (f"-{number}" if number > 1 else "")
+
+
+async def _list_initial_snapshots(ctx: JobContext, job: Job) -> list[Snapshot]:
+    existing: list[Snapshot] = []
+    while snapshot := await ctx.snapshots.find(ctx.cluster, _get_initial_name(job, len(existing) + 1)):
+        existing.append(snapshot)
+    return existing
 
 
 async def finish_hop_snapshot(ctx: JobContext, job: Job) -> Wait | None:
@@ -51,11 +81,7 @@ async def start_missing_snapshot(ctx: JobContext, job: Job, image: Image, refusa
     name = next((candidate for candidate in _list_snapshot_names(job) if candidate not in existing), None)
     if name is None:
         return None
-    return (
-        _check_maintenance_window(ctx, job)
-        or await _ensure_snapshot(ctx, name, image)
-        or _make_snapshot_wait(ctx, name)
-    )
+    return _check_maintenance_window(ctx, job) or await start_snapshot(ctx, name, image)
 
 
 def _needs_snapshot_before_each_hop(job: Job) -> bool:

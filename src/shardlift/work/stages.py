@@ -12,7 +12,7 @@ from shardlift.errors import BusyError, DriverError, FencedError, RefusedError, 
 from shardlift.execution.context import AbortedError
 from shardlift.execution.preparation import describe_preparation_wait
 from shardlift.execution.supervision import run_supervised
-from shardlift.model import Cluster, Finding, Image, Severity, TaskStatus, Wait, WaitKind
+from shardlift.model import Cluster, Finding, Image, Severity, Task, TaskStatus, Wait, WaitKind
 from shardlift.model.finding import FindingTag
 from shardlift.model.job import Job, JobStatus
 from shardlift.model.requests import build_upgrade_intent
@@ -20,12 +20,16 @@ from shardlift.planning.rules.registry import HOST_RULES
 from shardlift.store.database import StoreError
 from shardlift.text.remedy import Remedy, advise
 from shardlift.work.job_context import LONG_RETRY_DELAY_S, RETRY_DELAY_S, JobContext, format_error_with_remedy
-from shardlift.work.path_snapshots import start_missing_snapshot
+from shardlift.work.path_snapshots import choose_fresh_snapshot_name, start_missing_snapshot, start_snapshot
 
 _STABILITY_POLL_S = 10.0
 _HOST_RETRY_DELAY_S = 300.0
 
 _log = structlog.get_logger(__name__)
+
+
+class _OutdatedSnapshotError(Exception):
+    """Raised instead of storing a hop, with the name of the snapshot to take first."""
 
 
 def make_queued_status(previous: Cluster) -> Wait:
@@ -92,16 +96,26 @@ async def start_next_hop(ctx: JobContext, job: Job) -> Wait | None:
             reported = waits
 
     intent = build_upgrade_intent(ctx.cluster, job.request)
-    keep = partial(ctx.journal.start_hop, job)
+    keep = partial(_store_hop, ctx, job, await choose_fresh_snapshot_name(ctx, job))
     try:
         admitting = ctx.admission.admit_task(ctx.cluster, image, intent, keep=keep, lease=ctx.journal.lease)
         task = await run_supervised(admitting, update_progress)
+    except _OutdatedSnapshotError as outdated:
+        await ctx.admission.clean_up_hosts(ctx.cluster, ctx.journal.lease)
+        return await start_snapshot(ctx, str(outdated), image)
     except (FencedError, StoreError, AbortedError):
         raise
     except ShardliftError as error:
         return await start_missing_snapshot(ctx, job, image, error) or _handle_refused_hop(ctx, job, image, error)
     _log.info("upgrade path continues", upgrade_path=job.id, hop=len(job.task_ids) + 1, task=task.id)
     return None
+
+
+async def _store_hop(ctx: JobContext, job: Job, fresh_snapshot: str | None, task: Task) -> None:
+    """Store the hop's task. An outdated snapshot is replaced only now, when nothing else blocks the hop."""
+    if fresh_snapshot is not None:
+        raise _OutdatedSnapshotError(fresh_snapshot)
+    await ctx.journal.start_hop(job, task)
 
 
 def _handle_refused_hop(ctx: JobContext, job: Job, image: Image, error: ShardliftError) -> Wait:
