@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from shardlift.model import AWARENESS_ATTRIBUTES, Plan, StepStatus, Task, TaskStatus
+from shardlift.model.claim import CLAIM_PREFIX
 from shardlift.simulator.entities import SimShardCopy
 from shardlift.simulator.world import SimWorld
 from trials.process import SimulatedProcess
@@ -26,6 +27,7 @@ _RACE_WINDOW_S = 0.5
 _LEFT = "has left the cluster"
 # The number of master-eligible nodes that must remain when several stop together. If one fails, two are a majority.
 _REMAINING_MASTERS_MIN = 3
+_RUNNING_TASK = "SELECT 1 FROM task WHERE status = 'RUNNING' AND kind NOT IN ('ROLLING_BACK', 'REJECTING')"
 _LINES_MAX = 20_000
 
 
@@ -38,6 +40,8 @@ class Invariants:
     `created`: the creation time of each new index.
     `replaced_masters`: the master nodes that a temporary master substitutes for. Each may be stopped only while three
     other nodes can vote.
+    `has_rival`: a task of another state directory is running.
+    `is_claimed_by_request`: the claim was last written for a request that has not led to a task.
     """
 
     world: SimWorld
@@ -53,6 +57,8 @@ class Invariants:
     batches: tuple[frozenset[str], ...] = ()
     replaced_masters: frozenset[str] = frozenset()
     expected: dict[tuple[str, str], str] = field(default_factory=dict)
+    has_rival: bool = False
+    is_claimed_by_request: bool = False
     on_violation: Callable[[], None] = lambda: None
     _reader: sqlite3.Connection | None = None
 
@@ -82,6 +88,7 @@ class Invariants:
 
     def record_plan(self, plan: Plan) -> None:
         """Record which nodes the new task may take down at the same time."""
+        self.is_claimed_by_request = False
         self.batches = tuple(
             frozenset(name for node in batch for name in (node.name, node.spare if node.takes_over else None) if name)
             for batch in plan.batches
@@ -92,8 +99,12 @@ class Invariants:
 
     def check_side_effect(self, process: SimulatedProcess, call: str, where: str) -> None:
         """Check that the process holds the lease and that its next side effect is safe."""
+        if CLAIM_PREFIX in where and not self.query_first_row("SELECT 1 FROM task WHERE status = 'RUNNING'"):
+            self.is_claimed_by_request |= not where.endswith("=None")
+            return  # a request needs no lease for the claim
         self._check_lease_owner(process, call, where)
         if call == "host.stop":
+            self._check_no_rival(where)
             self._check_node_stop(where)
         if call == "host.discard":
             self._check_data_deletion(where)
@@ -109,6 +120,11 @@ class Invariants:
         owner = row[0] if row else None
         if owner != process.name:
             self.report_violation(f"{process.name} does {call} {where}, but {owner} holds the lease")
+
+    def _check_no_rival(self, name: str) -> None:
+        """Check that no task runs beside that of another state directory, except a recovery (invariant 2)."""
+        if self.has_rival and self.query_first_row(_RUNNING_TASK):
+            self.report_violation(f"{name} is stopped while another state directory runs a task")
 
     def _check_node_stop(self, name: str) -> None:
         """Check that stopping a node leaves a started copy of every shard and a voting majority (invariant 1)."""
@@ -133,6 +149,9 @@ class Invariants:
         emptied = world.nodes[name].extra and not world.list_node_copies(name)
         if down and not emptied:
             self.report_violation(f"{name} is stopped while {', '.join(down)} is down")
+        slow = sorted(other for other in world.ailments.slow - together if world.nodes[other].up)
+        if slow and not emptied and world.nodes[name].is_active_member:
+            self.report_violation(f"{name} is stopped while {', '.join(slow)} does not respond")
         self._check_quorum(name, together)
 
     def _check_quorum(self, name: str, together: frozenset[str]) -> None:
@@ -212,6 +231,8 @@ class Invariants:
         actual = {("persistent", key): value for key, value in world.persistent.items()}
         actual |= {("transient", key): value for key, value in world.transient.items()}
         for key in sorted({*actual, *self.expected}):
+            if self.is_claimed_by_request and key[1].startswith(CLAIM_PREFIX):
+                continue  # a request that is killed or cut off cannot withdraw its claim, as the manual says
             if actual.get(key) != self.expected.get(key):
                 self.report_violation(
                     f"{key[0]} {key[1]} is {actual.get(key)!r} at the end, not {self.expected.get(key)!r}"

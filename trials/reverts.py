@@ -10,7 +10,7 @@ from shardlift.service.service import Service
 from shardlift.simulator.reverting_driver import RevertingDriver
 from trials.cluster import OLD, TARGET
 from trials.interceptors import TrialInterceptor
-from trials.scenario import Rest, generate_scenario
+from trials.scenario import Rest, generate_scenario, has_ailments
 from trials.trial import Trial
 
 FIRST_REVERT_SEED = 3_000_000
@@ -29,7 +29,7 @@ class RevertTrial(Trial):
         scenario = replace(generate_scenario(seed), move=None)
         if scenario.strategy is Strategy.SURGE:
             scenario = replace(scenario, strategy=Strategy.AUTO)
-        self._predictable = bool(seed % 2)
+        self._predictable = bool(seed % 2) and not has_ailments(seed)
         if self._predictable:
             scenario = replace(scenario, faults=(), rest=Rest())
         super().__init__(scenario, home, template)

@@ -25,6 +25,8 @@ _MOVE_MODULUS = 11
 _MOVED = 10
 _EXTRA_FAULT_MODULUS, _ALONE, _LOGS = 13, 3, 8  # a node forms its own cluster; indices are created continuously
 _INDEX_FAULT_MODULUS, _PINNED, _SINGLE = 17, 7, 14  # an index is pinned to a node; new indices have no replicas
+_SEEDS_PER_KIND = 1_000_000
+_FIRST_AILMENT_SEED = 500_000
 _EXTRA_MASTER = "trial-spare-master"
 _MOVES = (
     ("ess-master", MULTI_AZ_CHANGE, "zone-a,zone-b,zone-c"),
@@ -160,6 +162,7 @@ class TrialScenario:
     `raise_max`: the factor by which Shardlift may raise the recovery limit.
     `loads`: scheduled changes of node load.
     `move`: the zone migration, or None for an upgrade.
+    `must_succeed`: the faults may delay the task, but not fail it.
     """
 
     seed: int
@@ -178,6 +181,7 @@ class TrialScenario:
     raise_max: int = 1
     loads: tuple[tuple[float, str, float | None], ...] = ()
     move: ScenarioMove | None = None
+    must_succeed: bool = False
 
     def __str__(self) -> str:
         description = (
@@ -211,6 +215,11 @@ class TrialScenario:
         return "\n".join(lines)
 
 
+def has_ailments(seed: int) -> bool:
+    """Return whether the trial also has the faults of `trials.ailments`."""
+    return seed % _SEEDS_PER_KIND >= _FIRST_AILMENT_SEED
+
+
 def generate_scenario(seed: int) -> TrialScenario:
     """Generate the scenario for a seed. The result for a given seed must never change."""
     rng = random.Random(seed)  # noqa: S311  (seeded for reproducibility)
@@ -241,6 +250,8 @@ def generate_scenario(seed: int) -> TrialScenario:
         loads=_generate_load_changes(seed, names) if raised else (),
     )
     scenario = replace(scenario, faults=_add_index_fault(seed, names, _add_extra_fault(seed, names, scenario.faults)))
+    if _FIRST_AILMENT_SEED <= seed < _SEEDS_PER_KIND and seed % 2 == 0:
+        scenario = replace(scenario, faults=(), kills=(), rest=Rest(), abort_at_s=None, must_succeed=True)
     return _convert_to_zone_migration(scenario) if moves else scenario
 
 

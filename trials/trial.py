@@ -15,7 +15,7 @@ from typing import Any
 from sqlalchemy import select
 
 from shardlift.config.settings import Settings
-from shardlift.errors import RefusedError, ShardliftError
+from shardlift.errors import BusyError, RefusedError, ShardliftError
 from shardlift.model import Image, Policy, Task, TaskStatus, WaitKind
 from shardlift.model.requests import MigrateRequest, UpgradeRequest
 from shardlift.service.service import Service
@@ -26,12 +26,13 @@ from shardlift.store.sqlite import connect
 from shardlift.store.sqlite_schema import migrate
 from shardlift.store.sync_connection import NullConnectionHooks, SynchronousConnection
 from shardlift.store.tables import cluster
+from trials.ailments import AilmentInjector
 from trials.cluster import IMAGES, OLD, PROJECT, TARGET, build_cluster_record, build_simulated_cluster
 from trials.faults import inject_faults
 from trials.interceptors import TrialInterceptor
 from trials.invariants import Invariants
 from trials.process import SimulatedProcess, create_process_task
-from trials.scenario import TrialScenario
+from trials.scenario import TrialScenario, has_ailments
 from trials.virtual_time import VirtualClock
 
 _TRIAL_TIMEOUT_S = 2 * 3600.0
@@ -90,6 +91,7 @@ class Trial:
         self.restart_delay_s = 0.0  # extra delay before the next control plane process starts
         self.retries = 0
         self._background: list[asyncio.Task[None]] = []
+        self._ailments: asyncio.Task[None] | None = None
         self.violation_event = asyncio.Event()
         self.invariants.on_violation = self.violation_event.set
 
@@ -138,6 +140,10 @@ class Trial:
         service = Service(database, SimBackend(self.world, self.images), self.settings, self.clock, "person")
         await service.store.add_project(PROJECT, "trial", self.clock.now())
         await service.store.add_cluster(self.cluster)
+        if has_ailments(seed := self.scenario.seed):
+            injector = AilmentInjector(self, service, self.cluster, seed, mild=self.scenario.must_succeed)
+            self._run_in_background(injector.run())
+            self._ailments = self._background[-1]
         try:
             return self._build_result(await self._run_scenario(service))
         except Exception as error:  # noqa: BLE001  (reported as this trial's result; other trials continue)
@@ -213,12 +219,14 @@ class Trial:
             if task.status is TaskStatus.FAILED and not task.aborting:
                 self.retries += 1
                 self.invariants.log_event(f"FAILED: {task.fail_message}")
+                if self.scenario.must_succeed:
+                    self.invariants.report_violation(f"the task fails instead of waiting: {task.fail_message}")
                 await self._repair_cluster(service)
                 if self.retries > _RETRIES_MAX:
                     self.invariants.log_event("given up")
                     await service.abort(task.id)
                 else:
-                    with suppress(RefusedError):  # the task was aborted in the meantime
+                    with suppress(RefusedError, BusyError):  # it was aborted, or another operator has started a task
                         await service.retry(task.id)
             elif task.status is not TaskStatus.RUNNING:
                 break
@@ -263,10 +271,17 @@ class Trial:
 
     async def _wait_for_cleanup(self, service: Service) -> None:
         """Wait until the runner has reverted all changes, which can continue after the task has ended."""
+        if self._ailments is not None:
+            await self._ailments
+            await self._sleep(_POLL_INTERVAL_S)
         for _ in range(200):
             if not await service.leases.list_claimable() and await self._is_lease_free(service):
                 return
             await self._sleep(_POLL_INTERVAL_S)
+        for _ in range(200):  # the runner keeps trying to evacuate a spare node, so stop between two attempts
+            if await self._is_lease_free(service):
+                return
+            await self._sleep(1)
 
     async def _is_lease_free(self, service: Service) -> bool:
         async with service.store.database.read() as connection:
@@ -317,4 +332,5 @@ def create_template_database(home: Path) -> Path:
     """Create an empty database for trials to copy, which is faster than running the migrations."""
     path = home / "template.db"
     migrate(path)
+    (home / "home.id").write_text("trials")  # a random ID would appear in the transcripts
     return path

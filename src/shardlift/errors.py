@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from enum import StrEnum
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -14,6 +16,16 @@ if TYPE_CHECKING:
     from shardlift.model.values import InvalidValueError
 
 Value = TypeVar("Value")
+
+
+class ConnectionProblem(StrEnum):
+    """The reason why Shardlift cannot use a cluster's REST API."""
+
+    CREDENTIALS = "credentials"
+    PRIVILEGES = "privileges"
+    CERTIFICATE = "certificate"
+    NO_MASTER = "no_master"
+    NO_RESPONSE = "no_response"
 
 
 class ShardliftError(Exception):
@@ -27,6 +39,7 @@ class ShardliftError(Exception):
 
     code = "failed"
     exit_code = 1
+    connection_problem: ConnectionProblem | None = None
 
     def __init__(
         self, message: str, *, field: str | None = None, value: object = None, remedy: str | None = None
@@ -59,6 +72,8 @@ class ShardliftError(Exception):
             out["remedy"] = self.remedy
         if commands := get_commands(self.remedy):
             out["commands"] = list(commands)
+        if self.connection_problem is not None:
+            out["connection_problem"] = str(self.connection_problem)
         return out
 
     def _serialize_findings(self, findings: Sequence[Finding]) -> dict[str, object]:
@@ -70,6 +85,17 @@ class ShardliftError(Exception):
             (*get_commands(self.remedy), *(line for finding in findings for line in finding.commands))
         )
         return {"findings": [finding.as_dict(commands=False) for finding in findings], "commands": list(commands)}
+
+
+@contextmanager
+def report_completed(steps: Sequence[str]) -> Iterator[None]:
+    """Start the message of any error with the irreversible steps that are done. The block can add to `steps`."""
+    try:
+        yield
+    except ShardliftError as error:
+        if steps:
+            error.message = f"{'; '.join(steps)}, but then: {error.message}"
+        raise
 
 
 class UsageError(ShardliftError):
@@ -146,8 +172,16 @@ class EngineError(ShardliftError):
 
     code = "engine"
 
-    def __init__(self, message: str, *, status: int | None = None, remedy: str | None = None) -> None:
+    def __init__(
+        self,
+        message: str,
+        *,
+        status: int | None = None,
+        remedy: str | None = None,
+        problem: ConnectionProblem | None = None,
+    ) -> None:
         super().__init__(message, remedy=remedy)
+        self.connection_problem = problem
         self.status = status
 
     @property
@@ -171,6 +205,19 @@ class SameNameError(EngineError):
         )
 
 
+class UnresponsiveMemberError(EngineError):
+    """A node is in the cluster, but is not responding. It may only be slow."""
+
+    def __init__(self, names: Sequence[str]) -> None:
+        super().__init__(
+            f"{', '.join(names)} {'is' if len(names) == 1 else 'are'} in the cluster, but not responding",
+            status=HTTPStatus.GATEWAY_TIMEOUT.value,
+            remedy="check the node's load, garbage collection and log; restart it if it hangs; then try again",
+        )
+        self.names = frozenset(names)
+        self.wait_reason = f"a response: {self.message}"
+
+
 class DriverError(ShardliftError):
     """A host operation failed, such as writing a file, starting a process or unpacking an archive."""
 
@@ -192,6 +239,14 @@ def deserialize_error(document: Mapping[str, Any], usual: type[ShardliftError] =
 
     An error of an unknown kind becomes an instance of `usual`, and keeps its code.
     """
+    error = _create_error(document, usual)
+    error.connection_problem = next(
+        (known for known in ConnectionProblem if known == document.get("connection_problem")), None
+    )
+    return error
+
+
+def _create_error(document: Mapping[str, Any], usual: type[ShardliftError]) -> ShardliftError:
     message = str(document["message"])
     remedy = document.get("remedy")
     if remedy is not None:

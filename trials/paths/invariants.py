@@ -101,6 +101,8 @@ class PathInvariants(Invariants):
             "policy": (policy, request.policy),
             "agency": (agency, request.agency),
         }
+        if any(node.repair for node in plan.nodes):  # that node stops alone, so no batch may be left
+            del options["batch size"]
         for name, (actual, expected) in options.items():
             if actual != expected:
                 self.report_violation(f"hop {len(self.hops)} has the {name} {actual}, but the request had {expected}")

@@ -18,6 +18,7 @@ from trials.scenario import (
     TrialScenario,
     TriggeredFault,
     flip_coin,
+    has_ailments,
 )
 
 FIRST_SEED = 1_000_000
@@ -97,7 +98,7 @@ class PathScenario(TrialScenario):
         In such a scenario, any failure that a broken host did not cause is an invariant violation.
         """
         others = any(triggered_fault.fault.kind != OUTAGE for triggered_fault in self.mishaps)
-        return not others and self.rest == Rest() and self.snapshot_due_s is None
+        return not others and self.rest == Rest() and self.snapshot_due_s is None and not has_ailments(self.seed)
 
     def __str__(self) -> str:
         lines = [f"{' to '.join(image.reference for image in self.images)}, {self.request_mode}"]

@@ -193,6 +193,10 @@ class PathTrial(TriggeredFaultTrial):
         reason = "; ".join(row.desc for row in task.steps if row.status is StepStatus.FAILED)
         self._handle_failure(f"hop {len(self.invariants.hops)}", reason)
         await self.clock.sleep(_POLL_INTERVAL_S)
+        is_refused = any(not node.up and "refused to join" in " ".join(node.log) for node in self.world.nodes.values())
+        if is_refused and "refuses its old version, abort the task" in reason:
+            await self._send_control_request("abort the task")
+            return
         for node in self.world.nodes.values():
             if node.pid is None:
                 self.world.start(node)

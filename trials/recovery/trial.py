@@ -129,7 +129,9 @@ class RecoveryTrial(TriggeredFaultTrial):
         before = self.invariants.task_id
         if action is RequestedAction.UPGRADE and invariants.kept is not None:
             return
-        for _ in range(_TRIES_MAX):
+        for tries in range(_TRIES_MAX):
+            if tries == _TRIES_MAX // 2 and self._ailments is not None:  # a refusal is correct while they last
+                await self._ailments
             impossible = action in {RequestedAction.ROLLBACK, RequestedAction.FINALIZE} and invariants.kept is None
             if await self._request_action(action) and impossible:
                 invariants.report_violation(f"Shardlift accepts a {action} without rollback data")

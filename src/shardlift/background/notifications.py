@@ -24,6 +24,7 @@ from shardlift.config.settings import Settings
 from shardlift.config.text_files import decode_text, read_file_or_stdin
 from shardlift.errors import NotFoundError, ShardliftError
 from shardlift.model import Cluster, StepStatus, Task, TaskStatus, WaitKind
+from shardlift.model.wait import CANARY_INCIDENTS, CONNECTION_PROBLEM
 from shardlift.service.service import Service
 from shardlift.store.notices import NoticeRow, NoticeStore
 from shardlift.summary.data import Summary
@@ -41,6 +42,7 @@ _MAX_BACKOFF_S = 3600
 _RETRY_PERIOD = timedelta(days=1)
 _RETENTION = timedelta(days=90)
 _TIMEOUT_S = 20.0
+_CANARY_NOTICES_MAX = 3  # a service manager can restart a crashing canary all night
 _FINAL_EVENTS = {"failed", "finished"}
 _OPERATOR_WAITS = {Phase.APPROVAL: WaitKind.APPROVAL, Phase.BY_HAND: WaitKind.HOST, Phase.PAUSED: WaitKind.PAUSE}
 _ACTIVE_PHASES = {Phase.RUNS, Phase.PAUSES, Phase.ENDS, Phase.UNREACHED}
@@ -62,7 +64,12 @@ def iter_task_events(task: Task, now: datetime, *, returned: bool = False) -> It
     if task.status is TaskStatus.RUNNING:
         if phase is not Phase.QUEUE:
             yield "started", "started"
-        if phase in _OPERATOR_WAITS:
+        evidence = {} if task.waits is None else task.waits.evidence
+        if CONNECTION_PROBLEM in evidence:
+            yield "waits", f"waits-access-{len(task.completed)}-{task.execute_times}"
+        elif incidents := evidence.get(CANARY_INCIDENTS):
+            yield "waits", f"waits-canary-{min(int(str(incidents)), _CANARY_NOTICES_MAX)}-{task.execute_times}"
+        elif phase in _OPERATOR_WAITS:
             yield "waits", f"waits-{_OPERATOR_WAITS[phase]}-{len(task.completed)}-{task.execute_times}"
         elif (
             phase in _ACTIVE_PHASES and _is_progress_expected(task) and now - task.last_progress_at >= _STALL_THRESHOLD

@@ -27,10 +27,11 @@ from typer.main import get_command, get_group
 from shardlift.cli.connection.deadline import TIMED_OUT
 from shardlift.cli.connection.session import Session, make_preparation_timeout_error
 from shardlift.cli.display.output import INTERRUPTED, print_error, print_notice, print_unexpected_error
-from shardlift.cli.display.termination import TERMINATED, install_sigterm_handler
+from shardlift.cli.display.termination import InterruptedCommandError, exit_after_sigterm, install_sigterm_handler
 from shardlift.cli.help.pages import print_help, print_root_help
 from shardlift.cli.help.suggestions import suggest_command
 from shardlift.errors import BusyError, ShardliftError, UsageError
+from shardlift.text.remedy import advise
 
 _INITIAL_GC_THRESHOLD, _GC_THRESHOLD = 500_000, 50_000  # allocations between garbage collections
 
@@ -83,7 +84,7 @@ class _LazyCommandGroup(TyperGroup):
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         if (group := _GROUPS.get(_normalize_token(args[0]))) and not ctx.resilient_parsing:
             line = shlex.join(["shardlift", group, *args])
-            raise UsageError(f"`{args[0]}` is a subcommand of `{group}`", remedy=f"run `{line}`")
+            raise UsageError(f"`{args[0]}` is a subcommand of `{group}`", remedy=advise("run `{}`", line))
         name, _, rest = super().resolve_command(ctx, args)  # fails for an unknown name
         return name, load_command(str(name)), rest
 
@@ -181,6 +182,8 @@ def run(arguments: Sequence[str], session: Session | None = None) -> int:
         if code == INTERRUPTED and session.deadline.has_expired:  # before there was a task to follow
             print_error(make_preparation_timeout_error(session), as_json="--json" in arguments)
             return TIMED_OUT
+        if code == INTERRUPTED and {"--watch", "--json"} <= {*arguments} and not session.has_reported_interruption:
+            print_error(InterruptedCommandError("the command was interrupted"), as_json=True)
         return code
     finally:
         session.close()
@@ -231,7 +234,9 @@ def main() -> None:
     install_sigterm_handler(session)
     code = run(sys.argv[1:], session)
     gc.freeze()  # avoids several full collections during interpreter shutdown
-    sys.exit(TERMINATED if session.is_terminated else code)
+    if session.is_terminated:
+        exit_after_sigterm(session)
+    sys.exit(code)
 
 
 def _save_traceback(error: BaseException, session: Session) -> Path:

@@ -11,8 +11,9 @@ from http import HTTPStatus
 from urllib.parse import urlsplit
 
 from shardlift.engine.calls import Call, CallError
+from shardlift.engine.logins import REFUSALS_MAX
 from shardlift.engine.transport import ResponseTooLargeError, Transport, find_http_status_remedy, is_redirect_status
-from shardlift.errors import ShardliftError, UsageError
+from shardlift.errors import ConnectionProblem, EngineError, ShardliftError, UsageError
 from shardlift.model import Access, SshAccess
 from shardlift.model.values.addresses import format_host_port, format_url_with_port
 from shardlift.system.pem import convert_to_pem, load_pem_cert_chain
@@ -21,7 +22,6 @@ from shardlift.text.diagnose_hints import build_host_diagnose_command
 from shardlift.text.remedy import advise
 
 _CONNECT_TIMEOUT_S = 10.0
-_AUTH_FAILURES = {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN}
 _UNAVAILABLE = {HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT}
 _NAME = Call("GET", "/_cluster/health", {"local": "true", "filter_path": "cluster_name"})
 _EXPIRED, _NOT_YET_VALID, _WRONG_NAME, _WRONG_ADDRESS = 10, 9, 62, 64  # OpenSSL's X509_V_ERR_*
@@ -180,29 +180,44 @@ async def fetch_cluster_name(transport: Transport) -> str:
     The transport prefers that URL for later requests. Raises UsageError or EngineError on failure.
     """
     failure: ShardliftError | None = None
+    rejections: list[str] = []
     for url in transport.list_endpoints():
+        if len(rejections) == REFUSALS_MAX:
+            break
         try:
             response = await transport.send(url, _NAME, timeout_s=_CONNECT_TIMEOUT_S)
         except CallError as error:
-            if error.status in _AUTH_FAILURES:
+            if error.status == HTTPStatus.FORBIDDEN:
                 await transport.request(_NAME)  # raises EngineError with the reason and a remedy
-            if error.cause is not None:
-                failure = diagnose_connection_error(url, _unwrap_client_error(error.cause))
-            elif is_redirect_status(error.status):
-                failure = UsageError(str(error), field="URL", value=url, remedy=find_http_status_remedy(error.status))
+            if error.status == HTTPStatus.UNAUTHORIZED:
+                rejections.append(str(error))
             else:
-                failure = (
-                    _make_unavailable_error(url, error.status)
-                    if error.status in _UNAVAILABLE
-                    else _make_unknown_server_error(url)
-                )
+                failure = _diagnose_failed_call(url, error)
         else:
             if isinstance(response, Mapping) and "cluster_name" in response:
                 transport.record_response(url)
                 return str(response["cluster_name"])
             failure = _make_unknown_server_error(url)
+    if rejections:
+        status = HTTPStatus.UNAUTHORIZED.value
+        raise EngineError(
+            f"{_NAME.method} {_NAME.path}: {'; '.join(rejections)}",
+            status=status,
+            remedy=find_http_status_remedy(status, sent_credentials=transport.sends_credentials),
+            problem=ConnectionProblem.CREDENTIALS,
+        )
     assert failure is not None, "a transport has at least one URL"
     raise failure
+
+
+def _diagnose_failed_call(url: str, error: CallError) -> UsageError:
+    if error.cause is not None:
+        return diagnose_connection_error(url, _unwrap_client_error(error.cause))
+    if is_redirect_status(error.status):
+        return UsageError(str(error), field="URL", value=url, remedy=find_http_status_remedy(error.status))
+    return (
+        _make_unavailable_error(url, error.status) if error.status in _UNAVAILABLE else _make_unknown_server_error(url)
+    )
 
 
 def _unwrap_client_error(error: object) -> BaseException:

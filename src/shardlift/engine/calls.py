@@ -29,6 +29,7 @@ class Call:
     `extra_timeout_s`: additional timeout for a slow operation.
     `master`: the endpoint accepts `master_timeout`.
     `empty`: a successful response has no body.
+    `anonymous`: send no Authorization header.
     """
 
     method: str
@@ -40,6 +41,7 @@ class Call:
     extra_timeout_s: float = 0
     master: bool = False
     empty: bool = False
+    anonymous: bool = False
 
 
 class Requester(Protocol):

@@ -20,17 +20,20 @@ _MIN_RESTART_S = 2.0  # no engine starts faster than this
 _TIMEOUT_S = 3.0
 _NO_CLUSTER = "_na_"  # reported by a node that has not joined a cluster yet
 
+Send = Callable[..., Awaitable[Any]]
+
 
 class ClusterIdentity:
     """Tracks which nodes belong to the cluster.
 
-    `send` sends one request to one node and raises CallError on failure. If no cluster UUID is given, the one reported
-    by the most nodes is used.
+    `send` sends one request to one node and raises CallError on failure. `probe` does the same, but omits rejected
+    credentials. If no cluster UUID is given, the one reported by the most nodes is used.
     """
 
-    def __init__(self, nodes: tuple[str, ...], send: Callable[..., Awaitable[Any]], cluster_uuid: str | None) -> None:
+    def __init__(self, nodes: tuple[str, ...], send: Send, probe: Send, cluster_uuid: str | None) -> None:
         self._nodes = nodes
         self._send = send
+        self._probe = probe
         self._cluster = cluster_uuid
         self._discovery_lock = asyncio.Lock()
         self._last_response_s: dict[str, float] = {}
@@ -111,7 +114,7 @@ class ClusterIdentity:
     async def _fetch_reported_uuid(self, node: str) -> str | None:
         """Return the cluster UUID that the node reports, or None if it is unreachable or denies access."""
         try:
-            return _parse_cluster_uuid(await self._send(node, calls.IDENTITY, timeout_s=_TIMEOUT_S))
+            return _parse_cluster_uuid(await self._probe(node, calls.IDENTITY, timeout_s=_TIMEOUT_S))
         except calls.CallError:
             return None
 

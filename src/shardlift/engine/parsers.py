@@ -28,6 +28,7 @@ from shardlift.model import (
     Version,
     VotingConfig,
 )
+from shardlift.model.observation import UnresponsiveNode
 from shardlift.model.readiness import DataMount
 
 Json = Any
@@ -59,16 +60,26 @@ def parse_versions(info: Json) -> frozenset[Version]:
 def parse_members(state: Json, info: Json) -> tuple[ObservedNode, ...]:
     """Return the nodes in the cluster state with their `/_nodes` details, sorted by name.
 
-    A node that did not respond to `/_nodes` is leaving or hung. It is omitted because its version is unknown, and it
-    must not be mistaken for an upgraded node.
+    A node that did not respond to `/_nodes` is omitted. If none did, the filtered response is empty.
     """
-    details = info["nodes"]
+    details = info.get("nodes", {})
     seen = (
         _parse_member(node_id, entry, details[node_id])
         for node_id, entry in state["nodes"].items()
         if node_id in details
     )
     return tuple(sorted(seen, key=lambda node: node.name))
+
+
+def parse_unresponsive_members(state: Json, responding: Iterable[ObservedNode]) -> tuple[UnresponsiveNode, ...]:
+    """Return the other nodes in the cluster state, sorted by name."""
+    known = {node.id for node in responding}
+    others = (
+        UnresponsiveNode(entry["name"], node_id, entry["ephemeral_id"], entry["transport_address"])
+        for node_id, entry in state["nodes"].items()
+        if node_id not in known
+    )
+    return tuple(sorted(others, key=lambda node: node.name))
 
 
 _PRERELEASE = re.compile(r"-(alpha|beta|rc)\d")

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping, Sequence
 from typing import Any, Protocol, Self
 
-from shardlift.errors import EngineError
+from shardlift.engine.logins import LoginThrottle
+from shardlift.errors import EngineError, UnresponsiveMemberError
 from shardlift.model import (
     ClusterSettings,
     EngineKind,
@@ -30,6 +31,7 @@ from shardlift.model.backups import Mount
 from shardlift.model.cluster_objects import Body, ClusterObjects, ObjectKind
 from shardlift.model.comparison import IndexMetadata, Query
 from shardlift.model.index_roles import IndexRoles
+from shardlift.model.observation import Members
 from shardlift.model.read_filters import ReadFilters
 from shardlift.model.restore import NameKind, ObservedRestores, RestoreSpec, SnapshotContents
 from shardlift.model.system_indices import IndexDocument
@@ -233,6 +235,7 @@ class Engine(Protocol):
     request. Nodes are identified by `node.name`, which is also their name in Shardlift.
     """
 
+    logins: LoginThrottle
     indices: IndicesApi
     restores: RestoresApi
     objects: ObjectsApi
@@ -254,8 +257,26 @@ class Engine(Protocol):
         `Cluster.abandoned` and `Cluster.verifications` as well.
         """
 
-    async def fetch_nodes(self) -> tuple[ObservedNode, ...]:
+    async def fetch_members(self) -> Members:
         """Return the nodes known to the elected master, with versions but no disk or load statistics. This is cheap."""
+
+    async def fetch_nodes(self) -> tuple[ObservedNode, ...]:
+        """Return the members that respond. A node that is missing here may still be in the cluster."""
+        return (await self.fetch_members()).responding
+
+    async def fetch_all_nodes(self) -> tuple[ObservedNode, ...]:
+        """Return all members. Raises UnresponsiveMemberError if one does not respond."""
+        members = await self.fetch_members()
+        if members.unresponsive:
+            raise UnresponsiveMemberError(members.unresponsive_names)
+        return members.responding
+
+    async def fetch_node(self, name: str) -> ObservedNode | None:
+        """Return a node, or None if it has left the cluster. Raises UnresponsiveMemberError if it does not respond."""
+        members = await self.fetch_members()
+        if name in members.unresponsive_names:
+            raise UnresponsiveMemberError([name])
+        return members.details.get(name)
 
     async def fetch_nodes_with_load(self) -> tuple[ObservedNode, ...]:
         """Return the nodes with disk and load statistics.

@@ -17,6 +17,7 @@ from shardlift.engine.access import create_tls_context, fetch_cluster_name
 from shardlift.engine.calls import Call
 from shardlift.engine.cluster_objects import RestObjects
 from shardlift.engine.indices import RestIndices
+from shardlift.engine.logins import LoginThrottle
 from shardlift.engine.protocol import Engine
 from shardlift.engine.readiness import count_long_lived_searches, fetch_readiness, parse_templates
 from shardlift.engine.relay import Relay
@@ -26,7 +27,7 @@ from shardlift.engine.snapshots import RestSnapshots
 from shardlift.engine.state_recovery import RecoveryGuard
 from shardlift.engine.system_indices import RestSystemIndices
 from shardlift.engine.transport import Transport
-from shardlift.errors import EngineError, SameNameError
+from shardlift.errors import ConnectionProblem, EngineError, SameNameError, UnresponsiveMemberError
 from shardlift.model import (
     Access,
     ClusterSettings,
@@ -40,6 +41,7 @@ from shardlift.model import (
     Observation,
     ObservedHealth,
     ObservedNode,
+    Readiness,
     Recovery,
     RetentionLease,
     ShardCopy,
@@ -47,6 +49,7 @@ from shardlift.model import (
     VotingConfig,
 )
 from shardlift.model.abandoned_history import AbandonedHistory
+from shardlift.model.observation import Members
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 
 T = TypeVar("T")
@@ -56,7 +59,7 @@ _CREATED_TIMEOUT_S = 10.0
 _ADOPTED_TIMEOUT_S = 10.0
 _DIRECT_TIMEOUT_S = 15.0  # a busy host may need seconds for the first TLS connection
 _TIMEOUT_S = 60.0  # per request to an existing cluster, which may be large and remote
-_STATUS_OK = frozenset({401, 405})  # HTTP works, but a password is missing or Elasticsearch 8 has no root page
+_STATUS_OK = frozenset({401, 403, 405})  # HTTP works, but access is denied or Elasticsearch 8 has no root page
 _STATUS_NO_MASTER = 503
 _STATUS_FORBIDDEN = 403
 _FIRST_VOTING = Version(7, 0, 0)
@@ -79,6 +82,7 @@ class RestEngine(RestSnapshots, Engine):
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
+        self.logins = transport.logins
         self.indices: RestIndices = RestIndices(transport)
         self.restores: RestRestores = RestRestores(self._fetch, self._supports_closed_indices)
         self.objects: RestObjects = RestObjects(self._fetch, self._supports_closed_indices)
@@ -101,7 +105,7 @@ class RestEngine(RestSnapshots, Engine):
         state_call = calls.build_metadata_call(templates=readiness)
         known_ids = dict(self._transport.names.ids)
         health = await self.fetch_health()  # first, so that the request with the long timeout goes to a live node
-        members, routing, metadata, settings, stats, running, work = await asyncio.gather(
+        (members, elected), routing, metadata, settings, stats, running, work = await asyncio.gather(
             self._fetch_members(),
             self._fetch(
                 calls.ROUTING, lambda state: (parsers.parse_shard_copies(state), parsers.parse_node_names(state))
@@ -120,26 +124,16 @@ class RestEngine(RestSnapshots, Engine):
                 readiness=readiness, backups=backups, abandoned=abandoned, verifications=verifications
             )
         copies, node_names = routing
-        nodes, elected = members
+        if not (nodes := members.responding):
+            raise UnresponsiveMemberError(members.unresponsive_names)
         stats = stats or {}
         ids = {name: node_id for node_id, name in node_names.items()}
         indices = await asyncio.to_thread(_parse_response, state_call, parsers.parse_indices, metadata)
         sizes = await asyncio.to_thread(_parse_response, calls.STATS_WITH_SIZES, parsers.parse_shard_sizes, stats)
-        dangling = await self._fetch_dangling_indices(nodes)
+        dangling = None if members.unresponsive else await self._fetch_dangling_indices(nodes)  # it waits for all
         ready = None
         if readiness:
-            ready, served, searches = await asyncio.gather(
-                fetch_readiness(self._fetch, nodes, _parse_response(state_call, parse_templates, metadata)),
-                self._transport.fetch_certificate_expiry(),
-                self._fetch_optional(count_long_lived_searches(self._fetch, nodes, stats)),
-            )
-            ready = replace(
-                ready,
-                served=served,
-                open_searches=searches or {},
-                endpoints=len(self._transport.list_endpoints()),
-                sends_credentials=self._transport.sends_credentials,
-            )
+            ready = await self._fetch_readiness(nodes, state_call, metadata, stats)
             settings = parsers.merge_master_awareness_settings(
                 settings, next((host.settings for host in ready.hosts if host.node == elected), {})
             )
@@ -164,8 +158,25 @@ class RestEngine(RestSnapshots, Engine):
             jobs=_parse_response(state_call, parsers.parse_active_features, metadata)
             & _get_pausable_features(node.version for node in nodes),
             readiness=ready,
+            unresponsive=members.unresponsive_names,
         )
         return await self._add_backups(seen, abandoned, verifications) if backups else seen
+
+    async def _fetch_readiness(
+        self, nodes: tuple[ObservedNode, ...], state_call: Call, metadata: Any, stats: Any
+    ) -> Readiness:
+        ready, served, searches = await asyncio.gather(
+            fetch_readiness(self._fetch, nodes, _parse_response(state_call, parse_templates, metadata)),
+            self._transport.fetch_certificate_expiry(),
+            self._fetch_optional(count_long_lived_searches(self._fetch, nodes, stats)),
+        )
+        return replace(
+            ready,
+            served=served,
+            open_searches=searches or {},
+            endpoints=len(self._transport.list_endpoints()),
+            sends_credentials=self._transport.sends_credentials,
+        )
 
     async def _fetch_running_work(self) -> tuple[str, ...] | None:
         """Return the running operations. Descriptions contain whole scripts, so they are only requested if needed."""
@@ -174,15 +185,15 @@ class RestEngine(RestSnapshots, Engine):
             return await self._fetch(calls.RUNNING_WORK_DETAILS, parsers.parse_running_tasks)
         return work
 
-    async def fetch_nodes(self) -> tuple[ObservedNode, ...]:
+    async def fetch_members(self) -> Members:
         return (await self._fetch_members())[0]
 
     async def fetch_node_locations(self) -> Mapping[str, tuple[str, int, Mapping[str, str]]]:
         return await self._fetch(calls.NODE_LOCATIONS, parsers.parse_node_locations)
 
     async def fetch_nodes_with_load(self) -> tuple[ObservedNode, ...]:
-        (nodes, _), stats = await asyncio.gather(
-            self._fetch_members(), self._fetch_optional(self._transport.request(calls.STATS))
+        nodes, stats = await asyncio.gather(
+            self.fetch_nodes(), self._fetch_optional(self._transport.request(calls.STATS))
         )
         return _parse_response(calls.STATS, lambda body: parsers.add_load_stats(nodes, body), stats or {})
 
@@ -266,12 +277,12 @@ class RestEngine(RestSnapshots, Engine):
         elif "," not in node and await self._resolve_node_selector(node) == node:
             await self._transport.request(calls.build_voting_exclusion_call("node_names", node))
         else:  # the name would match several nodes, or none
-            ids = [member.id for member in await self.fetch_nodes() if member.name == node]
-            if not ids:
+            member = (await self.fetch_members()).by_name.get(node)
+            if member is None:
                 raise EngineError(
                     f"{node} is not in the cluster, and its name contains a comma", remedy="start it again"
                 )
-            await self._transport.request(calls.build_voting_exclusion_call("node_ids", ids[0]))
+            await self._transport.request(calls.build_voting_exclusion_call("node_ids", member.id))
         return True
 
     async def clear_voting_exclusions(self) -> None:
@@ -360,7 +371,7 @@ class RestEngine(RestSnapshots, Engine):
         finally:
             await self._transport.close()
 
-    async def _fetch_members(self) -> tuple[tuple[ObservedNode, ...], str | None]:
+    async def _fetch_members(self) -> tuple[Members, str | None]:
         state, info = await asyncio.gather(self._transport.request(calls.MEMBERS), self._transport.request(calls.NODES))
         nodes = _parse_response(
             calls.NODES, lambda body: parsers.add_processor_counts(parsers.parse_members(state, body), body), info
@@ -379,7 +390,10 @@ class RestEngine(RestSnapshots, Engine):
             *(self._fetch_optional(self._fetch_node_version(name)) for name in ambiguous)
         )
         nodes = parsers.apply_reported_versions(nodes, dict(zip(ambiguous, reported_versions, strict=True)))
-        return nodes, _parse_response(calls.MEMBERS, parsers.parse_elected_master, state)
+        others = _parse_response(calls.MEMBERS, lambda body: parsers.parse_unresponsive_members(body, nodes), state)
+        # A dead process can still be listed beside its successor.
+        unresponsive = tuple(other for other in others if all(other.name != node.name for node in nodes))
+        return Members(nodes, unresponsive), _parse_response(calls.MEMBERS, parsers.parse_elected_master, state)
 
     async def _identify_recreated_nodes(self, nodes: tuple[ObservedNode, ...]) -> bool:
         """Update the stored node IDs of recreated containers, and return whether any were found.
@@ -453,7 +467,13 @@ def open_engine(nodes: Iterable[Node]) -> RestEngine:
     return _GuardedEngine(Transport({node.name: node.url for node in nodes}, request_timeout_s=_CREATED_TIMEOUT_S))
 
 
-def open_adopted_cluster_client(nodes: Iterable[Node], access: Access, relay: Relay | None = None) -> RestEngine:
+def open_adopted_cluster_client(
+    nodes: Iterable[Node],
+    access: Access,
+    relay: Relay | None = None,
+    logins: LoginThrottle | None = None,
+    remedies: Mapping[ConnectionProblem, str] | None = None,
+) -> RestEngine:
     """Return a client for an adopted cluster. A node can be addressed by name if `access` includes its URL."""
     names = {node.url: node.name for node in nodes}
     endpoints = {names.get(url, url): url for url in access.urls}
@@ -466,6 +486,8 @@ def open_adopted_cluster_client(nodes: Iterable[Node], access: Access, relay: Re
             cluster_uuid=access.cluster_uuid,
             node_ids=access.node_ids,
             relay=relay,
+            logins=logins,
+            remedies=remedies,
         )
     )
 

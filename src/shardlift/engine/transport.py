@@ -6,8 +6,7 @@ but cannot serve the request (it is shutting down, or there is no elected master
 exponential backoff until the timeout. The error then lists each node's failure. Requests from `RestEngine` are safe to
 retry, because they only set, clear or read values.
 
-A node without a master cannot read the security index, and returns 401 for valid credentials. That status is therefore
-final only from a second node. No third node is tried, because failed logins can lock an account.
+A 401 is final only from a second node, and slows down later requests (`engine.logins`).
 
 Redirects are errors, because they lead to an address that the user did not specify, such as a proxy's sign-in page.
 Responses from a different cluster are rejected (`engine.identity`).
@@ -20,6 +19,8 @@ import errno
 import json
 import re
 from collections.abc import Iterator, Mapping
+from contextlib import nullcontext
+from dataclasses import replace
 from datetime import datetime
 from http import HTTPStatus
 from ssl import SSLContext
@@ -32,9 +33,10 @@ from yarl import URL
 from shardlift.engine.calls import ALIVE, Call, CallError
 from shardlift.engine.handshake import fetch_expiry_dates
 from shardlift.engine.identity import ClusterIdentity
+from shardlift.engine.logins import REFUSALS_MAX, LoginThrottle
 from shardlift.engine.node_names import NodeNames
 from shardlift.engine.relay import RELAY_SETUP_S, Relay, RelayConnector
-from shardlift.errors import EngineError, is_retryable
+from shardlift.errors import ConnectionProblem, EngineError, is_retryable
 from shardlift.system.deadlines import Stopwatch, active_timeout
 from shardlift.text.quoting import to_printable
 from shardlift.text.remedy import advise
@@ -50,6 +52,14 @@ _MAX_RESPONSE_BYTES = 256 << 20
 _LARGE_RESPONSE_LENGTH = (
     1 << 20
 )  # characters; larger responses are decoded in a thread to avoid blocking other clusters
+_NO_MASTER_MARKERS = (
+    "_not_discovered_exception",
+    "no master",
+    "no cluster-manager",
+    "Security not initialized",
+    "has not joined",
+)
+_THROTTLED = "the cluster rejected the credentials, so Shardlift logs in less often to avoid a lockout"
 _MASTER_SHARE = 0.8  # fraction of an attempt's timeout; the rest lets the engine's "no master" error arrive
 
 
@@ -70,6 +80,8 @@ class Transport:
     `cluster_uuid`: the expected cluster UUID, or None if unknown.
     `node_ids`: see `NodeNames`.
     `relay`: None to connect directly.
+    `logins`: the cluster's shared throttle.
+    `remedies`: replacements for the general remedies.
     """
 
     def __init__(
@@ -82,6 +94,8 @@ class Transport:
         cluster_uuid: str | None = None,
         node_ids: Mapping[str, str] | None = None,
         relay: Relay | None = None,
+        logins: LoginThrottle | None = None,
+        remedies: Mapping[ConnectionProblem, str] | None = None,
     ) -> None:
         if not endpoints:
             raise EngineError(
@@ -91,14 +105,15 @@ class Transport:
         self._last_good = next(iter(endpoints))
         self._urls = {name: _normalize_base_url(url) for name, url in endpoints.items()}
         self.sends_credentials = authorization is not None
-        auth = {} if authorization is None else {"Authorization": authorization}
-        self._headers = {"Content-Type": "application/json", "User-Agent": "shardlift", **auth}
+        self._login = {} if authorization is None else {"Authorization": authorization}
+        self.logins = logins or LoginThrottle()
+        self.remedies = remedies or {}
         self._tls = tls
         self._relay = relay
         self.names = NodeNames(node_ids or {})
         self._session: aiohttp.ClientSession | None = None
         self._closed = False
-        self.identity = ClusterIdentity(tuple(endpoints), self.send, cluster_uuid)
+        self.identity = ClusterIdentity(tuple(endpoints), self.send, self._probe_node, cluster_uuid)
 
     async def request(self, call: Call) -> Json:
         """Send a request with failover, and return the JSON response. Raises EngineError with each node's failure."""
@@ -106,16 +121,22 @@ class Transport:
             # Find a live node with a short request first, so that a dead host cannot use up the long poll's timeout.
             await self.request(ALIVE)
         with Stopwatch() as stopwatch:
-            return await _FailoverRequest(self, call, stopwatch).run()
+            async with self.logins.turn if self.logins.has_refusals else nullcontext():
+                return await _FailoverRequest(self, call, stopwatch).run()
 
     async def query_node(self, name: str, call: Call, *, timeout_s: float) -> Json:
         """Send a request to a specific node, without retries. Raises EngineError on failure."""
         if name not in self._urls:
             raise EngineError(f"{call.method} {call.path}: Shardlift has no address for the node {name}")
         try:
-            return await self.send(name, call, timeout_s=timeout_s)
+            return await self._probe_node(name, call, timeout_s=timeout_s)
         except CallError as error:
             raise EngineError(f"{call.method} {call.path}: {error}", status=error.status) from None
+
+    async def _probe_node(self, name: str, call: Call, *, timeout_s: float) -> Json:
+        """Send a call outside the failover, without credentials that are being rejected."""
+        probe = replace(call, anonymous=True) if self.logins.has_refusals else call
+        return await self.send(name, probe, timeout_s=timeout_s)
 
     async def send(self, name: str, call: Call, *, timeout_s: float, wait_s: float | None = None) -> Json:
         """Send the call once to one node. Raises CallError."""
@@ -158,14 +179,17 @@ class Transport:
             connector=RelayConnector(self._relay, self._tls)
             if self._relay
             else aiohttp.TCPConnector(limit=0, limit_per_host=_CONNECTIONS, ssl=self._tls or True),
-            headers=self._headers,
+            headers={"Content-Type": "application/json", "User-Agent": "shardlift"},
             skip_auto_headers=("Accept", "Accept-Encoding"),
             cookie_jar=aiohttp.DummyCookieJar(),
             timeout=aiohttp.ClientTimeout(),
         )
         sent = json.dumps(call.body) if isinstance(call.body, Mapping) else call.body
         data = None if sent is None else sent.encode("utf-8", "surrogatepass")
-        async with self._session.request(call.method, url, data=data, allow_redirects=False) as response:
+        headers = {} if call.anonymous else self._login
+        async with self._session.request(
+            call.method, url, data=data, headers=headers, allow_redirects=False
+        ) as response:
             body = bytearray()
             async for part in response.content.iter_any():
                 body += part
@@ -190,6 +214,7 @@ class Transport:
 
     def record_response(self, name: str) -> None:
         self._last_good = name
+        self.logins.record_success(name)
         self.identity.record_response(name)
 
     async def close(self) -> None:
@@ -209,8 +234,8 @@ class _FailoverRequest:
         self._deadline_s = self._wait_until + call.extra_timeout_s + transport.timeout_s
         self._failures: dict[str, str] = {}
         self._status: int | None = None
-        self._remedy: str | None = None
-        self._rejections: dict[str, EngineError] = {}
+        self._problem = ConnectionProblem.NO_RESPONSE
+        self._rejections: dict[str, str] = {}
 
     async def run(self) -> Json:
         pause_s = _INITIAL_BACKOFF_S
@@ -229,11 +254,30 @@ class _FailoverRequest:
                 break
             await asyncio.sleep(pause_s)
             pause_s = min(pause_s * 2, _MAX_BACKOFF_S)
-        if self._rejections and self._status is None:
-            raise next(iter(self._rejections.values()))
-        failures = "; ".join(self._failures.values())
-        raise EngineError(
-            f"{self._describe_request()}: no node responded: {failures}", status=self._status, remedy=self._remedy
+        is_throttled = len(self._failures) < len(self._transport.list_endpoints())
+        if self._status is None and (self._rejections or is_throttled):
+            raise self._make_login_error()
+        remedy = None
+        if self._problem is ConnectionProblem.CERTIFICATE:
+            remedy = "renew an expired certificate; if it is new, adopt the cluster again with its CA file"
+        outcome = "no node has a master" if self._problem is ConnectionProblem.NO_MASTER else "no node responded"
+        raise self._make_error(f"{outcome}: {'; '.join(self._failures.values())}", self._status, remedy)
+
+    def _make_error(self, reason: str, status: int | None, remedy: str | None) -> EngineError:
+        remedy = self._transport.remedies.get(self._problem, remedy)
+        return EngineError(f"{self._describe_request()}: {reason}", status=status, remedy=remedy, problem=self._problem)
+
+    def _make_login_error(self) -> EngineError:
+        transport = self._transport
+        status = HTTPStatus.UNAUTHORIZED.value
+        if transport.logins.is_rejected(transport.list_endpoints()) or not transport.sends_credentials:
+            self._problem = ConnectionProblem.CREDENTIALS
+            reason = "; ".join(self._rejections.values()) or _THROTTLED
+        else:
+            self._problem = ConnectionProblem.NO_MASTER
+            reason = "; ".join((*self._failures.values(), "a node without a master also rejects valid credentials"))
+        return self._make_error(
+            reason, status, find_http_status_remedy(status, sent_credentials=transport.sends_credentials)
         )
 
     async def _send(self, name: str, share_s: float) -> Json:
@@ -248,7 +292,8 @@ class _FailoverRequest:
         Each node gets half of the remaining time, and the last node gets all of it. The call's `wait_s` and
         `extra_timeout_s` are added without being halved, so the first node can use them in full.
         """
-        order = [name for name in self._transport.list_endpoints() if name not in self._rejections]
+        allowed = self._transport.logins.select_endpoints(self._transport.list_endpoints())
+        order = [name for name in allowed if name not in self._rejections]
         for position, name in enumerate(order):
             now = self._stopwatch.elapsed_s()
             extra_s = max(0.0, self._wait_until - now) + self._call.extra_timeout_s
@@ -267,8 +312,12 @@ class _FailoverRequest:
         if not is_retryable(status):
             self._handle_refusal(name, error)
             return
-        if _is_certificate_error(error.cause):
-            self._remedy = "renew an expired certificate; if it is new, adopt the cluster again with its CA file"
+        if _is_connection_refused(error.cause):
+            self._transport.logins.record_outage(name)
+        elif _is_certificate_error(error.cause) or "refused the TLS connection" in reason:
+            self._problem = ConnectionProblem.CERTIFICATE
+        elif any(marker in reason for marker in _NO_MASTER_MARKERS):
+            self._problem = ConnectionProblem.NO_MASTER
         # The last attempt may have almost no time left, so its timeout must not replace the node's earlier error.
         if name not in self._failures or not isinstance(error.cause, TimeoutError):
             self._failures[name] = reason
@@ -276,14 +325,19 @@ class _FailoverRequest:
 
     def _handle_refusal(self, name: str, error: CallError) -> None:
         """Raise EngineError, unless this is the first node that rejects the credentials."""
-        remedy = find_http_status_remedy(error.status, sent_credentials=self._transport.sends_credentials)
-        refusal = EngineError(f"{self._describe_request()}: {error}", status=error.status, remedy=remedy)
-        if error.status == HTTPStatus.UNAUTHORIZED and not self._rejections:
-            self._rejections[name] = refusal
-            self._failures[name] = str(error)
+        if error.status == HTTPStatus.UNAUTHORIZED:
+            self._transport.logins.record_refusal(name)
+            self._failures[name] = self._rejections[name] = str(error)
+            if len(self._rejections) == REFUSALS_MAX:
+                raise self._make_login_error() from None
             return
-        self._transport.record_response(name)  # after two rejections, the next request thus reaches a third node
-        raise refusal from None
+        self._transport.record_response(name)
+        raise EngineError(
+            f"{self._describe_request()}: {error}",
+            status=error.status,
+            remedy=find_http_status_remedy(error.status),
+            problem=ConnectionProblem.PRIVILEGES if error.status == HTTPStatus.FORBIDDEN else None,
+        ) from None
 
     def _get_remaining_s(self) -> float:
         return self._deadline_s - self._stopwatch.elapsed_s()

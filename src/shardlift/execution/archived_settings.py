@@ -35,7 +35,7 @@ async def remove_archived_settings(
     """
     if not settings.archived_keys:
         return False
-    newest = max(await engine.fetch_nodes(), key=lambda node: node.release)
+    newest = max(await engine.fetch_nodes() or await engine.fetch_all_nodes(), key=lambda node: node.release)
     names = (key.removeprefix(ARCHIVED) for key in settings.archived_keys)
     if not all(name in expected or find_removed_setting(name, newest.engine, newest.version) for name in names):
         return False

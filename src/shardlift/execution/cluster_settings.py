@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection, Iterable
 
 from shardlift.engine.protocol import Engine
-from shardlift.errors import EngineError
+from shardlift.errors import EngineError, UnresponsiveMemberError
 from shardlift.execution.undo_log import UndoLog
 from shardlift.model import (
     AWARENESS_ATTRIBUTES,
@@ -134,16 +134,18 @@ async def _enable_zone_awareness(undo_log: UndoLog, engine: Engine, plan: Plan) 
     """Turn on zone awareness, so that the engine keeps copies of a shard in different zones."""
     if not plan.aware:
         return ()
+    current = f"{AWARENESS_ATTRIBUTES} is {plan.zone_attribute}"
+    note = f"zone awareness is now enabled ({current}), so the engine is relocating some shards"
     observation = await engine.observe()
+    if observation.unresponsive:
+        raise UnresponsiveMemberError(observation.unresponsive)
     entry = await undo_log.find_value_change(AWARENESS_ATTRIBUTES)
     if parse_list_setting(observation.settings.get_effective_value(AWARENESS_ATTRIBUTES)) and entry is None:
-        return ()  # another client has set it in the meantime
+        return (note,) if await undo_log.has_changed_setting(AWARENESS_ATTRIBUTES) else ()  # else another client did
     problem = find_zone_spread_problem(observation.nodes, observation.indices, plan.zone_attribute)
     if problem and entry is None:
         return (f"zone awareness remains disabled: {problem}",)
-    refused = await _apply_permanent_setting(undo_log, AWARENESS_ATTRIBUTES, plan.zone_attribute)
-    current = f"{AWARENESS_ATTRIBUTES} is {plan.zone_attribute}"
-    return refused or (f"zone awareness is now enabled ({current}), so the engine is relocating some shards",)
+    return await _apply_permanent_setting(undo_log, AWARENESS_ATTRIBUTES, plan.zone_attribute) or (note,)
 
 
 async def _apply_permanent_setting(undo_log: UndoLog, key: str, value: str) -> tuple[str, ...]:
@@ -171,7 +173,7 @@ async def _update_forced_zones(undo_log: UndoLog, engine: Engine, forced: Forced
     if await undo_log.is_value_overridden(key):
         return ((f"another client changed {key}, so Shardlift left it unchanged: check that it matches the new zones"),)
     previous = parse_list_setting(current if entry is None else entry.before) or forced.configured
-    data = [node.attributes for node in await engine.fetch_nodes() if node.is_data_node]
+    data = [node.attributes for node in await engine.fetch_all_nodes() if node.is_data_node]
     here = {attributes[forced.attribute] for attributes in data if forced.attribute in attributes}
     after = forced.get_final_zones(previous, here)
     # Leave the list alone if another client removed it, or changed it since the last safety check.
@@ -179,7 +181,9 @@ async def _update_forced_zones(undo_log: UndoLog, engine: Engine, forced: Forced
     is_operator_value = not previous or (
         entry is not None and current not in (entry.ours, entry.before, ",".join(after))
     )
-    if is_operator_value or (entry is None and after == previous):
+    if is_operator_value:
         return ()
-    refused = await _apply_permanent_setting(undo_log, key, ",".join(after))
-    return refused or (f"{key} is now {','.join(after)}",)
+    note = f"{key} is now {','.join(after)}"
+    if entry is None and after == previous:
+        return (note,) if await undo_log.has_changed_setting(key) else ()
+    return await _apply_permanent_setting(undo_log, key, ",".join(after)) or (note,)

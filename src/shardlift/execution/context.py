@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from shardlift.config.settings import Settings
 from shardlift.engine.protocol import Engine
 from shardlift.errors import ShardliftError
+from shardlift.execution.claims import ClusterClaim
 from shardlift.execution.load_balancer import ClusterLoadBalancer
 from shardlift.execution.undo_log import UndoLog
 from shardlift.hosts.protocol import Driver, Hosts, MachineDriver, Provisioner, RollbackDriver, require_capability
@@ -54,6 +55,14 @@ class StepFailedError(ShardliftError):
         super().__init__(message, remedy=remedy)
         self.evidence = dict(evidence or {})
         self.findings = findings
+
+
+class NewExecutorNeededError(Exception):
+    """Raised when the task must continue with a new executor.
+
+    This happens when a node's address or the credentials have changed, or when the task was aborted before its canary's
+    rejection could start.
+    """
 
 
 class AbortedError(ShardliftError):
@@ -124,7 +133,8 @@ class ClusterContext:
     load_balancer: ClusterLoadBalancer
     settings: Settings
     clock: Clock
-    relocated: Callable[[str, str, NewHost | None], Cluster]
+    relocated: Callable[[Cluster, str, str, NewHost | None], Cluster]
+    claim: ClusterClaim
 
 
 async def _skip_rate_adjustment(_moving: bool) -> None:
@@ -144,6 +154,7 @@ class StepContext:
     `control`: returns the current operator requests for the task.
     `check_lease`: raises FencedError if the lease is lost. Call it before each change to the cluster or a host.
     `relocate`: records the node's new address.
+    `wait_for_access`: see `AccessWait.wait`.
     `also_down`: other nodes that are down at the same time, such as the rest of the batch.
     `other_program`: a host command that may still be running; see `get_host_command_progress`.
     `approval_wait`: the approval wait that an earlier process recorded in this sub-step.
@@ -172,6 +183,7 @@ class StepContext:
     control: Callable[[], Awaitable[TaskControlState]]
     check_lease: Callable[[], None]
     relocate: Callable[[str], Awaitable[None]]
+    wait_for_access: Callable[[], Awaitable[None]]
     policy: Policy = field(default_factory=Policy)
     also_down: frozenset[str] = frozenset()
     other_program: Mapping[str, object] = field(default_factory=dict)
@@ -274,6 +286,7 @@ class StepContext:
         deadline = timeout_s if isinstance(timeout_s, Deadline) else Deadline(timeout_s, self.clock.elapsed_s)
         pause_s = _MIN_POLL_INTERVAL_S
         while True:
+            await self.wait_for_access()
             self.check_lease()
             yield (left_s := deadline.get_remaining_s())
             if not left_s:

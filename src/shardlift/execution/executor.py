@@ -17,10 +17,11 @@ from typing import NoReturn, Protocol, TypeVar
 
 import structlog
 
-from shardlift.errors import DriverError, EngineError, FencedError, ShardliftError
+from shardlift.errors import BusyError, DriverError, EngineError, FencedError, ShardliftError
 from shardlift.execution.context import (
     AbortedError,
     ClusterContext,
+    NewExecutorNeededError,
     RejectedError,
     StepContext,
     StepFailedError,
@@ -33,14 +34,16 @@ from shardlift.execution.last_step import is_last_step
 from shardlift.execution.nodes.new_hosts import list_pending_moves, prepare_new_hosts
 from shardlift.execution.preparation import prepare_task, run_with_host_progress
 from shardlift.execution.procedures import create_procedure
+from shardlift.execution.task_claim import renew_claim
 from shardlift.execution.task_completion import TaskFinisher
-from shardlift.execution.task_run import NewExecutorNeededError, StopRun, TaskRun
+from shardlift.execution.task_run import StopRun, TaskRun
 from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.model import NodePlan, StepRow, StepStatus, SubStep, Task, TaskKind, TaskStatus, WaitKind
 from shardlift.store.database import StoreError
 from shardlift.text.remedy import advise
 
 _log = structlog.get_logger(__name__)
+_LOGINS_FAIL = "the nodes reject Shardlift's credentials, so they have no master or the credentials are invalid"
 
 T = TypeVar("T")
 
@@ -95,6 +98,7 @@ class Executor:
         then records where to continue.
         """
         failed = next((row for row in self._task.steps if row.status is StepStatus.FAILED), None)
+        await self._run.undo_log.record_claim(self._context.claim.key, self._context.claim.value)
         try:
             self._raise_if_rejected()
             if failed is not None:
@@ -167,7 +171,7 @@ class Executor:
             return
         node = batch[0]
         try:
-            await NextNodeGate(self._context, self._task).wait_until_allowed(node.name)
+            await NextNodeGate(self._context, self._task, self._run.access_wait).wait_until_allowed(node.name)
         except StepFailedError as error:
             if await self._should_retry_later(error):
                 raise
@@ -177,6 +181,7 @@ class Executor:
     async def _prepare_cluster_and_hosts(self) -> None:
         if all(row.status is StepStatus.SUCCESS for row in self._run.rows.values()):
             return
+        await renew_claim(self._run)
         await self._procedure.apply_cluster_settings()
         if self._task.policy.is_operator_managed:  # the operator or the host command downloads the release
             return
@@ -219,7 +224,7 @@ class Executor:
         """Run an operation between sub-steps, and record any failure against the next sub-step."""
         try:
             return await work()
-        except (EngineError, DriverError) as error:
+        except (EngineError, DriverError, BusyError) as error:
             if await self._should_retry_later(error):
                 raise
             row = next(row for row in self._run.rows.values() if row.status is not StepStatus.SUCCESS)
@@ -240,6 +245,7 @@ class Executor:
         No node stops until all of them are allowed to, and all boot at the same time. Nodes that are already down after
         a crash or failure are brought back before the others continue.
         """
+        self._run.batch = batch
         groups = await self._run_between_steps(lambda: self._run.retry(lambda: self._procedure.resume(batch)))
         for number, group in enumerate(groups):
             self._resuming = self._resuming or number > 0
@@ -256,6 +262,8 @@ class Executor:
             may_abort = await self._run_between_steps(partial(self._procedure.can_abort_before, todo, step))
             if may_abort and (await self._context.journal.load_control_state(self._task.id)).aborting:
                 raise AbortedError("an operator aborted the task")
+            if step in {SubStep.DATA_MIGRATION, SubStep.NODE_SHUTDOWN} and not self._procedure.is_downtime_expected:
+                await self._run_between_steps(partial(renew_claim, self._run))
             resuming, self._resuming = self._resuming, False
             for wave in self._procedure.split_into_waves(step, todo):
                 await self._run_step_in_parallel(wave, step, resuming=resuming)
@@ -290,11 +298,13 @@ class Executor:
         try:
             self._observer(StepEvent("begun", plan.name, step))
             outcome = await self._procedure.run_step(ctx, step, resuming=resuming)
-        except (FencedError, StoreError, AbortedError, RejectedError, SuspendedError):
+        except (FencedError, StoreError, AbortedError, RejectedError, SuspendedError, NewExecutorNeededError):
             raise
         except ShardliftError as error:
             if await self._should_retry_later(error):
                 raise
+            if isinstance(error, StepFailedError) and context.engine.logins.has_refusals:
+                error.message += f" ({_LOGINS_FAIL})"
             await self._record_failure(plan.name, step, error, await self._fetch_log_evidence(ctx, step))
             raise StopRun(plan.name, step, error.message) from None
         except Exception as error:  # noqa: BLE001  (any error must fail the task and be reported)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from shardlift.errors import EngineError
+from shardlift.execution.access_wait import AccessWait
 from shardlift.execution.context import POLL_IDLE_FACTOR, AbortedError, ClusterContext, StepFailedError, SuspendedError
 from shardlift.model import (
     BreachAction,
@@ -37,6 +38,7 @@ class NextNodeGate:
 
     context: ClusterContext
     task: Task
+    access_wait: AccessWait
     reported: Wait | None = None
 
     async def wait_until_allowed(self, node: str) -> None:
@@ -87,6 +89,7 @@ class NextNodeGate:
         except EngineError as error:
             observation = error
         took_s = self.context.clock.elapsed_s() - start_s
+        await self.access_wait.wait()
         return observation, min(
             max(self.context.settings.gate_interval_s, POLL_IDLE_FACTOR * took_s), _MAX_POLL_INTERVAL_S
         )

@@ -97,7 +97,7 @@ class ClusterLoadBalancer:
         for name in dict.fromkeys(change.ours for change in changes):
             node = next((candidate for candidate in self.cluster.nodes if candidate.name == name), None)
             if node is None or name not in members or not await self.engine.is_reachable(name):
-                notes.append(f"{name} is down, and stays out of the load balancer until it is up")
+                notes.append(f"{name} is down or not responding, and stays out of the load balancer until it is up")
                 continue
             try:
                 await self.restore_node(node)

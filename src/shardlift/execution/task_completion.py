@@ -3,23 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from functools import partial
 
-from shardlift.errors import DriverError, EngineError
+from shardlift.errors import DriverError, EngineError, UnresponsiveMemberError
 from shardlift.execution.cluster_settings import (
     apply_final_zone_settings,
     describe_empty_forced_zones,
     restore_cluster_settings,
 )
-from shardlift.execution.context import SuspendedError
+from shardlift.execution.context import NewExecutorNeededError, SuspendedError
 from shardlift.execution.downtime.rollback import create_rollback_task
 from shardlift.execution.last_step import LastStep
 from shardlift.execution.nodes.new_hosts import write_forced_zones
 from shardlift.execution.nodes.spare_nodes import decommission_all_spares, describe_remaining_spares
 from shardlift.execution.procedures.procedure import Procedure
 from shardlift.execution.rejection.transition import start_canary_rejection
-from shardlift.execution.task_run import NewExecutorNeededError, StopRun
+from shardlift.execution.task_run import StopRun
 from shardlift.model import SubStep, TaskKind, TaskStatus, WaitKind, describe_partial_progress, is_window_open
 from shardlift.model.task import describe_failure
 from shardlift.store.recovery_journal import RecoveryJournal
@@ -42,15 +41,17 @@ class TaskFinisher:
         context = self._context
         image = self._context.image
         plan = self._task.plan
-        zones = await self._run.retry(lambda: apply_final_zone_settings(self._run.undo_log, context.engine, plan))
+        try:
+            zones = await self._run.retry(lambda: apply_final_zone_settings(self._run.undo_log, context.engine, plan))
+        except UnresponsiveMemberError as error:
+            zones = (f"update the zone awareness settings yourself, because {error.message}",)
         zones += await write_forced_zones(context, self._task)
         notes = (
             *zones,
             *await self.remove_spare_nodes(),
             *await self._restore_cluster(timeout_s=context.settings.rejoin_timeout_s),
         )
-        with suppress(EngineError):  # only for statistics
-            await self._run.record_recoveries()
+        await self._run.record_recoveries()
         notes += await self._procedure.finish()
         await context.journal.end_task(
             self._task.id,
@@ -117,7 +118,7 @@ class TaskFinisher:
     async def suspend(self, suspended: SuspendedError) -> TaskStatus:
         if not any(row.begin for row in self._run.rows.values()):
             # No node has started, so none of our settings are needed. An earlier run may have left some.
-            await self._restore_cluster(timeout_s=0)
+            await self._restore_cluster(timeout_s=0, is_final=False)
         await self._run.undo_log.resume_jobs()
         journal = self._context.journal
         task_id = self._task.id
@@ -151,8 +152,8 @@ class TaskFinisher:
         await self.last.report_spare_node_wait(None)
         return notes
 
-    async def _restore_cluster(self, *, timeout_s: float) -> tuple[str, ...]:
-        """Restore the cluster settings and the load balancer.
+    async def _restore_cluster(self, *, timeout_s: float, is_final: bool = True) -> tuple[str, ...]:
+        """Restore the cluster settings and the load balancer. If the task is ending, also remove its claim.
 
         Changes that cannot be reverted stay in the undo log, and the runner retries them.
         """
@@ -165,10 +166,13 @@ class TaskFinisher:
             timeout_s,
             self.last.report_wait,
         )
+        notes: tuple[str, ...] = ()
         try:
             notes = await self._run.retry(partial(restore, balancing=self._task.plan.balancing))
+            if is_final:
+                await self._run.retry(self._run.undo_log.release_claim)
         except EngineError as error:
-            notes = (f"the settings are not restored yet ({error.message}); Shardlift will retry",)
+            notes += (f"the settings are not restored yet ({error.message}); Shardlift will retry",)
         if removed := await context.journal.list_archived_settings(self._task.id):
             notes += (f"removed cluster settings that the new version does not support: {', '.join(removed)}",)
         try:

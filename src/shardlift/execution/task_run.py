@@ -10,31 +10,26 @@ from typing import TypeVar
 
 import structlog
 
-from shardlift.errors import EngineError
+from shardlift.errors import EngineError, UnresponsiveMemberError
+from shardlift.execution.access_wait import AccessWait
 from shardlift.execution.cluster_settings import apply_task_settings
 from shardlift.execution.context import ClusterContext, StepContext
 from shardlift.execution.host_work.host_command import get_host_command_progress
 from shardlift.execution.last_step import index_step_rows
 from shardlift.execution.nodes.resume_state import ResumeState
 from shardlift.execution.undo_log import UndoLog
-from shardlift.model import EXCLUDE_NAME, NodePlan, StepStatus, SubStep, Task, TaskKind, WaitKind
+from shardlift.model import EXCLUDE_NAME, NodePlan, StepStatus, SubStep, Task, TaskKind, Wait, WaitKind
 from shardlift.store.journal import TaskControlState
+from shardlift.system.deadlines import Deadline
 
 _log = structlog.get_logger(__name__)
 _ENGINE_ATTEMPTS = 5
 _ENGINE_PAUSE_FIRST_S = 0.5
+_MEMBER_POLL_INTERVAL_S = 2.0
 _RETRY_RESET_S = 600.0  # after this much work, an error is unrelated to the previous one
 _COUNT_INTERVAL_S = 300.0  # a recovery can take hours, and only its byte count shows progress
 
 T = TypeVar("T")
-
-
-class NewExecutorNeededError(Exception):
-    """Raised when the task must continue with a new executor.
-
-    This happens when a node's address has changed, or when the task was aborted before its canary's rejection could
-    start.
-    """
 
 
 class StopRun(Exception):  # noqa: N818  (control flow, not a program error)
@@ -50,7 +45,7 @@ class StopRun(Exception):  # noqa: N818  (control flow, not a program error)
 class TaskRun:
     """The shared state of one run of a task.
 
-    `rows` mirrors the journal. `relocated` is set once a node's address has changed.
+    `rows` mirrors the journal. `relocated` is set once a node's address has changed. `batch` is the current batch.
     """
 
     def __init__(self, context: ClusterContext, task: Task) -> None:
@@ -76,6 +71,9 @@ class TaskRun:
         self._batches = tuple(frozenset(node.name for node in batch) for batch in task.plan.batches)
         self._batch_index = {name: number for number, batch in enumerate(self._batches) for name in batch}
         self.relocated = False
+        self.batch: tuple[NodePlan, ...] = ()
+        self.access_wait = AccessWait(context, task, self.list_stopped_nodes)
+        self._unfinished_at_start = task.current
         self._since_ms = int(task.created_at.timestamp() * 1000)
         self._count_at_s = context.clock.elapsed_s() + _COUNT_INTERVAL_S
 
@@ -87,15 +85,55 @@ class TaskRun:
         clock = self.context.clock
         failed = 0
         while True:  # until success or too many failures
+            if failed:
+                await self.access_wait.wait()
             start_s = clock.elapsed_s()
             try:
-                return await work()
+                return await self._repeat_until_members_respond(work)
+            except UnresponsiveMemberError:
+                raise
             except EngineError as error:
                 failed = 1 if clock.elapsed_s() - start_s > _RETRY_RESET_S else failed + 1
                 if failed == _ENGINE_ATTEMPTS:
                     raise
                 _log.info("the cluster did not respond, retrying", task=self.task.id, error=error.message)
             await clock.sleep(_ENGINE_PAUSE_FIRST_S * 2 ** (failed - 1))
+
+    async def _repeat_until_members_respond(self, work: Callable[[], Awaitable[T]]) -> T:
+        """Repeat `work` while it needs an unresponsive member, until `safety_timeout_s` or an abort."""
+        context = self.context
+        deadline = None
+        while True:
+            try:
+                return await work()
+            except UnresponsiveMemberError as error:
+                deadline = deadline or Deadline(context.settings.safety_timeout_s, context.clock.elapsed_s)
+                if deadline.has_expired() or await self.is_aborting():
+                    raise
+                await self._wait_for_members(error, deadline)
+
+    async def _wait_for_members(self, error: UnresponsiveMemberError, deadline: Deadline) -> None:
+        context = self.context
+        await context.journal.record_wait(self.task.id, Wait(WaitKind.OTHER, error.wait_reason))
+        with suppress(EngineError):  # the repeated work handles it
+            while not (deadline.has_expired() or await self.is_aborting()):
+                await context.clock.sleep(_MEMBER_POLL_INTERVAL_S)
+                if error.names.isdisjoint((await context.engine.fetch_members()).unresponsive_names):
+                    break
+        await context.journal.record_wait(self.task.id, None)
+
+    async def is_aborting(self) -> bool:
+        return (await self.context.journal.load_control_state(self.task.id)).aborting
+
+    def list_stopped_nodes(self) -> list[str]:
+        """Return the nodes that the task may have stopped, and that have not rejoined."""
+        return [
+            name
+            for name in [plan.name for plan in self.batch] or self._unfinished_at_start
+            if self.rows[name, SubStep.NODE_SHUTDOWN].status in {StepStatus.RUNNING, StepStatus.SUCCESS}
+            or self.resume_state.has_replacement_started(name)
+            if not self.is_step_done(name, SubStep.CLUSTER_REJOIN)
+        ]
 
     async def apply_cluster_settings(self) -> None:
         """Apply the cluster settings that stay in effect for the duration of the task."""
@@ -116,13 +154,18 @@ class TaskRun:
         return self.rows[node, step].status is StepStatus.SUCCESS
 
     async def record_recoveries(self) -> None:
-        recoveries = await self.context.engine.fetch_recoveries()
+        """Update the statistics. They never fail a task, because one slow node is enough to delay this request."""
+        try:
+            recoveries = await self.context.engine.fetch_recoveries()
+        except EngineError:
+            return
         recent = [(recovery.key, recovery.bytes) for recovery in recoveries if recovery.started_at_ms >= self._since_ms]
         if recent:
             await self.context.journal.record_shard_recovery_bytes(self.task.id, recent)
 
     async def record_node_address(self, plan: NodePlan, address: str) -> None:
-        moved = self.context.relocated(plan.name, address, plan.host)
+        cluster = replace(self.context.cluster, access=await self.context.journal.load_access())
+        moved = self.context.relocated(cluster, plan.name, address, plan.host)
         await self.context.journal.record_node_move(moved.get_node(plan.name), moved.access)
         self.relocated = True
 
@@ -134,8 +177,7 @@ class TaskRun:
             await context.journal.record_progress(task_id, plan.name, step, progress)
             if "shards_left" in progress and context.clock.elapsed_s() >= self._count_at_s:
                 self._count_at_s = context.clock.elapsed_s() + _COUNT_INTERVAL_S
-                with suppress(EngineError):
-                    await self.record_recoveries()
+                await self.record_recoveries()
 
         async def load_control() -> TaskControlState:
             current = await context.journal.load_control_state(task_id)
@@ -161,6 +203,7 @@ class TaskRun:
             control=load_control,
             check_lease=context.journal.lease.check,
             relocate=partial(self.record_node_address, plan),
+            wait_for_access=self.access_wait.wait,
             policy=self.task.policy,
             also_down=self._also_down[plan.name],
             other_program=get_host_command_progress(row.progress),

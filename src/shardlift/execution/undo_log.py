@@ -14,6 +14,7 @@ from shardlift.engine.protocol import Engine, ProbeError
 from shardlift.errors import EngineError
 from shardlift.execution.archived_settings import remove_archived_settings
 from shardlift.model import ClusterSettings
+from shardlift.model.claim import CLAIM_LAYER, CLAIM_PREFIX
 from shardlift.planning.rules.archived_settings import advise_removing_archived_settings
 from shardlift.store.codec import decode_spare_node
 from shardlift.store.journal import Journal, SettingChange
@@ -65,7 +66,7 @@ class UndoLog:
         await self._remove_archived_settings(settings, self._task_id)
         for change in changes:
             current = settings.get_layer(change.layer).get(change.key)
-            if change.task_id != self._task_id or current == change.ours:
+            if change.task_id != self._task_id or current == change.ours or _is_claim(change):
                 continue
             notes += [note] if (note := await self._reapply_change(change, current)) else []
         return tuple(notes)
@@ -108,6 +109,20 @@ class UndoLog:
         self._journal.lease.check()
         await self._put_setting(layer, key, value)
 
+    async def record_claim(self, key: str, value: str) -> None:
+        """Make this task responsible for removing the cluster's claim. `execution.claims` writes the setting."""
+        entry = await self._find_unreverted_change(VALUE, key)
+        if entry is None or entry.task_id != self._task_id:
+            await self._add_change(VALUE, CLAIM_LAYER, key, before=None, ours=value)
+
+    async def release_claim(self) -> None:
+        """Remove the claim. Call this last, because another task can then start."""
+        for change in filter(_is_claim, await self._journal.list_unrestored_changes()):
+            if change.key in (await self._engine.fetch_settings()).get_layer(change.layer):
+                self._journal.lease.check()
+                await self._restore_and_verify(change, None)
+            await self._journal.mark_change_restored(change.id, "")
+
     async def set_if_unset(self, key: str, value: str) -> None:
         """Set a cluster setting unless another client has already set it."""
         if (
@@ -119,6 +134,10 @@ class UndoLog:
     async def find_value_change(self, key: str) -> SettingChange | None:
         """Return the unreverted change to a setting, which includes its previous value, or None."""
         return await self._find_unreverted_change(VALUE, key)
+
+    async def has_changed_setting(self, key: str) -> bool:
+        """Return whether an earlier run of this task has completed a change of the setting."""
+        return key in await self._journal.list_restored_settings(self._task_id)
 
     async def is_value_overridden(self, key: str) -> bool:
         """Return whether another client has changed a setting that this task set.
@@ -375,9 +394,10 @@ class UndoLog:
     async def _list_setting_changes(self) -> tuple[SettingChange, ...]:
         """Return the setting changes that have not been reverted yet.
 
-        This omits the entries that `ClusterLoadBalancer` stores in the same log.
+        This omits the claim, and the entries that `ClusterLoadBalancer` stores in the same log.
         """
-        return tuple(change for change in await self._journal.list_unrestored_changes() if change.kind in _KINDS)
+        changes = await self._journal.list_unrestored_changes()
+        return tuple(change for change in changes if change.kind in _KINDS and not _is_claim(change))
 
     async def _undo_change(self, change: SettingChange) -> str:
         if change.kind == VOTING:
@@ -461,6 +481,10 @@ class UndoLog:
 
     async def _add_change(self, kind: str, layer: str, key: str, *, before: str | None, ours: str) -> None:
         await self._journal.add_change(self._task_id, kind, layer=layer, key=key, before=before, ours=ours)
+
+
+def _is_claim(change: SettingChange) -> bool:
+    return change.key.startswith(CLAIM_PREFIX)
 
 
 def _get_applied_values(change: SettingChange) -> list[str]:

@@ -28,7 +28,10 @@ class RestOnlyHosts(Hosts):
         cluster is unreachable.
         """
         async with self._open_engine() as engine:
-            return await _infer_process(engine, node, {member.name: member for member in await engine.fetch_nodes()})
+            members = await engine.fetch_members()
+            if node.name in members.unresponsive_names:
+                return EngineProcess(0, 0)
+            return await _infer_process(engine, node, members.details)
 
     async def find_processes(
         self, nodes: Sequence[Node], members: Mapping[str, ObservedNode]

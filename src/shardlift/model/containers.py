@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE, Cluster
+from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE, SSH, Cluster
 from shardlift.text.quoting import command
 from shardlift.text.remedy import advise
 
@@ -36,4 +36,5 @@ def advise_adoption(cluster: Cluster) -> str:
         return command("shardlift cluster adopt {} --compose DIRECTORY", cluster.name)
     if cluster.driver == COMPOSE_SSH:
         return command("shardlift cluster adopt {} --compose DIRECTORY --ssh USER@HOST", cluster.name)
-    return command("shardlift cluster adopt {} URL", cluster.name) + " --here" * (cluster.driver == HERE)
+    host_access = {HERE: " --here", SSH: " --ssh USER@"}.get(cluster.driver, "")
+    return command("shardlift cluster adopt {} URL" + host_access, cluster.name)

@@ -173,6 +173,46 @@ class ObservedNode:
         return self.disk_total_bytes - self.disk_available_bytes
 
 
+@dataclass(frozen=True, slots=True)
+class UnresponsiveNode:
+    """A cluster member that did not report its details in time. It may be slow, hung or about to be removed."""
+
+    name: str
+    id: str
+    ephemeral_id: str
+    address: str
+
+
+@dataclass(frozen=True)
+class Members:
+    """The nodes in the master's cluster state. Only a node that is not `in` this collection has left the cluster."""
+
+    responding: tuple[ObservedNode, ...] = ()
+    unresponsive: tuple[UnresponsiveNode, ...] = ()
+
+    @cached_property
+    def by_name(self) -> Mapping[str, ObservedNode | UnresponsiveNode]:
+        return {**self.details, **{node.name: node for node in self.unresponsive}}
+
+    @cached_property
+    def details(self) -> Mapping[str, ObservedNode]:
+        """The responding nodes, by name."""
+        return {node.name: node for node in self.responding}
+
+    @property
+    def unresponsive_names(self) -> tuple[str, ...]:
+        return tuple(node.name for node in self.unresponsive)
+
+    def has_process(self, ephemeral_id: object) -> bool:
+        return any(node.ephemeral_id == ephemeral_id for node in self.by_name.values())
+
+    def __contains__(self, name: str) -> bool:
+        return name in self.by_name
+
+    def __len__(self) -> int:
+        return len(self.by_name)
+
+
 _SERVING = (CopyState.STARTED, CopyState.RELOCATING)
 
 
@@ -340,6 +380,7 @@ class Observation:
     `readiness`: None unless requested.
     `uncounted`: for an index without a backup, why a snapshot that lists it does not count.
     `lacking`: the restore and rollback privileges that the account lacks, or None unless requested.
+    `unresponsive`: the cluster members that are missing from `nodes`, because they did not respond.
     """
 
     at: datetime
@@ -361,12 +402,13 @@ class Observation:
     uncounted: Mapping[str, str] = field(default_factory=dict)
     repositories: tuple[ObservedRepository, ...] = ()
     lacking: tuple[str, ...] | None = None
+    unresponsive: tuple[str, ...] = ()
 
     # These lookup tables are built lazily and shared by all rules, because a large cluster has 100,000 shard copies.
 
     @cached_property
     def members(self) -> Mapping[str, ObservedNode]:
-        """The cluster's nodes, by name."""
+        """The responding nodes, by name."""
         return {node.name: node for node in self.nodes}
 
     @cached_property

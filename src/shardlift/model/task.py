@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import uuid
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
@@ -98,6 +98,8 @@ _BEGIN = attrgetter("begin")
 
 WORK_DONE_AT = "work_done_at"
 """The progress and evidence key for the ISO time since which the last sub-step only waits for the task to end."""
+UNVERIFIED = "unverified"
+"""The evidence key of a rejoin in which the node did not report its version."""
 WITHOUT_DATA = "without_data"  # an evidence key of a sub-step or a wait
 APPROVED_AT = "approved_at"
 """The progress and evidence key for the ISO time when a canary's wait for approval ended."""
@@ -253,14 +255,21 @@ class Task:
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """Warnings about nodes that rejoined without their data, and about risks in returning to the old version."""
+        """Warnings about irregular stops and rejoins, and about risks in returning to the old version."""
         rejoins = (row for row in self.steps if row.order == SubStep.CLUSTER_REJOIN)
         emptied = (
             f"{row.node} rejoined without its data: its node ID has changed. Check path.data and its volume."
             for row in rejoins
             if WITHOUT_DATA in row.evidence or WITHOUT_DATA in row.progress
         )
-        return *emptied, *self._recovery_risks
+        return *emptied, *self._iter_node_incidents(), *self._recovery_risks
+
+    def _iter_node_incidents(self) -> Iterator[str]:
+        for row in self.steps:
+            if row.order == SubStep.NODE_SHUTDOWN and row.evidence.get("killed"):
+                yield f"{row.node} did not exit in time after SIGTERM, and was killed. Check its log."
+            elif row.order == SubStep.CLUSTER_REJOIN and UNVERIFIED in row.evidence:
+                yield f"{row.node} rejoined, but did not respond. Check its version and its log."
 
     @property
     def _recovery_risks(self) -> tuple[str, ...]:

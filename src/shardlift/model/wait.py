@@ -42,6 +42,39 @@ OPERATOR_WAITS = frozenset(
 """The kinds of waits that require operator action."""
 CAN_REVERT = "can_return"
 """The evidence key of an approval wait that is true if the canary can be reverted to its old version."""
+CONNECTION_PROBLEM = "connection_problem"
+"""The evidence key of a wait for new credentials."""
+CANARY_PROCESS = "canary_ephemeral_id"
+"""The evidence key of an approval wait that identifies the canary's process when the wait began."""
+CANARY_PROBLEM = "canary_problem"
+"""The evidence key of an approval wait that holds a `CanaryProblem`."""
+CANARY_CHANGED_AT = "canary_changed_at"
+"""The evidence key of an approval wait for the time at which the canary joined, or its problem last changed."""
+CANARY_INCIDENTS = "canary_incidents"
+"""The evidence key of an approval wait that counts how often the canary has left the cluster or restarted."""
+
+
+class CanaryProblem(StrEnum):
+    """What has happened to a canary during its wait for approval."""
+
+    DOWN = "down"
+    UNRESPONSIVE = "unresponsive"
+    RESTARTED = "restarted"
+    REJOINED = "rejoined"
+
+    @property
+    def phrase(self) -> str:
+        """The words that follow "the canary"."""
+        return {
+            self.DOWN: "has left the cluster",
+            self.UNRESPONSIVE: "is not responding",
+            self.RESTARTED: "has restarted during the wait",
+            self.REJOINED: "left the cluster during the wait, and has rejoined",
+        }[self]
+
+    @property
+    def is_ongoing(self) -> bool:
+        return self in {self.DOWN, self.UNRESPONSIVE}
 
 
 class WaitAction(StrEnum):
@@ -115,6 +148,10 @@ class Wait:
         """The distinct names of the rules that are blocking the task."""
         findings = self.evidence.get("findings")
         return tuple(dict.fromkeys(str(finding["rule"]) for finding in findings)) if isinstance(findings, list) else ()
+
+    @property
+    def canary_problem(self) -> CanaryProblem | None:
+        return next((problem for problem in CanaryProblem if problem == self.evidence.get(CANARY_PROBLEM)), None)
 
     def __str__(self) -> str:
         commands = " or ".join(f"`{command}`" for command in build_wait_commands(self.actions, self.evidence))

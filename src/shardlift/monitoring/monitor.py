@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 import structlog
 
 from shardlift.engine.protocol import Engine
-from shardlift.errors import EngineError, ShardliftError
+from shardlift.errors import ConnectionProblem, EngineError, ShardliftError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.model import Cluster, ClusterSettings, Health, ObservedHealth, ObservedNode, ShardCopy
 from shardlift.model.disk import get_flood_stage_headroom, is_disk_threshold_enabled
@@ -52,6 +52,9 @@ class ClusterReading:
     `lost`: the number of shards without an active copy, by index. Only set for a red cluster.
     `earlier`: the nodes in the last response, if the cluster is unreachable.
     `flooded`: the data nodes above the flood-stage watermark.
+    `connection_problem`: the kind of `problem`.
+    `unresponsive`: the members that are missing from `nodes`, because they did not respond.
+    `archived`: the archived cluster settings, which make the cluster reject all settings updates.
     """
 
     at: datetime
@@ -63,6 +66,9 @@ class ClusterReading:
     lost: Mapping[str, int] = field(default_factory=dict)
     earlier: tuple[ObservedNode, ...] = ()
     flooded: tuple[str, ...] = ()
+    connection_problem: ConnectionProblem | None = None
+    unresponsive: tuple[str, ...] = ()
+    archived: tuple[str, ...] = ()
 
 
 @dataclass(slots=True)
@@ -162,26 +168,36 @@ class Monitor:
             async with active_timeout(_RESPONSE_TIMEOUT_S), self._backend.open_engine(cluster) as engine:
                 health = await engine.fetch_health()
                 nodes = await engine.fetch_nodes_with_load()
+                members = (await engine.fetch_members()).by_name if health.nodes > len(nodes) else {}
+                unresponsive = tuple(sorted(members.keys() - {node.name for node in nodes}))
                 lost = (
                     _count_unavailable_shards(await engine.fetch_shards())
                     if health.status is Health.RED and health.is_state_recovered
                     else {}
                 )
-                flooded = await self._fetch_flood_stage_nodes(cluster, engine, nodes)
+                settings = await self._fetch_settings(cluster, engine, nodes)
         except (ShardliftError, TimeoutError) as error:
             problem = (
                 error.message
                 if isinstance(error, ShardliftError)
                 else f"no response within {_RESPONSE_TIMEOUT_S:.0f} s"
             )
+            kind = error.connection_problem if isinstance(error, ShardliftError) else None
             last = self._unreachable.get(cluster.id) or last or ClusterReading(at)
             unreachable = ClusterReading(
-                at, problem=problem, since=last.since or at, earlier=last.nodes or last.earlier
+                at,
+                problem=problem,
+                since=last.since or at,
+                earlier=last.nodes or last.earlier,
+                connection_problem=kind or ConnectionProblem.NO_RESPONSE,
             )
             self._unreachable[cluster.id] = unreachable
             return unreachable
         self._unreachable.pop(cluster.id, None)
-        reading = ClusterReading(at, health, nodes, lost=lost, flooded=flooded)
+        flooded = _list_nodes_above_flood_stage(nodes, settings)
+        reading = ClusterReading(
+            at, health, nodes, lost=lost, flooded=flooded, unresponsive=unresponsive, archived=settings.archived_keys
+        )
         if last is None or last.health is None:
             return reading
         spans = self._spans.setdefault(cluster.id, deque(maxlen=_SPANS_MAX))
@@ -189,20 +205,15 @@ class Monitor:
         recent = (load for end, load in spans if (at - end).total_seconds() < STEP_S)
         return replace(reading, load=sum(recent, LoadCounters()))
 
-    async def _fetch_flood_stage_nodes(
-        self, cluster: Cluster, engine: Engine, nodes: Sequence[ObservedNode]
-    ) -> tuple[str, ...]:
-        """Return the nodes whose disk usage is above the flood-stage watermark.
-
-        The watermark settings are cached. If any node exceeds the cached value, they are fetched again to confirm the
-        result.
-        """
+    async def _fetch_settings(self, cluster: Cluster, engine: Engine, nodes: Sequence[ObservedNode]) -> ClusterSettings:
+        """Return the cached cluster settings. If they indicate a problem, they are fetched again to confirm it."""
         read_s, known = self._watermarks.get(cluster.id, (-math.inf, ClusterSettings()))
-        if self._clock.elapsed_s() - read_s > _WATERMARKS_TTL_S or _list_nodes_above_flood_stage(nodes, known):
+        has_problem = known.archived_keys or _list_nodes_above_flood_stage(nodes, known)
+        if has_problem or self._clock.elapsed_s() - read_s > _WATERMARKS_TTL_S:
             with suppress(EngineError):  # the cluster has just responded, so do not report it as unreachable
                 known = await engine.fetch_settings(defaults=True)
                 self._watermarks[cluster.id] = self._clock.elapsed_s(), known
-        return _list_nodes_above_flood_stage(nodes, known)
+        return known
 
 
 def _list_nodes_above_flood_stage(nodes: Sequence[ObservedNode], settings: ClusterSettings) -> tuple[str, ...]:

@@ -9,14 +9,16 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from shardlift.config.settings import Settings
+from shardlift.engine.logins import LoginThrottles
 from shardlift.engine.rest import RestEngine, open_adopted_cluster_client, open_engine
-from shardlift.errors import DriverError
+from shardlift.errors import ConnectionProblem, DriverError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.hosts.protocol import Hosts
 from shardlift.hosts.rest_only_hosts import RestOnlyHosts
 from shardlift.images.catalog import ImageCatalog
 from shardlift.model import Access, Cluster, Image, NewHost
+from shardlift.planning.advice.connection import advise_connection
 from shardlift.releases.references import resolve_release_reference
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import decrypt_connection_settings, encrypt_connection_settings
@@ -39,6 +41,7 @@ class RealBackend(ClusterBackend):
         self.catalog: ImageCatalog = catalog
         self._encryption = Encryption(settings.master_key_path)
         self._settings = settings
+        self._logins = LoginThrottles()
         self._machine = read_machine_id()
         self._host_agents: dict[tuple[str | None, str | None, str], HostAgents] = {}
         self._projects: dict[tuple[str | None, str | None, str], ComposeConnection] = {}
@@ -60,7 +63,9 @@ class RealBackend(ClusterBackend):
             return open_engine(cluster.nodes)
         access = self._decrypt_connection_settings(cluster)
         relay = None if access.compose is None else self._get_compose_connection(access).services.docker.connect
-        return open_adopted_cluster_client(cluster.nodes, access, relay)
+        problems = ConnectionProblem.CREDENTIALS, ConnectionProblem.CERTIFICATE, ConnectionProblem.NO_MASTER
+        remedies = {problem: advise_connection(cluster, problem) for problem in problems}
+        return open_adopted_cluster_client(cluster.nodes, access, relay, self._logins.get(cluster), remedies)
 
     def get_cluster_driver(self, cluster: Cluster) -> Hosts:
         """Return the driver for a cluster's hosts.

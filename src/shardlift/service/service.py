@@ -293,7 +293,7 @@ class Service(Subsystems):
 
         cluster = await self.load_cluster(request.cluster_id, project_id)
         authorize_request_values(self.spare_hosts, cluster, request)
-        require_idle_for_check(cluster)
+        await require_idle_for_check(self._create_claim(cluster))
         with self.activities.record(cluster.id):
             return await self._node_work.check(cluster, request)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 from shardlift.access.agencies import AgencyService
@@ -13,6 +13,7 @@ from shardlift.access.sessions import SessionService
 from shardlift.config.settings import Settings
 from shardlift.config.state_dir import load_state_dir_id
 from shardlift.execution.backend import ClusterBackend
+from shardlift.execution.claims import ClusterClaim
 from shardlift.hosts.activity import Activities
 from shardlift.model import (
     Task,
@@ -92,7 +93,10 @@ class Subsystems:
             project_max=settings.project_clusters_max,
             sites=self.sites,
         )
-        self._control = TaskControl(self.store, clock, settings.project_clusters_max, backend.get_image)
+        self._create_claim = partial(ClusterClaim, self.store, backend, settings, clock)
+        self._control = TaskControl(
+            self.store, clock, settings.project_clusters_max, backend.get_image, self._create_claim
+        )
         self.follower = TaskChangeFeed(database, self.store, clock, self._add_queue_position)
         self.sessions = SessionService(SessionStore(database), clock)
         self.monitor = Monitor(backend, clock)
@@ -208,7 +212,9 @@ class Subsystems:
     def rollbacks(self) -> RollbackService:
         from shardlift.service.tasks.rollback import RollbackService
 
-        return RollbackService(self.store, self.backend, self.clock, self.leases.hold, self.activities)
+        return RollbackService(
+            self.store, self.backend, self.clock, self.leases.hold, self.activities, self._create_claim
+        )
 
     @cached_property
     def comparisons(self) -> Comparisons:
@@ -220,7 +226,7 @@ class Subsystems:
     def repairs(self) -> Repairs:
         from shardlift.service.clusters.repairs import Repairs
 
-        return Repairs(self.store, self.backend, self.leases.hold)
+        return Repairs(self.store, self.backend, self.leases.hold, self._create_claim)
 
     @cached_property
     def groups(self) -> Groups:

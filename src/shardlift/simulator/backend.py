@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from shardlift.config.settings import Settings
+from shardlift.engine.logins import LoginThrottles
 from shardlift.engine.protocol import Engine
 from shardlift.errors import NotFoundError
 from shardlift.execution.backend import ClusterBackend
@@ -29,12 +30,15 @@ class SimBackend(ClusterBackend):
     ) -> None:
         self.world = world
         self._images = images
+        self._logins = LoginThrottles(world.clock.elapsed_s)
         self._interceptor = interceptor or NullInterceptor()
         self._driver = driver or SimDriver(world, self._interceptor)
 
     def open_engine(self, cluster: Cluster) -> Engine:
         adopted = {node.name: node.address for node in cluster.nodes if node.rest_url is not None}
-        return SimEngine(self.world, self._interceptor, addresses=adopted)
+        return SimEngine(
+            self.world, self._interceptor, adopted, logins=self._logins.get(cluster), credentials=cluster.access
+        )
 
     def get_driver(self, name: str) -> Provisioner:
         del name

@@ -6,9 +6,10 @@ from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import asynccontextmanager
 from functools import lru_cache
 
+from shardlift.engine.logins import LoginThrottle
 from shardlift.engine.protocol import Engine
 from shardlift.engine.state_recovery import RecoveryGuard
-from shardlift.errors import EngineError
+from shardlift.errors import ConnectionProblem, EngineError, UnresponsiveMemberError
 from shardlift.model import (
     ClusterSettings,
     CopyState,
@@ -33,6 +34,7 @@ from shardlift.model import (
 )
 from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.backups import Mount, find_mounted_indices
+from shardlift.model.observation import Members, UnresponsiveNode
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 from shardlift.simulator import membership, movement, snapshots
 from shardlift.simulator.deciders import find_allocation_blockers, find_reasons_to_move
@@ -64,8 +66,16 @@ class _BaseSimEngine(Engine):
     """
 
     def __init__(
-        self, world: SimWorld, interceptor: Interceptor | None = None, addresses: Mapping[str, str] | None = None
+        self,
+        world: SimWorld,
+        interceptor: Interceptor | None = None,
+        addresses: Mapping[str, str] | None = None,
+        *,
+        logins: LoginThrottle | None = None,
+        credentials: str | None = None,
     ) -> None:
+        self.logins = logins or LoginThrottle(world.clock.elapsed_s)
+        self._credentials = credentials
         self._addresses = addresses or {}
         self._world = world
         self._interceptor = interceptor or NullInterceptor()
@@ -87,6 +97,7 @@ class _BaseSimEngine(Engine):
                 at=world.clock.now(),
                 health=_compute_health(world, timed_out=False),
                 nodes=_list_nodes(world),
+                unresponsive=tuple(node.name for node in _list_unresponsive_nodes(world)),
                 elected=world.elected,
                 shards=_list_shards(world, sizes=True),
                 indices=_list_indices(world),
@@ -99,11 +110,13 @@ class _BaseSimEngine(Engine):
                 jobs=frozenset(world.jobs - world.upgrade_modes),
                 readiness=_READY if readiness else None,
             )
+            if not seen.nodes:
+                raise UnresponsiveMemberError(seen.unresponsive)
             return snapshots.add_backup_status(world, seen, abandoned, verifications)
 
-    async def fetch_nodes(self) -> tuple[ObservedNode, ...]:
+    async def fetch_members(self) -> Members:
         async with self._simulate_call("nodes") as world:
-            return _list_nodes(world)
+            return Members(_list_nodes(world), _list_unresponsive_nodes(world))
 
     async def fetch_nodes_with_load(self) -> tuple[ObservedNode, ...]:
         async with self._simulate_call("nodes_with_load") as world:
@@ -123,6 +136,8 @@ class _BaseSimEngine(Engine):
             self._world.advance()
             known = self._world.nodes[node]
             responds = (known.serving or (known.stray and known.booted)) and known.pid is not None and not known.hung
+            ailments = self._world.ailments
+            responds = (responds and node not in ailments.slow) or ailments.is_rejecting_all_logins(known)
             responds = responds and self._addresses.get(node, known.address) == known.address
             await self._finish_call("answers", node, effect=False)
         except EngineError:
@@ -340,10 +355,11 @@ class _BaseSimEngine(Engine):
     def _require_available_cluster(self, *, master: bool = True) -> SimWorld:
         world = self._world
         world.advance()
+        world.ailments.log_in(world.nodes, self.logins, self._credentials)
         if not any(node.serving and node.is_active_member for node in world.nodes.values()):
-            raise EngineError("no node answers")
+            raise EngineError("no node answers", problem=ConnectionProblem.NO_RESPONSE)
         if master and (world.elected is None or not world.nodes[world.elected].is_active_member):
-            raise EngineError("no elected master", status=_NO_MASTER)
+            raise EngineError("no elected master", status=_NO_MASTER, problem=ConnectionProblem.NO_MASTER)
         return world
 
 
@@ -441,7 +457,19 @@ def _list_indices(world: SimWorld) -> tuple[ObservedIndex, ...]:
 
 
 def _list_nodes(world: SimWorld) -> tuple[ObservedNode, ...]:
-    return tuple(_observe_node(world, node) for node in world.nodes.values() if node.up and node.pid is not None)
+    return tuple(_observe_node(world, node) for node in world.nodes.values() if _is_responding(world, node))
+
+
+def _list_unresponsive_nodes(world: SimWorld) -> tuple[UnresponsiveNode, ...]:
+    return tuple(
+        UnresponsiveNode(node.name, node.node_id, node.ephemeral_id, f"{node.address}:9300")
+        for node in world.nodes.values()
+        if node.up and not _is_responding(world, node)
+    )
+
+
+def _is_responding(world: SimWorld, node: SimNode) -> bool:
+    return node.is_active_member and node.name not in world.ailments.slow
 
 
 def _observe_node(world: SimWorld, node: SimNode) -> ObservedNode:

@@ -9,6 +9,7 @@ import heapq
 from collections.abc import Callable, Collection
 
 from shardlift.model import DEFAULT_ZONE_ATTRIBUTE, CopyState, ObservedSnapshot
+from shardlift.simulator.ailments import Ailments
 from shardlift.simulator.entities import (
     ScheduledEvent,
     Shard,
@@ -81,6 +82,7 @@ class SimClusterState:
         self.repository_disabled = False
         self.repository_shared = True
         self.may_verify = True
+        self.ailments = Ailments()
         self.recovers_at_s: float | None = None
         self.clock = clock
         self.speed = 1.0

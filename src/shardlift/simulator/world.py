@@ -19,7 +19,14 @@ from shardlift.system.clock import Clock
 
 _BAD_REQUEST = 400
 _NO_MASTER = 503
-_KNOWN_SETTING_PREFIXES = ("cluster.routing.", "cluster.max_shards_per_node", "indices.recovery.", "search.", "action.")
+_KNOWN_SETTING_PREFIXES = (
+    "cluster.routing.",
+    "cluster.metadata.",
+    "cluster.max_shards_per_node",
+    "indices.recovery.",
+    "search.",
+    "action.",
+)
 _DISK_FULL_RATIO = 0.97
 
 _EVENTS: dict[str, Callable[..., str]] = {

@@ -13,7 +13,9 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import FencedError
 from shardlift.model import Node, Policy, StepStatus, SubStep, TaskStatus, Wait
+from shardlift.model.claim import CLAIM_PREFIX
 from shardlift.model.task import get_failure_cause
+from shardlift.store.access import load_access
 from shardlift.store.codec import decode_policy, encode_wait, from_row
 from shardlift.store.database import Database, fetch_column, fetch_rows, fetch_value
 from shardlift.store.interruptions import add_failure, record_wait_interruption
@@ -237,6 +239,10 @@ class Journal:
             return TaskControlState(row.aborting, row.paused, row.approved, decode_policy(row.policy), rejected)
         raise FencedError(f"the task {task_id} and its cluster were deleted")
 
+    async def load_access(self) -> str | None:
+        """Return the current `Cluster.access`, in which an operator may have replaced the credentials."""
+        return await load_access(self._database, self.lease.cluster_id)
+
     async def mark_active(self, task_id: str) -> None:
         """Record that the task is working on a node again. Call this before making any change."""
         await self._update_wait_state(task_id, None, at_rest=False, hold_until=None)
@@ -276,6 +282,7 @@ class Journal:
             setting_change.c.key != "",
             setting_change.c.kind != SPARE,
             setting_change.c.ours != "",
+            ~setting_change.c.key.startswith(CLAIM_PREFIX),
         )
         return tuple(sorted(set(await fetch_column(self._database, query))))
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from enum import Enum, auto
 from functools import cached_property
 
@@ -27,7 +27,9 @@ from shardlift.model.downtime import find_downtime_end, is_in_downtime
 from shardlift.model.policy import get_next_window_start, is_window_open
 from shardlift.model.task import WITHOUT_DATA
 from shardlift.model.time_series import TimeSeries
+from shardlift.model.wait import CANARY_CHANGED_AT, CANARY_INCIDENTS, CANARY_PROCESS, CanaryProblem
 from shardlift.monitoring.monitor import ClusterReading
+from shardlift.planning.advice.connection import ACCESS_PROBLEMS
 from shardlift.planning.estimates.eta import Eta, compute_eta
 from shardlift.planning.snapshots import SnapshotCoverage
 from shardlift.releases.packages import find_config_dir, find_systemd_unit
@@ -46,6 +48,7 @@ class ClusterProblem(Enum):
     SILENT = auto()
     RED = auto()
     DOWN = auto()
+    UNRESPONSIVE = auto()
     FLOODED = auto()
 
 
@@ -125,15 +128,13 @@ class ClusterState:
         if self.phase is Phase.INCOMPLETE or self._is_rolling_back or (seen.health is None and seen.since is None):
             return None
         if seen.health is None:
-            return (
-                None
-                if self.expected_down_nodes and seen.since and self.now - seen.since < _ELECTION_GRACE
-                else ClusterProblem.SILENT
-            )
+            is_recent = seen.since and self.now - seen.since < _ELECTION_GRACE
+            may_be_election = self.expected_down_nodes and is_recent and seen.connection_problem not in ACCESS_PROBLEMS
+            return None if may_be_election else ClusterProblem.SILENT
         if seen.health.status is Health.RED and seen.lost:
             return ClusterProblem.RED
-        if self.down_nodes:
-            return ClusterProblem.DOWN
+        if self.down_nodes or self.unresponsive_nodes:
+            return ClusterProblem.DOWN if self.down_nodes else ClusterProblem.UNRESPONSIVE
         needs_operator = (
             _STATES.get(self.phase) is SummaryState.NEEDS_OPERATOR
         )  # the wait takes priority; the facts report the disk
@@ -141,7 +142,7 @@ class ClusterState:
 
     @cached_property
     def state(self) -> SummaryState:
-        if self.problem is not None or self.stranded_nodes:
+        if self.problem is not None or self.stranded_nodes or self.is_canary_unavailable:
             return SummaryState.TROUBLE
         if self.is_interrupted:
             return SummaryState.NEEDS_OPERATOR
@@ -191,8 +192,48 @@ class ClusterState:
             return tuple(
                 name for name in down if get_absent_nodes(task).get(name) not in {Absence.DUE, Absence.JOINING}
             )
-        members = {node.name for node in self.seen.nodes}
-        return tuple(name for name in down if name not in members)
+        return tuple(name for name in down if name not in self._member_names)
+
+    @cached_property
+    def _member_names(self) -> frozenset[str]:
+        return frozenset((*(node.name for node in self.seen.nodes), *self.seen.unresponsive))
+
+    @cached_property
+    def _approval_step(self) -> StepRow | None:
+        """The sub-step in which the canary is waiting for a decision, even if the task is paused."""
+        task = self.task
+        if task is None or self.phase not in {Phase.APPROVAL, Phase.PAUSED} or task.approved:
+            return None
+        return next((row for row in task.steps if row.waits and row.waits.kind is WaitKind.APPROVAL), None)
+
+    @property
+    def waiting_canary(self) -> str | None:
+        return None if self._approval_step is None else self._approval_step.node
+
+    @cached_property
+    def canary_problem(self) -> CanaryProblem | None:
+        """What has happened to the waiting canary. A reading takes priority, because no process may be watching it."""
+        row = self._approval_step
+        if row is None or row.waits is None:
+            return None
+        recorded = row.waits.canary_problem
+        if self.seen.health is None or self.seen.at < _get_rejoin_change_time(row):
+            return recorded
+        canary = next((node for node in self.seen.nodes if node.name == row.node), None)
+        if canary is None:
+            return CanaryProblem.UNRESPONSIVE if row.node in self.seen.unresponsive else CanaryProblem.DOWN
+        if row.progress.get(CANARY_PROCESS, canary.ephemeral_id) != canary.ephemeral_id:
+            return CanaryProblem.RESTARTED
+        return CanaryProblem.REJOINED if CANARY_INCIDENTS in row.progress else None
+
+    @property
+    def is_canary_unavailable(self) -> bool:
+        return self.canary_problem is not None and self.canary_problem.is_ongoing
+
+    @cached_property
+    def unresponsive_nodes(self) -> tuple[str, ...]:
+        """The members that do not respond although no task is working on them."""
+        return tuple(name for name in self.seen.unresponsive if name not in self.expected_down_nodes)
 
     @cached_property
     def is_in_downtime(self) -> bool:
@@ -222,9 +263,8 @@ class ClusterState:
         task = self.task
         if task is None or task.status is not TaskStatus.RUNNING:
             return frozenset()
-        return frozenset(
-            task.total if self._is_rolling_back and find_downtime_end(task) is None else get_absent_nodes(task)
-        )
+        absent = task.total if self._is_rolling_back and find_downtime_end(task) is None else get_absent_nodes(task)
+        return frozenset(name for name in absent if not (name == self.waiting_canary and self.is_canary_unavailable))
 
     @property
     def _is_rolling_back(self) -> bool:
@@ -240,11 +280,10 @@ class ClusterState:
         """The nodes that are missing from the cluster although no task is working on them."""
         if self.seen.health is None or self.phase is Phase.INCOMPLETE:
             return ()
-        present = {node.name for node in self.seen.nodes}
         missing = (
             node.name
             for node in self.cluster.nodes
-            if node.name not in present and node.name not in self.expected_down_nodes
+            if node.name not in self._member_names and node.name not in self.expected_down_nodes
         )
         if self.superseded and self.cluster.busy_with is not None:
             return ()  # only the newer task knows which nodes it has stopped
@@ -303,8 +342,15 @@ def get_last_membership_change(task: Task) -> datetime:
     A cluster reading from before that time is stale.
     """
     ends = (row.end for row in task.steps if row.order in _MEMBERSHIP_STEPS)
-    approval = (row.begin for row in task.steps if row.order == SubStep.CLUSTER_REJOIN)
+    approval = (_get_rejoin_change_time(row) for row in task.steps if row.order == SubStep.CLUSTER_REJOIN)
     return max(at for at in (task.created_at, task.ended_at, *ends, *approval) if at is not None)
+
+
+def _get_rejoin_change_time(row: StepRow) -> datetime:
+    """Return when a waiting canary last joined or left, or else when the sub-step began."""
+    if CANARY_CHANGED_AT in row.progress:
+        return datetime.fromisoformat(str(row.progress[CANARY_CHANGED_AT]))
+    return row.begin or datetime.min.replace(tzinfo=UTC)
 
 
 def _get_single_value(values: Collection[str | None]) -> str | None:

@@ -12,8 +12,10 @@ from shardlift.model.containers import advise_adoption
 from shardlift.model.downtime import has_left_cluster_down
 from shardlift.model.upgrade_path import UpgradePath
 from shardlift.planning.advice.diagnose_commands import build_diagnose_command
+from shardlift.planning.rules.archived_settings import format_archived_settings_removal
 from shardlift.service.clusters.repairs import get_interrupted_nodes
 from shardlift.summary.cluster_state import ClusterProblem, ClusterState
+from shardlift.summary.connection_summary import summarize_connection_problem
 from shardlift.summary.data import ActionKind, Fact, Step, Summary, SummaryAction, SummaryState
 from shardlift.summary.facts import build_action_required_fact, describe_client_impact, describe_node_versions
 from shardlift.summary.failure import get_full_failure_cause, get_log_excerpt, get_short_failure_cause
@@ -35,7 +37,7 @@ from shardlift.summary.wording import (
     to_sentence,
     truncate_cause,
 )
-from shardlift.text.formatting import format_release
+from shardlift.text.formatting import format_names, format_release
 from shardlift.text.quoting import command
 from shardlift.text.remedy import read_remedy
 
@@ -96,6 +98,15 @@ def summarize_idle_cluster(cluster_state: ClusterState, *more: Fact) -> Summary:
     return Summary(cluster_state.state, headline, detail, (plan,), facts)
 
 
+def add_archived_settings_step(summary: Summary, cluster_state: ClusterState) -> Summary:
+    """Add the remedy for archived settings, if the cluster has any."""
+    if not (archived := cluster_state.seen.archived):
+        return summary
+    reason = f"The cluster rejects every settings update while it has {format_names(archived)}."
+    step = Step("Remove the archived settings", as_message(reason), format_archived_settings_removal())
+    return replace(summary, steps=(*summary.steps, step))
+
+
 def _summarize_pending_cluster(cluster: Cluster) -> Summary:
     headline = text("{} has not responded yet", cluster.name)
     if not (diagnose := build_diagnose_command(cluster)):
@@ -147,11 +158,13 @@ def summarize_cluster_problem(cluster_state: ClusterState, *, may_act: bool) -> 
         if cluster_state.failure and cluster_state.failure.node in cluster_state.down_nodes
         else None
     )
-    if cluster_state.problem is ClusterProblem.SILENT:
+    if connection := summarize_connection_problem(cluster_state):
+        headline, detail = connection.sentence, connection.detail
+    elif cluster_state.problem is ClusterProblem.SILENT:
         headline = text(
             "{} has been unreachable since {}", cluster.name, format_time(seen.since or seen.at, cluster_state.now)
         )
-        detail: str = as_message(to_sentence(truncate_cause(seen.problem)))
+        detail = as_message(to_sentence(truncate_cause(seen.problem)))
     elif cluster_state.problem is ClusterProblem.RED:
         headline = text("{} is red: {}", cluster.name, describe_lost_shards(cluster_state))
         also = text(" {}.", down) if cluster_state.down_nodes else ""
@@ -188,6 +201,8 @@ def summarize_cluster_problem(cluster_state: ClusterState, *, may_act: bool) -> 
         else _iter_repair_steps(cluster_state)
     )
     summary = Summary(SummaryState.TROUBLE, headline, detail, facts=facts, steps=tuple(steps))
+    if connection and connection.steps:
+        summary = replace(summary, steps=connection.steps)
     return (
         summary
         if failure is None

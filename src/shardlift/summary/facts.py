@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from datetime import datetime
 
+from shardlift.errors import ConnectionProblem
 from shardlift.model import TaskStatus
 from shardlift.model.downtime import has_left_cluster_down
 from shardlift.model.task import IMAGE_CHANGING_KINDS
 from shardlift.model.time_series import LoadCounters
+from shardlift.planning.advice.connection import ACCESS_PROBLEMS
 from shardlift.planning.snapshots import SnapshotCoverage
 from shardlift.summary.cluster_state import ClusterProblem, ClusterState
+from shardlift.summary.connection_summary import CONNECTION_LABELS
 from shardlift.summary.data import Fact
 from shardlift.summary.phase import Phase
 from shardlift.summary.wording import (
@@ -36,13 +39,17 @@ def build_action_required_fact(
     """
     label = "Action required" if may_act else "Operator action required"
     if cluster_state.problem is ClusterProblem.SILENT:
-        return Fact(label, "Yes", "The cluster is unreachable")
+        return Fact(
+            label, "Yes", CONNECTION_LABELS.get(cluster_state.seen.connection_problem, "The cluster is unreachable")
+        )
     if cluster_state.down_nodes:
         return Fact(label, "Yes", text("{} down", format_nodes_with_verb(cluster_state.down_nodes)))
     if cluster_state.problem is ClusterProblem.RED:
         return Fact(label, "Yes", "The cluster is red")
     if cluster_state.seen.flooded:
         return Fact(label, "Yes", text("{} out of disk space", format_nodes_with_verb(cluster_state.seen.flooded)))
+    if names := cluster_state.unresponsive_nodes:
+        answer, reason = "If this persists", text("{} not responding", format_nodes_with_verb(names))
     if (
         cluster_state.seen.health is None
         and answer == "No"
@@ -65,8 +72,11 @@ def describe_client_impact(cluster_state: ClusterState) -> Fact:
         full = Fact(label, "Possibly", "Writes fail on every index with a shard on a full disk")
         return Fact(label, "Yes", lost) if seen.lost else full
     before = None if cluster_state.is_idle else cluster_state.series.before
-    if concern := _describe_load_balancer_risk(cluster_state) or (
-        seen.load is not None and _describe_slowdown(seen.load, before)
+    slow = "Requests that involve an unresponsive node can be delayed" if cluster_state.unresponsive_nodes else ""
+    if (
+        concern := slow
+        or _describe_load_balancer_risk(cluster_state)
+        or (seen.load is not None and _describe_slowdown(seen.load, before))
     ):
         return Fact(label, "Possibly", concern)
     if cluster_state.down_nodes and seen.health.unassigned:
@@ -85,6 +95,10 @@ def _describe_unreachable_impact(cluster_state: ClusterState) -> tuple[str, str]
         return "Unknown", "Querying the cluster"
     if cluster_state.task is not None and has_left_cluster_down(cluster_state.task) and not cluster_state.superseded:
         return "Yes", "They get no response"
+    if cluster_state.seen.connection_problem is ConnectionProblem.NO_MASTER:
+        return "Yes", "Writes fail without a master"
+    if cluster_state.seen.connection_problem in ACCESS_PROBLEMS:
+        return "Unknown", "The nodes are running, but Shardlift has no access"
     return "Unknown", "Shardlift cannot reach the cluster, so clients may not be able to either"
 
 

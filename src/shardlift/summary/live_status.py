@@ -9,6 +9,7 @@ from shardlift.model import Health, Task, TaskStatus
 from shardlift.model.downtime import measure_downtime_s
 from shardlift.model.task import IMAGE_CHANGING_KINDS, describe_failure
 from shardlift.summary.cluster_state import ClusterState, get_last_membership_change
+from shardlift.summary.connection_summary import CONNECTION_LABELS
 from shardlift.summary.facts import describe_client_impact
 from shardlift.summary.modes import choose_task_wording
 from shardlift.summary.wording import format_count, format_node_list, format_timespan
@@ -60,9 +61,12 @@ def _describe_health(cluster_state: ClusterState) -> str:
         down = "down" if cluster_state.unattended else "down as planned"
         return "a node is running without its data" if cluster_state.is_serving_without_data else down
     if health is None:
-        return "" if cluster_state.seen.since is None else "not responding"
+        problem = CONNECTION_LABELS.get(cluster_state.seen.connection_problem, "not responding")
+        return "" if cluster_state.seen.since is None else problem.lower()
     if missing := (*cluster_state.stranded_nodes, *cluster_state.down_nodes):
         return f"{health.status}; {format_node_list(missing)} {'is' if len(missing) == 1 else 'are'} down"
+    if cluster_state.unresponsive_nodes:
+        return f"{health.status}; no response from {format_node_list(cluster_state.unresponsive_nodes)}"
     present = {node.name for node in cluster_state.seen.nodes}
     if (
         health.status is Health.YELLOW

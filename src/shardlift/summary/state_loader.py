@@ -30,6 +30,7 @@ from shardlift.summary.cluster_state import ClusterState, get_last_membership_ch
 from shardlift.summary.phase import Phase
 
 _MAX_RECOVERY_TASKS = 20
+_PATIENT_TIMEOUT_S = 12.0  # a request waits 10 s for an election
 _SNAPSHOTS_TIMEOUT_S = 8.0  # a command without a server has no earlier result to fall back on
 
 
@@ -92,9 +93,12 @@ async def _mark_if_unattended(service: Service, cluster_state: ClusterState) -> 
 
 
 async def load_cluster_state(
-    service: Service, cluster: Cluster, task: Task | None = None, fresh_s: float = FRESH_S
+    service: Service, cluster: Cluster, task: Task | None = None, fresh_s: float = FRESH_S, *, patient: bool = False
 ) -> ClusterState:
-    """Load a cluster's state for the given task, or by default for its latest one."""
+    """Load a cluster's state for the given task, or by default for its latest one.
+
+    `patient`: if there is no reading yet, wait long enough to learn why the cluster is slow to respond.
+    """
     newest = (await service.load_latest_tasks([cluster.id])).get(cluster.id)
     superseded = task is not None and newest is not None and task.id != newest.id
     paths = await service.upgrade_paths.list_for_cluster(cluster)
@@ -103,7 +107,7 @@ async def load_cluster_state(
     else:
         path = next((candidate for candidate in paths if candidate.find_hop_number(task.id)), None)
     task = task if superseded else newest
-    await _poll_cluster_if_stale(service, cluster, newest, fresh_s)
+    await _poll_cluster_if_stale(service, cluster, newest, fresh_s, patient=patient)
     state = replace(
         _build_cluster_state(service, _ReleaseCache(service), cluster, newest, task), path=path, superseded=superseded
     )
@@ -139,7 +143,9 @@ async def attach_recovery_task(service: Service, cluster_state: ClusterState) ->
     )
 
 
-async def _poll_cluster_if_stale(service: Service, cluster: Cluster, task: Task | None, fresh_s: float) -> None:
+async def _poll_cluster_if_stale(
+    service: Service, cluster: Cluster, task: Task | None, fresh_s: float, *, patient: bool = False
+) -> None:
     """Query the cluster if its cached reading is stale.
 
     A reading is stale if it is more than `fresh_s` seconds old, or if the task has since stopped or started a node.
@@ -147,7 +153,9 @@ async def _poll_cluster_if_stale(service: Service, cluster: Cluster, task: Task 
     if cluster.status is ClusterStatus.AVAILABLE and not is_in_downtime(task):
         if task is not None:
             fresh_s = min(fresh_s, (service.clock.now() - get_last_membership_change(task)).total_seconds())
-        await service.monitor.read(cluster, fresh_s=fresh_s)
+        seen = await service.monitor.read(cluster, fresh_s=fresh_s)
+        if patient and seen.health is None and seen.since is None:
+            await service.monitor.read(cluster, fresh_s=fresh_s, timeout_s=_PATIENT_TIMEOUT_S)
 
 
 def _build_cluster_state(

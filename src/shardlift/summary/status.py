@@ -58,7 +58,7 @@ def iter_status_facts(cluster_state: ClusterState, records: Sequence[AuditRecord
         copies = [f"{number:,} {label}" for number, label in numbers if number]
         used = sum(node.disk_used_bytes or 0 for node in seen.nodes if node.is_data_node)
         parts = (
-            format_count(len(seen.nodes), "node"),
+            format_count(len(seen.nodes) + len(seen.unresponsive), "node"),
             format_count(health.active_shards, "shard copy", "shard copies"),
             *copies,
         )
@@ -120,6 +120,8 @@ def build_node_lines(cluster_state: ClusterState, elected: str | None) -> list[N
         state, now = work.get(name, (None, ""))
         if name in cluster_state.down_nodes or name in cluster_state.stranded_nodes:
             state, now = SummaryState.TROUBLE, join_text(("down", now if state is SummaryState.TROUBLE else ""), ", ")
+        elif name in cluster_state.unresponsive_nodes:
+            state, now = SummaryState.TROUBLE, "not responding"
         elif name in cluster_state.seen.flooded:
             state, now = SummaryState.TROUBLE, join_text(("above the flood stage", now), ", ")
         elif node is None:

@@ -7,6 +7,7 @@ from datetime import timedelta
 from shardlift.model import Health, WaitKind
 from shardlift.summary.cluster_state import ClusterProblem, ClusterState
 from shardlift.summary.cluster_summary import describe_lost_shards, is_blocked_by_old_indices
+from shardlift.summary.connection_summary import CONNECTION_LABELS
 from shardlift.summary.failure import get_short_failure_cause
 from shardlift.summary.modes import choose_task_wording
 from shardlift.summary.phase import Phase
@@ -34,6 +35,12 @@ def format_status_line(cluster_state: ClusterState, *, may_act: bool) -> tuple[s
     if cluster_state.is_interrupted:
         noun, down = describe_unattended_task(cluster_state)
         return f"No process is running its {noun}", down and text("and {}", down)
+    canary = cluster_state.waiting_canary or ""
+    is_worst = cluster_state.problem not in {ClusterProblem.SILENT, ClusterProblem.RED} and {
+        *cluster_state.down_nodes
+    } <= {canary}
+    if cluster_state.canary_problem is not None and is_worst:
+        return text("The canary {}", as_node_name(canary)), cluster_state.canary_problem.phrase
     return (
         _describe_problem(cluster_state)
         if cluster_state.problem is not None and cluster_state.phase is not Phase.FAILED
@@ -43,9 +50,11 @@ def format_status_line(cluster_state: ClusterState, *, may_act: bool) -> tuple[s
 
 def _describe_problem(cluster_state: ClusterState) -> tuple[str, str]:
     if cluster_state.problem is ClusterProblem.SILENT:
-        return "Unreachable", text(
+        return CONNECTION_LABELS.get(cluster_state.seen.connection_problem, "Unreachable"), text(
             "since {}", format_time(cluster_state.seen.since or cluster_state.seen.at, cluster_state.now)
         )
+    if cluster_state.problem is ClusterProblem.UNRESPONSIVE:
+        return text("{} not responding", format_nodes_with_verb(cluster_state.unresponsive_nodes)), ""
     if cluster_state.problem is ClusterProblem.FLOODED:
         return "Disk full:", text(
             "{} above the flood-stage watermark", format_nodes_with_verb(cluster_state.seen.flooded)

@@ -9,13 +9,16 @@ from shardlift.access.audit import ACCEPTED, format_actor
 from shardlift.model import Cluster, ReindexPlan, Task, TaskKind
 from shardlift.monitoring.monitor import STALE_S, ClusterReading
 from shardlift.service.service import Service
-from shardlift.summary.cluster_state import ClusterState
+from shardlift.summary.canary_summary import describe_canary_problem
+from shardlift.summary.cluster_state import ClusterProblem, ClusterState
 from shardlift.summary.cluster_summary import (
+    add_archived_settings_step,
     is_blocked_by_old_indices,
     summarize_cluster_problem,
     summarize_idle_cluster,
     summarize_upgrade_path,
 )
+from shardlift.summary.connection_summary import summarize_connection_problem
 from shardlift.summary.data import AuditRecord, Fact, Summary
 from shardlift.summary.kibana import add_kibana_reminder
 from shardlift.summary.logins import format_login_test_reminder
@@ -40,7 +43,7 @@ async def summarize_cluster(
     if not cluster_state.is_idle:
         return await summarize_task_or_upgrade_path(service, cluster_state, may_act=may_act, may_rebuild=may_rebuild)
     summary = (
-        summarize_idle_cluster(cluster_state, *more)
+        add_archived_settings_step(summarize_idle_cluster(cluster_state, *more), cluster_state)
         if cluster_state.problem is None
         else summarize_cluster_problem(cluster_state, may_act=may_act)
     )
@@ -62,15 +65,20 @@ async def summarize_task_or_upgrade_path(
     If the cluster has a problem that the task does not account for, the summary reports that problem instead.
     """
     summary = await _select_summary(service, cluster_state, records, may_act=may_act, may_rebuild=may_rebuild)
-    summary = add_kibana_reminder(summary, cluster_state)
+    summary = describe_canary_problem(add_kibana_reminder(summary, cluster_state), cluster_state)
     if cluster_state.is_interrupted:
-        summary = summarize_unattended_task(cluster_state, summary.actions)
+        summary = _add_connection_steps(summarize_unattended_task(cluster_state, summary.actions), cluster_state)
     elif cluster_state.unattended:
         noun, _ = describe_unattended_task(cluster_state)
         summary = replace(summary, detail=join_text((f"No process is running this {noun}.", summary.detail)))
     return replace(
         summary, way_back=list_rollback_options(cluster_state, await _find_unfinalized_upgrade(service, cluster_state))
     )
+
+
+def _add_connection_steps(summary: Summary, cluster_state: ClusterState) -> Summary:
+    connection = summarize_connection_problem(cluster_state)
+    return summary if connection is None else replace(summary, steps=(*summary.steps, *connection.steps[:1]))
 
 
 async def _find_unfinalized_upgrade(service: Service, cluster_state: ClusterState) -> Task | None:
@@ -103,6 +111,8 @@ async def _select_summary(
     if phase is Phase.INCOMPLETE:
         return summarize_idle_cluster(cluster_state)
     is_explained = phase in {Phase.FAILED, Phase.DONE, Phase.BY_HAND} or cluster_state.superseded
+    absent = (*cluster_state.down_nodes, *cluster_state.unresponsive_nodes)
+    is_explained |= absent == (cluster_state.waiting_canary,) and cluster_state.problem is not ClusterProblem.RED
     if cluster_state.problem is not None and not is_explained:
         summary = summarize_cluster_problem(cluster_state, may_act=may_act)
         if phase is Phase.APPROVAL and task is not None and task.kind is TaskKind.UPGRADING:

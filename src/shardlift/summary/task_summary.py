@@ -11,6 +11,7 @@ from shardlift.model import StepRow, StepStatus, SubStep, Task, TaskKind, Wait, 
 from shardlift.model.downtime import find_downtime_start, has_left_cluster_down, measure_downtime_s
 from shardlift.model.task import IMAGE_CHANGING_KINDS
 from shardlift.model.time_series import LoadCounters
+from shardlift.model.wait import CONNECTION_PROBLEM
 from shardlift.planning.estimates.transfer_progress import (
     count_bytes_moved,
     count_bytes_remaining,
@@ -360,6 +361,9 @@ class _TaskSummarizer:
         headline = text("{} is waiting, because the cluster or one of its hosts is unreachable", self._cluster_name)
         act = "If this persists"
         explanation = "Shardlift retries automatically"
+        if CONNECTION_PROBLEM in self.task.between_nodes.evidence:
+            headline = text("{} rejects Shardlift's credentials", self._cluster_name)
+            act, explanation = "Yes", "The task continues with valid credentials"
         if self.cluster_state.is_in_downtime:
             act, explanation = "Yes", "The cluster stays down until then"
         return self._build_summary(

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from shardlift.model import TaskStatus
 from shardlift.summary.cluster_state import ClusterProblem, ClusterState
+from shardlift.summary.connection_summary import CONNECTION_LABELS
 from shardlift.summary.data import ActionKind, Fact, Step, Summary, SummaryAction
 from shardlift.summary.facts import build_version_fact, describe_client_impact
 from shardlift.summary.phase import Phase
@@ -52,6 +53,8 @@ def summarize_unattended_task(cluster_state: ClusterState, actions: Iterable[Sum
     ending = "The abort takes effect" if cluster_state.phase is Phase.ENDS else "It continues"
     rest = f"{ending} only while a server or a command is running it."
     trouble = "" if cluster_state.problem is None else _TROUBLES.get(cluster_state.problem, "")
+    if cluster_state.problem is not None and (label := CONNECTION_LABELS.get(cluster_state.seen.connection_problem)):
+        trouble = f"{label}."
     if task is None or (path is not None and (len(path.hops) > 1 or not path.begun)):
         watch = command("shardlift route watch {}", name)
     else:

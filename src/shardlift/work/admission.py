@@ -2,7 +2,7 @@
 
 1. Verify the repositories if the task relies on a snapshot. Observe the cluster, evaluate the rules, and plan. If the
 request is refused here, no host has been changed.
-2. Download, inspect and rehearse, under the cluster lease.
+2. Claim the cluster. Download, inspect and rehearse, under the cluster lease.
 3. Observe again, evaluate all rules, and store the task. A refusal cleans up the hosts and stores nothing.
 
 If the client cannot wait for step 2, the task is stored with the plan from step 1 and prepares the hosts itself. This
@@ -14,13 +14,14 @@ from __future__ import annotations
 import asyncio
 import uuid
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext, suppress
 from dataclasses import dataclass, replace
 
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.config.settings import Settings
 from shardlift.errors import BusyError, DriverError, RefusedError, ShardliftError, UsageError
 from shardlift.execution.backend import ClusterBackend
+from shardlift.execution.claims import ClusterClaim
 from shardlift.execution.preparation import describe_preparation_wait, prepare_hosts
 from shardlift.hosts.activity import Activities
 from shardlift.model import Cluster, Finding, Image, Plan, Task, TaskKind, TaskStatus
@@ -106,19 +107,25 @@ class Admission:
         intent = await add_node_duration_estimate(self.store, cluster, intent)
         cluster = await self.verify_backups(cluster, intent)
         hosts = self.backend.get_cluster_driver(cluster)
+        claim = self.create_claim(cluster)
         draft = None
         with self.activities.record(cluster.id):
             if not intent.policy.is_operator_managed and (
                 hosts.inspects or (intent.should_install_image and not hosts.prepares_at_once)
             ):
                 report, rule_input = await check_cluster_rules(self.backend, self.clock, cluster, image, intent)
+                await claim.require_unclaimed()  # another task explains what the rules have found
                 draft = self._build_task(cluster, intent, report, rule_input)
 
             async def try_admit_task() -> Task:
-                async with self._lock_hosts(cluster, lease) as held_lease:
+                async with self._lock_hosts(cluster, lease) as held_lease, AsyncExitStack() as claims:
+                    if draft is not None:  # the hosts are about to change
+                        await claims.enter_async_context(claim.acquire_for_request())
                     task, check = await self._prepare_and_check(
                         cluster, image, intent, draft=draft, lease=held_lease, deadline=deadline
                     )
+                    if draft is None:  # only now, so that a refused request writes nothing
+                        await claims.enter_async_context(claim.acquire_for_request())
                     if check is not None:
                         on_check(check)
                     if held_lease is not None:
@@ -129,6 +136,10 @@ class Admission:
 
             task = await (retry_on_late_renewal(try_admit_task) if lease is None else try_admit_task())
         return await self.store.load_task(task.id)
+
+    @needs_permission(Permission.SEE)
+    def create_claim(self, cluster: Cluster) -> ClusterClaim:
+        return ClusterClaim(self.store, self.backend, self.settings, self.clock, cluster)
 
     @needs_permission(Permission.RUN_TASKS)
     async def verify_backups(self, cluster: Cluster, intent: Intent) -> Cluster:
@@ -185,6 +196,7 @@ class Admission:
                     check, rule_input = await check_rules(
                         self.backend, self.clock, cluster, image, intent, reports=reports, new_hosts=new_hosts
                     )
+                    await self.create_claim(cluster).require_unclaimed()
                     task = self._build_task(cluster, intent, check, rule_input)
             except TimeoutError:
                 if draft is None or not limit.expired():
@@ -222,6 +234,7 @@ class Admission:
             return
         with suppress(BusyError, DriverError):
             require_not_busy(await self.store.load_cluster(cluster.id))
+            await self.create_claim(cluster).require_unclaimed()
             if lease.is_held():
                 await self.backend.get_cluster_driver(cluster).clean_up(key="no-task")
 

@@ -7,21 +7,21 @@ import random
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
-from functools import partial
 
 import structlog
 
 from shardlift.config.settings import Settings
 from shardlift.engine.protocol import Engine
-from shardlift.errors import DriverError, EngineError, ShardliftError, UsageError
+from shardlift.errors import BusyError, DriverError, EngineError, ShardliftError, UsageError
 from shardlift.execution.backend import ClusterBackend
-from shardlift.execution.context import ClusterContext, StepFailedError
+from shardlift.execution.claims import ClusterClaim
+from shardlift.execution.context import ClusterContext, NewExecutorNeededError, StepFailedError
 from shardlift.execution.executor import Executor, StepEvent
 from shardlift.execution.load_balancer import ClusterLoadBalancer
 from shardlift.execution.procedures import create_procedure
 from shardlift.execution.rollback_data import delete_obsolete_rollback_data
 from shardlift.execution.task_completion import TaskFinisher
-from shardlift.execution.task_run import NewExecutorNeededError, TaskRun
+from shardlift.execution.task_run import TaskRun
 from shardlift.execution.undo_log import UndoLog
 from shardlift.model import Cluster, Task, TaskKind, TaskStatus, Wait, WaitKind
 from shardlift.model.job import JobKind
@@ -236,7 +236,7 @@ class Runner:
         try:
             if not await self.store.list_running_tasks(lease.cluster_id):  # the next poll schedules running tasks
                 await self._process_tasks(lease)
-        except (_CleanupPendingError, EngineError, DriverError):
+        except (_CleanupPendingError, EngineError, DriverError, BusyError):
             await jobs.advance_due_jobs(lease, JobKind.UPGRADE)  # the job ends, or its rules report the obstacle
             raise
         await jobs.advance_due_jobs(lease, JobKind.UPGRADE)
@@ -244,7 +244,7 @@ class Runner:
 
     async def _process_tasks(self, lease: Lease) -> None:
         """Run the cluster's unfinished tasks, and revert any changes that finished tasks left behind."""
-        while True:  # bounded: each node moves once, and each task starts recovery once
+        while True:  # each round needs a moved node, a new recovery task or new credentials
             with suppress(NewExecutorNeededError):
                 if await self._run_tasks_and_clean_up(await self.store.load_cluster(lease.cluster_id), lease):
                     return
@@ -253,13 +253,14 @@ class Runner:
         """Run the cluster's tasks, then clean up after them.
 
         Returns False, without cleaning up, if a rollback or rejection has taken over a failed task's unreverted
-        changes. Raises NewExecutorNeededError if a node's address changes.
+        changes. Raises NewExecutorNeededError if a node's address or the credentials change.
         """
         self._cleaning_up.discard(cluster.id)
         journal = Journal(self.store.database, lease)
         engine = self.backend.open_engine(cluster)
         try:
             for task in await self.store.list_running_tasks(cluster.id):
+                engine.logins.lift_once((task.id, task.execute_times, task.aborting, task.approved, task.rejected))
                 if task.plan.undoes is None:
                     await UndoLog(journal, engine, task.id).revert_leftover_changes()
                 context = await self._create_context(cluster, journal, engine, task)
@@ -275,6 +276,7 @@ class Runner:
             self._cleaning_up.add(cluster.id)
             leftovers = await self._remove_spare_nodes(cluster, journal, engine)
             await UndoLog(journal, engine, "").revert_changes()
+            await UndoLog(journal, engine, "").release_claim()
             leftovers = (
                 *leftovers,
                 *await (await self._open_load_balancer(cluster, journal, engine, "")).restore_all_nodes(),
@@ -323,8 +325,12 @@ class Runner:
             load_balancer=await self._open_load_balancer(cluster, journal, engine, task.id),
             settings=self.settings,
             clock=self.backend.get_clock(cluster, self.clock),
-            relocated=partial(self.backend.replace_node_address, cluster),
+            relocated=self.backend.replace_node_address,
+            claim=self._create_claim(cluster),
         )
+
+    def _create_claim(self, cluster: Cluster) -> ClusterClaim:
+        return ClusterClaim(self.store, self.backend, self.settings, self.clock, cluster)
 
     async def _remove_spare_nodes(self, cluster: Cluster, journal: Journal, engine: Engine) -> tuple[str, ...]:
         """Remove the spare nodes of finished tasks, and return a note for each that cannot be removed yet.
@@ -335,6 +341,7 @@ class Runner:
             task = await self.store.load_task(change.task_id)
             if task.can_continue:
                 continue
+            await self._create_claim(cluster).require_unclaimed()
             run = TaskRun(await self._create_context(cluster, journal, engine, task), task)
             if leftovers := await TaskFinisher(create_procedure(run)).remove_spare_nodes():
                 return leftovers
@@ -350,6 +357,7 @@ class Runner:
             task = await self.store.load_task(task_id)
             if task_id == changes[0].task_id and task.can_continue:
                 continue
+            await self._create_claim(cluster).require_unclaimed()  # the cleanup would disturb another record's task
             if task.kind is TaskKind.REJECTING and task.plan.undoes:  # a rejection inherits its upgrade's files
                 await self.backend.get_cluster_driver(cluster).clean_up(key=task.plan.undoes)
             task_changes = [change for change in changes if change.task_id == task_id]

@@ -6,6 +6,7 @@ are down.
 
 from __future__ import annotations
 
+import json
 import re
 import signal
 import sys
@@ -116,3 +117,17 @@ def test_server_continues_task_after_command_times_out(slow, fast_home: Path, wo
         assert err.splitlines()[-1] == wording
         assert slow("task", "show", "books", "--json")[1]["interrupted"] is False
     assert not (fast_home / "shardlift.runners").exists()
+
+
+@pytest.mark.usefixtures("slow")
+def test_sigterm_prints_json_document() -> None:
+    with Popen([sys.executable, "-m", "shardlift", *UPGRADE, "--json"], stdout=PIPE, stderr=PIPE, text=True) as command:
+        next(line for line in command.stderr if ": stopped" in line)
+        command.terminate()
+        document = json.loads(command.communicate(timeout=120)[0])
+    assert (command.returncode, document["error"], document["status"], document["changed"]) == (
+        143,
+        "interrupted",
+        "RUNNING",
+        True,
+    )

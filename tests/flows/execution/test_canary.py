@@ -138,5 +138,13 @@ async def test_process_takeover_detects_that_canary_is_down(lab: SimulationLab) 
         await lab.wait_until_blocked(task, WaitKind.APPROVAL)
     await lab.service.leases.release_stale_leases("test:")
     lab.world.kill_node(task.total[0])
-    failed = await lab.run_tasks()
+    async with lab.run_tasks_in_background() as driving:
+        waiting = await lab.wait_until_blocked(
+            task, WaitKind.APPROVAL, where=lambda wait: wait.canary_problem == "down"
+        )
+        assert WaitAction.REJECT in waiting.waits.actions
+        assert lab.world.persistent[EXCLUDE_NAME] == task.total[0]
+        await lab.service.approve(task.id)
+        failed = await driving
+    assert lab.list_affected_nodes("stop") == [task.total[0]]
     assert (failed.status, failed.waits) == (TaskStatus.FAILED, None)

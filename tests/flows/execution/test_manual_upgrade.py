@@ -107,7 +107,7 @@ async def test_task_waits_for_operator_to_fix_duplicate_node_name(
                 await ManualOperator(lab).stop(first)
                 await wait_for_rejoin_prompt(lab, task, first)
             with monkeypatch.context() as patched:
-                patched.setattr(SimEngine, "fetch_nodes", raise_duplicate_name)
+                patched.setattr(SimEngine, "fetch_members", raise_duplicate_name)
                 assert first in (await wait_for_problem(lab, task, "10.0.0.2:9300")).reason
         await ManualOperator(lab).upgrade(first)
         await lab.wait_for_completed_nodes(task, 1)

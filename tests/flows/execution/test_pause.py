@@ -87,12 +87,12 @@ async def test_pause_before_first_node_reverts_settings(lab: SimulationLab) -> N
     with pytest.raises(Crash):
         await lab.run_tasks()
     lab.fault = lambda *_point: None
-    assert lab.world.persistent == {REBALANCE: "none"}
+    assert lab.unclaimed_settings == {REBALANCE: "none"}
     await lab.service.pause(task.id)
     assert await lab.service.leases.list_claimable() == (lab.cluster.id,)
     await lab.run_tasks()
     assert (await lab.reload_task(task)).at_rest
-    assert lab.world.persistent == {}, "rebalancing is allowed while all nodes run the same version"
+    assert lab.unclaimed_settings == {}, "rebalancing is allowed while all nodes run the same version"
 
 
 async def test_task_paused_before_start_changes_nothing(lab: SimulationLab, wording) -> None:
@@ -100,7 +100,7 @@ async def test_task_paused_before_start_changes_nothing(lab: SimulationLab, word
     await lab.service.pause(task.id)
     assert await lab.service.leases.list_claimable() == ()
     await lab.run_tasks()
-    assert (lab.world.persistent, lab.world.transient, lab.world.effects) == ({}, {}, [])
+    assert (lab.unclaimed_settings, lab.world.transient, lab.world.effects) == ({}, {}, [])
     aborted = await lab.service.abort(task.id)
     assert aborted.aborting
     assert await lab.service.leases.list_claimable() == (lab.cluster.id,), (

@@ -231,6 +231,7 @@ async def test_rejection_waits_while_master_eligible_node_is_down(lab: Simulatio
     await lab.service.reject(task.id)
     rejection = await lab.crash_at_event("begun", canary.name, SubStep.NODE_SHUTDOWN)
     lab.world.kill_node(other.name)
+    await lab.clock.sleep(1)  # the master removes it
     async with lab.run_tasks_in_background() as driving:
         waiting = await lab.wait_until_blocked(rejection, WaitKind.OTHER, where=lambda wait: other.name in wait.reason)
         assert waiting.waits.reason == wording

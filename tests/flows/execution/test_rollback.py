@@ -192,6 +192,7 @@ async def test_finalize_is_rejected_if_host_was_lost_during_upgrade(lab: Simulat
     lab.world.write()
     lab.world.kill_node(DATA)
     lab.world.nodes[DATA].reachable = False
+    await lab.clock.sleep(1)  # the master removes it
     assert (await lab.run_tasks()).status is TaskStatus.FAILED
     await lab.service.abort(task.id)
     with pytest.raises(RefusedError) as refusal:

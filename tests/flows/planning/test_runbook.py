@@ -7,6 +7,7 @@ import json
 import pytest
 
 from shardlift.model import Policy, Strategy, WaitKind
+from shardlift.model.claim import CLAIM_PREFIX
 from shardlift.model.requests import UpgradeRequest
 from shardlift.planning.advice.runbook import RunbookAction
 from tests.support.clusters.worlds import NEW, SimulationLab
@@ -68,5 +69,5 @@ async def test_runbook_matches_automated_upgrade(lab: SimulationLab, strategy: S
             await lab.wait_until_blocked(task, WaitKind.APPROVAL)
             await lab.service.approve(task.id)
         await driving
-    assert planned == sent
+    assert planned == [(what, where) for what, where in sent if CLAIM_PREFIX not in where]
     assert lab.world.upgrade_modes == set()

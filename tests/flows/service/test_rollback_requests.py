@@ -129,7 +129,8 @@ async def test_rollback_of_stopped_cluster_skips_rehearsal(views: ClusterViews) 
     upgrade, _ = await upgrade_and_stub_rehearsal(views)
     for node in views.lab.world.nodes.values():
         views.lab.world.stop(node)
-    assert (await views.lab.service.rollbacks.rollback(upgrade)).warnings == ()
+    (warning,) = (await views.lab.service.rollbacks.rollback(upgrade)).warnings
+    assert "another state directory" in warning
 
 
 async def test_automatic_rollback_skips_rehearsal(views: ClusterViews) -> None:

@@ -139,7 +139,7 @@ async def test_short_request_deadline_defers_preparation_to_task(slow: Simulatio
         assert now.waits.evidence["hosts"] == {slow.cluster.nodes[0].name: "rehearses"}
         assert {row.status for row in now.steps} == {StepStatus.WAITING}
         assert UpgradeDetailInfo.from_task(now, NEW).current_node_detail[0].desc == wording
-        assert (slow.world.effects, slow.world.persistent) == ([], {})
+        assert (slow.world.effects, slow.unclaimed_settings) == ([], {})
         await driving
     assert (await slow.assert_upgraded(task.id)).to_prepare is None
 

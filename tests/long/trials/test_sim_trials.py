@@ -22,7 +22,10 @@ __all__ = ["template"]
 SEED_BY_BUG = {
     "abort while a node is down": 459,
     "canary takes shards": 86,
-    "change before log": 128,
+    "change before log": 461,
+    "slow member counts as gone": 500_014,
+    "failed logins are not limited": 500_002,
+    "other claims are ignored": 3_500_000,
     "extra master keeps its vote": 10,
     "nonempty spare node is deleted": 45,
     "interrupted sub-step is skipped": 2,
@@ -86,12 +89,15 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
 
 @pytest.mark.parametrize(
     "seed",
-    [1676, 1_000_368, 1_000_423, 2_000_358],
+    [1676, 1_000_368, 1_000_423, 2_000_358, 500_041, 500_320, 1_500_122],
     ids=[
         "the wait for requests ends",
         "the wait for a lease ends",
         "a frozen process wakes up",
         "a remedy is followed",
+        "a spare node cannot be evacuated",
+        "the only node is slow",
+        "the last old node is refused",
     ],
 )
 def test_regression_seed_finds_no_violations(seed: int, template: Path) -> None:

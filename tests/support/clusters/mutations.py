@@ -10,6 +10,8 @@ from contextlib import AbstractContextManager, asynccontextmanager, contextmanag
 from typing import Any
 from unittest.mock import patch
 
+from shardlift.engine.logins import LoginThrottle
+from shardlift.execution.claims import ClusterClaim
 from shardlift.execution.context import StepContext, StepFailedError, StepResult
 from shardlift.execution.executor import Executor
 from shardlift.execution.host_work import driver
@@ -20,6 +22,7 @@ from shardlift.execution.shards import evacuation
 from shardlift.execution.steps import cluster_rejoin, node_shutdown
 from shardlift.execution.undo_log import UndoLog
 from shardlift.model import EXCLUDE_ID, EXCLUDE_NAME, Node, StepStatus, SubStep
+from shardlift.model.observation import Members
 from shardlift.planning.plan import batches
 from shardlift.planning.rules import order, registry
 from shardlift.store.journal import Journal
@@ -234,7 +237,7 @@ def disable_version_checks() -> Iterator[None]:
     async def start(ctx: StepContext, node: Any) -> Any:
         return await ctx.driver.start(node)
 
-    async def wait_for_join(ctx: StepContext) -> Any:
+    async def wait_for_join(ctx: StepContext, _progress: object) -> Any:
         async for _ in ctx.poll_until_timeout(300):
             for member in await ctx.engine.fetch_nodes():
                 if member.name == ctx.node.name:
@@ -311,7 +314,7 @@ def delete_old_data_early() -> Iterator[None]:
 def skip_shard_recovery_wait() -> Iterator[None]:
     """Start upgrading the next node before the cluster is stable."""
 
-    async def fetch_health_status(ctx: StepContext, _progress: object) -> Any:
+    async def fetch_health_status(ctx: StepContext, *_more: object) -> Any:
         return (await ctx.engine.fetch_health()).status
 
     disabled_rules = disable_rules("cluster_healthy", "last_started_copy")
@@ -387,7 +390,31 @@ def skip_temporary_master_exclusion() -> Iterator[None]:
         yield
 
 
+@contextmanager
+def treat_slow_members_as_gone() -> Iterator[None]:
+    with patch.object(Members, "__contains__", lambda self, name: name in self.details):
+        yield
+
+
+@contextmanager
+def disable_login_throttle() -> Iterator[None]:
+    with patch.object(LoginThrottle, "select_endpoints", lambda _self, endpoints: list(endpoints)):
+        yield
+
+
+@contextmanager
+def ignore_other_claims() -> Iterator[None]:
+    async def find_no_conflict(*_args: object) -> None:
+        return None
+
+    with patch.object(ClusterClaim, "_find_conflict", find_no_conflict):
+        yield
+
+
 MUTATIONS: Mapping[str, MutationFactory] = {
+    "slow member counts as gone": treat_slow_members_as_gone,
+    "failed logins are not limited": disable_login_throttle,
+    "other claims are ignored": ignore_other_claims,
     "no last-copy check": disable_last_copy_checks,
     "down nodes are ignored": ignore_down_nodes,
     "no fencing": disable_fencing,

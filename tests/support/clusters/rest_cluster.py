@@ -87,6 +87,7 @@ class RestCluster:
     refused: tuple[str, ...] = ()
     http_address: str = ""  # shared by all nodes; required for adoption
     uuid: str = "8Sx0dJm1Rk2vYc5nT3hPqw"
+    revoked: tuple[str, ...] = ()  # Authorization headers
     requests: list[tuple[str, int]] = field(default_factory=list)
 
     def __post_init__(self) -> None:
@@ -303,12 +304,16 @@ def serve_cluster(cluster: RestCluster) -> Iterator[str]:
         disable_nagle_algorithm = True  # otherwise each response body is delayed by 40 ms
 
         def do_GET(self) -> None:
-            self.send_json(*cluster.build_response(self.path))
+            is_revoked = self.headers["Authorization"] in cluster.revoked
+            self.send_json(*((401, b"Unauthorized") if is_revoked else cluster.build_response(self.path)))
 
         def do_POST(self) -> None:
             """Reject the request, because the cluster is read-only."""
             self.rfile.read(int(self.headers["Content-Length"]))
             self.send_json(403, b'{"error": {"type": "security_exception", "reason": "only reads are allowed"}}')
+
+        def do_PUT(self) -> None:
+            self.do_POST()
 
         def send_json(self, status: int, body: bytes) -> None:
             cluster.requests.append((self.path, len(body)))

@@ -31,6 +31,7 @@ from shardlift.model import (
     Wait,
     WaitKind,
 )
+from shardlift.model.claim import CLAIM_PREFIX
 from shardlift.model.requests import UpgradeRequest
 from shardlift.service.service import Service
 from shardlift.service.startup import open_service
@@ -283,6 +284,14 @@ class SimulationLab:
     def settings(self) -> tuple[dict[str, str], dict[str, str], set[str]]:
         """The cluster's persistent and transient settings, and its voting exclusions."""
         return self.world.persistent, self.world.transient, self.world.voting_excluded
+
+    @property
+    def unclaimed_settings(self) -> dict[str, str]:
+        """The persistent settings, without the claim of an unfinished task."""
+        return {key: value for key, value in self.world.persistent.items() if key != CLAIM_PREFIX + self.cluster.id}
+
+    def remove_claim(self) -> None:
+        del self.world.persistent[CLAIM_PREFIX + self.cluster.id]
 
     async def assert_success(self, task_id: str, persistent: Mapping[str, str] | None = None) -> Task:
         """Assert that the task succeeded without data loss and left only the given persistent settings. Return it."""

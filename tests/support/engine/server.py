@@ -64,11 +64,13 @@ class KillableServer:
 
 
 @asynccontextmanager
-async def generate_traffic(urls: Sequence[str], ca: Path, *, after: Sequence[str] = ()) -> AsyncIterator[None]:
+async def generate_traffic(
+    urls: Sequence[str], ca: Path, *, after: Sequence[str] = (), may_fail: bool = False
+) -> AsyncIterator[None]:
     """Write to and search the `books` index in the background.
 
     On exit, assert that no request failed and that every write is on every shard copy. `after` gives the final node
-    URLs if some nodes have moved.
+    URLs if some nodes have moved. With `may_fail`, only the acknowledged writes are checked.
     """
     async with ClusterClient(urls, login=ADMIN, tls=make_client_ssl_context(ca)) as client:
         probe, stop = Probe(client, ["books"], RATES), asyncio.Event()
@@ -78,7 +80,7 @@ async def generate_traffic(urls: Sequence[str], ca: Path, *, after: Sequence[str
         finally:
             stop.set()
             await running
-        assert (probe.writes.failures, probe.searches.failures) == ([], [])
+        assert may_fail or (probe.writes.failures, probe.searches.failures) == ([], [])
         result = await verify_probe_writes(client, after or urls, probe)
         assert (result.lost, result.surplus) == ((), 0)
         assert result.acknowledged > 100

@@ -34,9 +34,7 @@ def adopt_with_printed_account(
     """Create the least-privilege account, start a server, and adopt the cluster over SSH."""
     apply_printed_roles(run_cli_command(home, "cluster", "role", "elasticsearch", "--upgrade"), books.request)
     if api_key:
-        ((path, body),) = re.findall(r"(?m)^POST (_security/api_key\S*)\n(.*)", (DOCS / "connect.md").read_text())
-        response = books.request("POST", f"/{path}", json.loads(body.replace("CHOOSE-ONE", ACCOUNT[1])))
-        monkeypatch.setenv("SHARDLIFT_CLUSTER_API_KEY", response.raise_for_status().text)
+        export_new_api_key(books, monkeypatch)
     else:
         monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", ACCOUNT[1])
     monkeypatch.setenv("SHARDLIFT_SSH_CONFIG", str(books.rack.home / "ssh_config"))
@@ -49,6 +47,12 @@ def adopt_with_printed_account(
         yield operator
     finally:
         server.kill()
+
+
+def export_new_api_key(books: BooksCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    ((path, body),) = re.findall(r"(?m)^POST (_security/api_key\S*)\n(.*)", (DOCS / "connect.md").read_text())
+    response = books.request("POST", f"/{path}", json.loads(body.replace("CHOOSE-ONE", ACCOUNT[1])))
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_API_KEY", response.raise_for_status().text)
 
 
 def fetch_findings(home: Path, *command: str, code: int = 0) -> dict[str, Any]:

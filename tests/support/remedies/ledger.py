@@ -56,6 +56,9 @@ _PLUGIN = "long/hosts/test_diagnosis.py::test_outdated_plugin_is_replaced_if_dat
 _MAPPING = f"{_COMPOSE}test_diagnosis.py::test_revert_after_rejected_mapping_recovers_moved_data_and_unflushed_writes"
 
 LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
+    "claims._make_foreign_claim_error": VerifiedRemedy(
+        1, "long/hosts/test_lockouts.py::test_printed_request_removes_abandoned_claim"
+    ),
     # Requests printed by rules
     "availability.not_leaving": UnverifiedRemedy(1, _MODULE.format("x-pack-shutdown")),
     "availability.report_last_started_copies": VerifiedRemedy(2),
@@ -69,7 +72,7 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "cluster_state._suggest_fewer_replicas": VerifiedRemedy(1),
     "full_restart.no_transient_settings": VerifiedRemedy(1, _DOWNTIME),
     "hosts._advise_index_rebuild": VerifiedRemedy(1, _RUNBOOK),
-    "archived_settings.no_archived_settings": VerifiedRemedy(2, _ARCHIVED),
+    "archived_settings.no_archived_settings": VerifiedRemedy(3, _ARCHIVED),
     "archived_settings.format_archived_settings_removal": VerifiedRemedy(1, _ARCHIVED),
     "leftovers._find_write_blocks": VerifiedRemedy(2, f"{_EXISTING}test_remedies_remove_index_and_cluster_blocks"),
     "leftovers.allocation_enabled": VerifiedRemedy(2),

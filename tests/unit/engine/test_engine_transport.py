@@ -310,6 +310,7 @@ async def test_untrusted_certificate_error_includes_reason(
         with pytest.raises(EngineError, match=rf"n1 .*\(.*{message}") as refused:
             await client.request(GET)
         await client.close()
+    assert refused.value.connection_problem == "certificate"
     assert refused.value.remedy == wording
 
 

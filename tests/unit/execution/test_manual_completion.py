@@ -22,6 +22,7 @@ from shardlift.model import (
     StepStatus,
     SubStep,
 )
+from shardlift.model.observation import Members
 from shardlift.store.journal import TaskControlState
 from tests.support.clusters.observations import CLUSTER, NEW, make_observed_node
 from tests.support.fake_hosts.fake_agent import make_remote_hosts
@@ -47,6 +48,12 @@ class InterruptedNode:
     had: tuple[str, ...] = ()
     loaded: tuple[str, ...] = ()
     reopened: bool = False
+
+    async def fetch_node(self, _name) -> ObservedNode | None:
+        return next(iter(await self.fetch_nodes()), None)
+
+    async def fetch_members(self) -> Members:
+        return Members(await self.fetch_nodes())
 
     async def fetch_nodes(self) -> tuple[ObservedNode, ...]:
         plugins = tuple(ObservedPlugin(name, self.runs) for name in self.loaded)

@@ -7,6 +7,7 @@ from typing import Any, cast
 
 from shardlift.execution.nodes.missing_member import diagnose_missing_node
 from shardlift.model import ObservedNode
+from shardlift.model.observation import Members
 from tests.support.clusters.observations import make_observed_node
 from tests.support.clusters.samples import make_cluster, make_image
 
@@ -30,7 +31,9 @@ async def diagnose_node(stray: str = "", **members: str) -> str | None:
         name: replace(make_observed_node("ess-esn-1-1"), name=name, address=address)
         for name, address in members.items()
     }
-    return await diagnose_missing_node(cast("Any", StrayNodeEngine(stray)), MISSING_NODE, NODES, joined)
+    return await diagnose_missing_node(
+        cast("Any", StrayNodeEngine(stray)), MISSING_NODE, NODES, Members(tuple(joined.values()))
+    )
 
 
 async def test_renamed_node_is_recognized_by_address(wording) -> None:

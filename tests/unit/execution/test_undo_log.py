@@ -18,6 +18,7 @@ async def log(lab: SimulationLab) -> UndoLog:
     """Return the undo log of a task that has not started yet."""
     task, lease = await lab.submit_upgrade(), await lab.service.leases.claim(lab.cluster.id)
     assert lease is not None
+    lab.remove_claim()  # the executor would do that at the end
     return UndoLog(Journal(lab.service.store.database, lease), lab.service.backend.open_engine(lab.cluster), task.id)
 
 

@@ -44,7 +44,7 @@ class FakeMonitorBackend:
         await self.is_reachable.wait()
         if not self.fetch_nodes:
             raise EngineError("no node answers")
-        return SimpleNamespace(status=Health.GREEN)
+        return SimpleNamespace(status=Health.GREEN, nodes=len(self.fetch_nodes))
 
     async def fetch_nodes_with_load(self):
         return self.fetch_nodes

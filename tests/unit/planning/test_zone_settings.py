@@ -48,6 +48,7 @@ class InstantMigration:
         )
         assert lease is not None
         engine = lab.service.backend.open_engine(lab.cluster)
+        lab.remove_claim()  # the executor would do that at the end
         return cls(lab, task.plan, UndoLog(Journal(lab.service.store.database, lease), engine, task.id))
 
     async def start(self) -> None:
@@ -122,6 +123,7 @@ async def test_old_forced_zone_is_removed_first_and_new_one_added_last(
             continue
         break
     assert lab.world.persistent == {AWARENESS_ATTRIBUTES: "zone", FORCED_ZONES: lists[2]}
+    assert await mover.finish() == notes, "a crash before the task ends must not lose the note"
     assert "another client" not in notes
     assert len(crash_points) == 2 * (len({*lists}) - 1), "before and after each change"
 

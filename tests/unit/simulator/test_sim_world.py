@@ -294,7 +294,7 @@ async def test_hung_node_leaves_cluster_after_timeout() -> None:
     world.hang_node(last)
     await world.clock.sleep(20)
     engine = SimEngine(world)
-    assert last in {node.name for node in await engine.fetch_nodes()}
+    assert (await engine.fetch_members()).unresponsive_names == (last,)
     assert not await engine.is_reachable(last)
     await world.clock.sleep(15)
     assert last not in {node.name for node in await engine.fetch_nodes()}

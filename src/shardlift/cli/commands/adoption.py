@@ -88,6 +88,10 @@ def adopt(
     cluster = result["cluster"]
     nodes = pluralize(len(cluster["nodes"]), "node")
     sheet = OutputBuffer(make_stdout_console())
+    if result.get("credentials_only"):  # older servers omit this field
+        sheet.add_headline("ok", f"Replaced the credentials of {name}. Its nodes and host access are unchanged.")
+        sheet.text("A task that is waiting for them continues:").command(command("shardlift status {}", name)).print()
+        return
     sheet.add_headline(
         "ok", f"Adopted {name}: {nodes} running {format_cluster_release(cluster)}. The cluster was not changed."
     )

@@ -26,6 +26,7 @@ from shardlift.model import UpgradePathStatus
 from shardlift.summary.rebuilds import describe_missing_snapshots
 from shardlift.text.formatting import format_names
 from shardlift.text.quoting import command
+from shardlift.text.remedy import advise
 
 OtherClusters = Annotated[
     list[str] | None,
@@ -76,7 +77,7 @@ def _confirm_upgrade_path(group: Document, *, reindex: bool, as_json: bool) -> N
         _print_group(group)
     if not group["ok"]:
         stuck = [f"{entry['name']}: {entry['text']}" for entry in group["clusters"] if not entry["ok"]]
-        remedy = "`shardlift check CLUSTER --to VERSION` shows all of a cluster's findings and remedies"
+        remedy = advise("`shardlift check CLUSTER --to VERSION` shows all of a cluster's findings and remedies")
         raise RefusedError(
             f"no upgrade was started: {' '.join(stuck)}" if as_json else "no upgrade was started", remedy=remedy
         )
@@ -111,8 +112,6 @@ def _watch_group(session: Session, group: Document, last: str, *, as_json: bool)
             print_upgrade_path_after_watch(client, outcome)
         return outcome
     unfinished = follow_group_members(session, group["clusters"], last, can_prompt=not as_json)
-    if unfinished is not None and unfinished.document is None:
-        return unfinished
     group = client.get("groups", group["group_id"])
     if not as_json:
         _print_group(group)

@@ -126,6 +126,9 @@ class Session:
         self.until_approval = False
         self.deadline = CommandDeadline()
         self.is_terminated = False  # SIGTERM was received
+        self.has_own_runner = False  # there was no server at that time
+        self.is_watching = False
+        self.has_reported_interruption = False
         self.is_stopping = False  # waiting for stopped nodes to rejoin before exiting
         self.has_shown_no_server_notice = False  # prints the notice only once, even for a group with several paths
         self._application = application
@@ -196,14 +199,14 @@ class Session:
             if profile is None or profile.url.rstrip("/") != url:  # never send the token to another server
                 raise UsageError(
                     f"no token is set for {url}",
-                    remedy="set SHARDLIFT_TOKEN to the token that `shardlift credentials` shows on the server",
+                    remedy=advise("set SHARDLIFT_TOKEN to the token that `shardlift credentials` shows on the server"),
                 )
             token = profile.token
         if not token.isascii() or not token.isprintable():  # http.client's error would leak the token into logs
             raise UsageError(
                 "the token contains invalid characters, such as a line break",
                 field="SHARDLIFT_TOKEN",
-                remedy="set SHARDLIFT_TOKEN to the token that `shardlift credentials` shows on the server",
+                remedy=advise("set SHARDLIFT_TOKEN to the token that `shardlift credentials` shows on the server"),
             )
         tls = None
         if os.environ.get("SHARDLIFT_TLS_CA_FILE"):

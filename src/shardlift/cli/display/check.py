@@ -12,7 +12,7 @@ from shardlift.cli.display.output import make_stdout_console
 from shardlift.summary.rebuilds import describe_missing_snapshots
 from shardlift.text.formatting import format_names, format_release, format_size, pluralize
 from shardlift.text.quoting import command
-from shardlift.text.remedy import list_findings
+from shardlift.text.remedy import advise, list_findings
 
 
 def render_check_report(report: Document, cluster: str, *, reindex: bool = False) -> OutputBuffer:
@@ -100,8 +100,11 @@ def _add_upgrade_path_section(sheet: OutputBuffer, hops: Sequence[Document], clu
                 f"Shardlift first copies {each} into a new index, then deletes the old one. Each index is read-only "
                 "during its copy."
                 if reindex
-                else f"With --reindex, Shardlift rebuilds {them}. Otherwise the upgrade waits here until you run "
-                f"`{how}`"
+                else advise(
+                    "With --reindex, Shardlift rebuilds {}. Otherwise the upgrade waits here until you run `{}`",
+                    them,
+                    how,
+                )
             )
             add_remedy(sheet, remedy, [how], indent=5)
             if reindex and (warning := describe_missing_snapshots(hop.get("not_in_snapshot"))):

@@ -9,11 +9,12 @@ from shardlift.cli.connection.client import Document, NativeApiClient
 from shardlift.cli.connection.session import Session
 from shardlift.cli.display.hangup import HangupHandler
 from shardlift.cli.display.outcome import CommandResult
-from shardlift.cli.display.output import INTERRUPTED, print_notice
+from shardlift.cli.display.output import print_notice
 from shardlift.cli.display.screen import LiveDisplay, can_redraw
 from shardlift.cli.display.task_log import TaskLog
 from shardlift.cli.display.task_tracker import TaskTracker
 from shardlift.cli.display.task_view import TaskView
+from shardlift.cli.display.termination import InterruptedCommandError
 from shardlift.errors import ShardliftError
 from shardlift.model import SubStep, TaskStatus
 from shardlift.model.job import JobKind
@@ -33,6 +34,7 @@ def run_with_graceful_shutdown(session: Session, cluster_id: str, *, path: bool 
     terminal closes, the task continues until it ends or needs an operator. In each case, KeyboardInterrupt is raised
     afterward.
     """
+    session.is_watching = True
     with HangupHandler() as hangup:
         try:
             with session.run_cluster_tasks(cluster_id, [JobKind.UPGRADE] if path else []):
@@ -87,16 +89,16 @@ def report_interruption(
 ) -> CommandResult:
     """Report the state of an interrupted task, with the commands to continue and abort it.
 
-    `read` returns the document for --json, which is printed only after a timeout.
+    `read` returns the document for --json.
     """
-    if not session.deadline.has_expired:
-        print_notice(_describe_interrupted_state(session, cluster_id, watch_command, abort_command))
-        return CommandResult(INTERRUPTED, left_early=True)
-    error = session.deadline.make_error()
-    print_notice(f"{error.message}; " + _describe_interrupted_state(session, cluster_id, watch_command, abort_command))
+    state = _describe_interrupted_state(session, cluster_id, watch_command, abort_command)
+    is_timeout = session.deadline.has_expired
+    error = session.deadline.make_error() if is_timeout else InterruptedCommandError("the command was interrupted")
+    print_notice(f"{error.message}; " + state if is_timeout else state)
     document: Document = {}
-    with suppress(ShardliftError):
+    with suppress(ShardliftError, KeyboardInterrupt):
         document = read()
+    session.has_reported_interruption = True
     return CommandResult(error.exit_code, document, left_early=True, error=error.as_dict())
 
 

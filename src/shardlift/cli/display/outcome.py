@@ -15,9 +15,9 @@ TASK_FIELDS = ("task_id", "status", "nodes_total", "nodes_completed", "bytes_mov
 class CommandResult:
     """The exit code and JSON output of a command.
 
-    `document` is the output for --json, or None if a signal interrupted the command.
+    `document` is the output for --json, if any.
     `left_early` is true if the command stopped watching before the task or upgrade path finished.
-    `error` holds the `error` and `message` fields that are added to the output after a timeout.
+    `error` holds the `error` and `message` fields that are added to the output if it left early.
     """
 
     code: int

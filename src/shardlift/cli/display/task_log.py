@@ -8,9 +8,12 @@ from shardlift.cli.connection.client import Document
 from shardlift.cli.display.screen import print_log_line
 from shardlift.cli.display.task_tracker import TaskTracker, format_elapsed_time, is_step_done
 from shardlift.model import StepStatus, SubStep, WaitAction, WaitKind, build_wait_commands
+from shardlift.model.sub_step import STOPPING
+from shardlift.model.wait import CANARY_PROBLEM, CanaryProblem
 from shardlift.summary.wording import format_count
 from shardlift.text.formatting import format_size, pluralize
 
+_STOP_HEARTBEAT_INTERVAL_S = 20  # a stop usually takes a few seconds
 _HEARTBEAT_INTERVAL_S = 120  # after this long without output, log what the task is waiting for
 
 
@@ -84,7 +87,8 @@ class TaskLog:
         if order == SubStep.TASK_STATUS_UPDATE and row["node"] not in self._done:
             self._done.add(row["node"])
             return f"done, {len(self._done)} of {tracker.task['nodes_total']}"
-        return "stopped" if order == SubStep.NODE_SHUTDOWN else ""
+        how = "was killed after the stop timeout" if row["evidence"].get("killed") else "stopped"
+        return how if order == SubStep.NODE_SHUTDOWN else ""
 
     def _log_once(self, row: Document, what: str, message: str) -> None:
         logged = self._logged_events.setdefault(row["node"], set())
@@ -104,19 +108,29 @@ class TaskLog:
                     action for at, action in enumerate(waits["actions"]) if not at or action == WaitAction.REJECT
                 ]
                 commands = build_wait_commands(actions, waits["evidence"])
+            if waits["evidence"].get(CANARY_PROBLEM) in {CanaryProblem.DOWN, CanaryProblem.UNRESPONSIVE}:
+                commands = ()
             state = f"waiting for {waits['reason']}"
         elif task["aborting"]:
             state = "aborting at the next safe point"
         elif task.get("paused"):
             state = "pausing before the next node"
         if state != self._state:
-            self._state = state
+            is_first, self._state = not self._state, state
+            summary = self._tracker.summary
+            # Unlike the summary, a recorded wait is outdated if no process was watching the canary.
+            if is_first and self._tracker.operator_wait_kind == WaitKind.APPROVAL and summary.get("state") == "trouble":
+                state, commands = summary["sentence"], ()
             self._log_line(state or "continuing", *commands[:1])
             for line in commands[1:]:
                 self._log_line("or reject the canary", line)
-        elif waits and not state and time.monotonic() > self._last_logged_s + _HEARTBEAT_INTERVAL_S:
+        elif waits and not state and time.monotonic() > self._last_logged_s + _get_heartbeat_interval_s(waits):
             self._log_line(f"still waiting for {waits['reason']}")
 
     def _log_line(self, message: str, command: str = "") -> None:
         self._last_logged_s = time.monotonic()
         print_log_line(message, command)
+
+
+def _get_heartbeat_interval_s(waits: Document) -> float:
+    return _STOP_HEARTBEAT_INTERVAL_S if STOPPING in waits["evidence"] else _HEARTBEAT_INTERVAL_S

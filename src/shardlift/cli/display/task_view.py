@@ -13,7 +13,7 @@ from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.screen import add_progress_bar, add_status_row, get_max_view_height, get_spinner_frame
 from shardlift.cli.display.summary import add_next_steps, get_summary_detail
 from shardlift.cli.display.task_tracker import TaskTracker, format_elapsed_time, is_step_done
-from shardlift.model import StepStatus, SubStep, TaskStatus, WaitAction, WaitKind
+from shardlift.model import StepStatus, SubStep, TaskStatus, Wait, WaitAction, WaitKind
 from shardlift.summary.phase import Phase
 from shardlift.text.formatting import format_size, pluralize
 from shardlift.text.quoting import to_printable
@@ -154,6 +154,8 @@ class TaskView:
             return sheet.get_status_symbol("running"), f"next: {step}", ""
         if kind := tracker.operator_wait_kind:
             label = "canary, waiting for approval" if kind == WaitKind.APPROVAL else f"{step}: waiting for an operator"
+            if (waits := Wait.from_progress(progress)) and waits.canary_problem:
+                label = f"canary, {waits.canary_problem.phrase}"
             return sheet.get_status_symbol("needs_operator"), label, ""
         if progress.get("waiting_for") and progress.get("kind") != WaitKind.APPROVAL and not brief:
             bytes_left = progress.get("bytes_left")

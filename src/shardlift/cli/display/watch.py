@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import sys
 import time
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 
 from shardlift.cli.connection.client import Document, NativeApiClient
 from shardlift.cli.connection.session import NO_SERVER_NOTICE, Session, format_watch_hint
@@ -23,6 +23,7 @@ from shardlift.cli.display.task_tracker import WAIT_S, TaskTracker
 from shardlift.cli.display.task_view import TaskView, add_result_details, describe_task_result
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
 from shardlift.model import TaskStatus, WaitAction, WaitKind
+from shardlift.model.wait import CanaryProblem
 from shardlift.text.quoting import command
 
 _KEY_POLL_S = 0.1
@@ -67,8 +68,7 @@ def follow_task(
                 since = task["revision"]
             last = follow_task_and_recovery(session, tracker, since, can_prompt=can_prompt)
     except CanaryIsWaitingError as waiting:
-        print_canary_approval_request(session, waiting.tracker)
-        return CommandResult(0, waiting.tracker.get_full_task(), left_early=True)
+        return report_waiting_canary(session, waiting.tracker, waiting.tracker.get_full_task())
     except KeyboardInterrupt:
         if tracker is not None and not tracker.is_running:  # the watch may have moved on to the recovery task
             task_id = tracker.summarized_task.get("undone_by") or task_id
@@ -105,16 +105,24 @@ def _is_last_hop(client: NativeApiClient, task: Document) -> bool:
     return path is not None and path["hops"][-1]["task_id"] == task["task_id"]
 
 
-def print_canary_approval_request(session: Session, tracker: TaskTracker) -> None:
-    """Print the canary's pending approval request, unless the log output already contains it."""
-    if can_redraw() and tracker.summary:
-        add_next_steps(
-            add_summary(OutputBuffer(make_stderr_console()), tracker.summary).add_blank_line(),
-            tracker.summary,
-            tracker.summarized_task,
-        ).print()
+def report_waiting_canary(session: Session, tracker: TaskTracker, document: Document) -> CommandResult:
+    """Print the canary's state, unless the log output already has it. The command fails unless the canary is up.
+
+    The task's own record is not enough, because no process may have been watching the canary.
+    """
+    status: Document = {}
+    with suppress(NotFoundError):  # an older server
+        status = session.get_client().get("tasks", tracker.task["task_id"], "status")
+    problem = status.get("connection_problem") or status.get("canary_problem")
+    if summary := status["summary"] if problem else can_redraw() and tracker.summary:
+        sheet = add_summary(OutputBuffer(make_stderr_console()), summary).add_blank_line()
+        add_next_steps(sheet, summary, tracker.summarized_task).print()
     if not session.has_server():
         print_notice("no server is running, so add --watch to the next command")
+    if problem in {None, CanaryProblem.RESTARTED, CanaryProblem.REJOINED}:
+        return CommandResult(0, document, left_early=True)
+    error = ShardliftError(status["summary"]["sentence"])
+    return CommandResult(error.exit_code, document, left_early=True, error=error.as_dict())
 
 
 def follow_task_and_recovery(

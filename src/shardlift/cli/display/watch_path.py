@@ -22,8 +22,8 @@ from shardlift.cli.display.watch import (
     CanaryIsWaitingError,
     add_or_log_headline,
     follow_task_and_recovery,
-    print_canary_approval_request,
     print_task_result,
+    report_waiting_canary,
 )
 from shardlift.errors import ShardliftError
 from shardlift.model import TaskStatus, UpgradePathStatus, WaitKind
@@ -64,8 +64,7 @@ def follow_upgrade_path(
         if not has_succeeded:
             _print_upgrade_path_result(client, ref, path)
     except CanaryIsWaitingError as waiting:
-        print_canary_approval_request(session, waiting.tracker)
-        return CommandResult(0, client.get("clusters", ref, "route"), left_early=True)
+        return report_waiting_canary(session, waiting.tracker, client.get("clusters", ref, "route"))
     except KeyboardInterrupt:
         end = f"{command('shardlift route abort {}', ref)}; {watch_command}"
         return report_interruption(

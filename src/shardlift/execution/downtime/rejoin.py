@@ -14,6 +14,7 @@ from shardlift.execution.nodes.missing_member import (
     advise_discovery_fix,
     detect_lost_data,
     diagnose_missing_node,
+    report_unresponsive_members,
     require_no_cluster_uuid_mismatch,
 )
 from shardlift.execution.nodes.process_exit import make_engine_exit_error
@@ -22,9 +23,12 @@ from shardlift.execution.steps.cluster_rejoin import require_node_matches_plan, 
 from shardlift.execution.steps.node_start import start_node_engine
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.model import ALLOCATION_ENABLE, Health, ObservedNode
+from shardlift.model.observation import Members
+from shardlift.model.task import UNVERIFIED
 from shardlift.text.formatting import format_names
 
 _LONG_POLL_S = 2.0
+_ROLLBACK_GRACE_S = 30.0
 _GATEWAY_DELAY_S = 300.0  # the default of gateway.recover_after_time
 
 
@@ -58,41 +62,57 @@ class ClusterRejoinSteps:
             await map_concurrently(unstarted, lambda node: start_planned_version(ctx, node))
             self._started.update(self._downtime.task.total)
         member = await self._wait_for_all_nodes(ctx)
-        await require_node_matches_plan(ctx, member)
-        if emptied := detect_lost_data(ctx, member):
+        if member is not None:
+            await require_node_matches_plan(ctx, member)
+        if emptied := detect_lost_data(ctx, member) if member else {}:
             await ctx.report(emptied)
         await _wait_for_state_recovery(ctx)
         notes = await ctx.undo_log.revert_changes(key=ALLOCATION_ENABLE)
         status = await _wait_for_primaries(ctx, emptied)
-        hook_response = await restore_client_traffic(ctx)
+        hook_response = await restore_client_traffic(ctx) if member else None
         unrepaired = await self._repair(ctx) if self._repair and ctx.node.name == self._downtime.task.total[-1] else ()
         notes += unrepaired
         clients = f" It is receiving client traffic again: {hook_response}." if hook_response else ""
         noted = f" Note: {'; '.join(notes)}." if notes else ""
+        state = (
+            f"running {member.engine} {member.version}"
+            if member
+            else "but is not responding, so its version is unverified"
+        )
         return StepResult(
-            f"The node rejoined running {member.engine} {member.version}; the cluster is {status}.{clients}{noted}",
-            {"version": str(member.version), "ephemeral_id": member.ephemeral_id, "status": str(status)}
+            f"The node rejoined {state}; the cluster is {status}.{clients}{noted}",
+            ({"version": str(member.version), "ephemeral_id": member.ephemeral_id} if member else {UNVERIFIED: True})
+            | {"status": str(status)}
             | emptied
             | ({"hook_said": hook_response} if hook_response else {})
             | ({UNREPAIRED: "; ".join(unrepaired)} if unrepaired else {}),
         )
 
-    async def _wait_for_all_nodes(self, ctx: StepContext) -> ObservedNode:
+    async def _wait_for_all_nodes(self, ctx: StepContext) -> ObservedNode | None:
         """Wait until all nodes have joined, and return this node as the cluster reports it.
 
-        Continuing earlier would let the engine rebuild the shard copies of nodes that are late.
+        Continuing earlier would let the engine rebuild the shard copies of nodes that are late. A rollback does not
+        wait long for a member that is not responding, and gets None instead.
         """
         missing = self._downtime.nodes
-        members = dict[str, ObservedNode]()
+        members = Members()
+        complete_s = math.inf
         await ctx.report({"waiting_for": "all nodes to form the cluster"})
-        async for _ in ctx.poll_until_timeout(ctx.settings.rejoin_timeout_s, pause_last_s=10 * JOIN_POLL_INTERVAL_S):
+        async for left_s in ctx.poll_until_timeout(
+            ctx.settings.rejoin_timeout_s, pause_last_s=10 * JOIN_POLL_INTERVAL_S
+        ):
             try:
-                members = {member.name: member for member in await ctx.engine.fetch_nodes()}
+                members = await ctx.engine.fetch_members()
             except EngineError:
-                members = {}
+                members = Members()
             missing = tuple(node for node in self._downtime.nodes if node.name not in members)
             if not missing:
-                return members[ctx.node.name]
+                complete_s = min(complete_s, ctx.clock.elapsed_s())
+                has_waited = not left_s or ctx.clock.elapsed_s() - complete_s >= _ROLLBACK_GRACE_S
+                if ctx.node.name in members.details or (self._downtime.task.plan.undoes and has_waited):
+                    return members.details.get(ctx.node.name)
+                await report_unresponsive_members(ctx, [ctx.node.name], {})
+                missing = (ctx.node,)
             await require_no_cluster_uuid_mismatch(ctx.engine, missing)
             for node in () if ctx.policy.is_operator_managed else missing:
                 if await ctx.hosts.find_process(node) is None:

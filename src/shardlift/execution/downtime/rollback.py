@@ -74,7 +74,7 @@ async def require_same_nodes(cluster: Cluster, engine: Engine, names: Collection
     known = {node.name for node in cluster.nodes}
     present = set(known)
     with suppress(EngineError):
-        present |= {member.name for member in await engine.fetch_nodes()}
+        present |= (await engine.fetch_members()).by_name.keys()
     if new := sorted(present - {*names}):
         raise RefusedError(
             f"cluster {cluster.name} cannot be rolled back: "

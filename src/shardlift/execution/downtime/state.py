@@ -62,7 +62,7 @@ class FullRestartState:
         """
         if self.task.policy.is_operator_managed:
             try:
-                return frozenset(member.name for member in await self.context.engine.fetch_nodes()) & {*self.task.total}
+                return frozenset((await self.context.engine.fetch_members()).by_name) & {*self.task.total}
             except EngineError:
                 return frozenset()
         processes = await map_concurrently(self.nodes, self.context.hosts.find_process)

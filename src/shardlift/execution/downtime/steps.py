@@ -203,7 +203,7 @@ class FullRestartSteps:
         if plan.keeps is None:
             return
         planned = {node.name: node.from_version for node in plan.nodes}
-        for member in await ctx.engine.fetch_nodes():
+        for member in await ctx.engine.fetch_all_nodes():
             if (version := planned.get(member.name)) and version != str(member.version):
                 raise StepFailedError(
                     f"{quote_name(member.name)} now runs {member.version}, so it could not be rolled back to {version}",
@@ -214,6 +214,4 @@ class FullRestartSteps:
 async def _is_restarted_externally(ctx: StepContext) -> bool:
     """Return whether an operator has already restarted the node, possibly while Shardlift was not running."""
     known = ctx.evidence_of(SubStep.SAFETY_CHECK).get("ephemeral_id")
-    return ctx.policy.is_operator_managed and all(
-        member.ephemeral_id != known for member in await ctx.engine.fetch_nodes()
-    )
+    return ctx.policy.is_operator_managed and not (await ctx.engine.fetch_members()).has_process(known)

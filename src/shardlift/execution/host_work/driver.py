@@ -44,7 +44,10 @@ class DriverOperations:
         if not ctx.restarts and (ctx.policy.downtime or ctx.image.version.major != ctx.cluster.version.major):
             ctx.check_lease()
             await ctx.driver.stop_dashboards()
-        progress = {"waiting_for": "the engine process to exit", STOPPING: True}
+        progress = {
+            "waiting_for": f"the engine process to exit; it is killed after {ctx.settings.stop_timeout_s:.0f} s",
+            STOPPING: True,
+        }
         await ctx.report(progress)
         while await ctx.recheck_stop():
             await ctx.report(progress)

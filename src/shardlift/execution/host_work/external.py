@@ -5,11 +5,10 @@ Shardlift verifies the result in the cluster instead of relying on what they rep
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 from shardlift.errors import EngineError, SameNameError
 from shardlift.execution.context import StepContext, StepResult
 from shardlift.model import ObservedNode, SubStep
+from shardlift.model.observation import Members, UnresponsiveNode
 
 
 class ExternalOperations:
@@ -25,32 +24,32 @@ class ExternalOperations:
     restore = verify_plugins = finish = backup
 
 
-async def fetch_members_by_name(ctx: StepContext) -> Mapping[str, ObservedNode] | None:
-    """Return the cluster's nodes by name, or None if the cluster is unreachable.
+async def fetch_members_if_reachable(ctx: StepContext) -> Members | None:
+    """Return the cluster's members, or None if the cluster is unreachable.
 
     Callers must not treat None as proof that a node is down.
     """
     try:
-        return {member.name: member for member in await ctx.engine.fetch_nodes()}
+        return await ctx.engine.fetch_members()
     except SameNameError:
         raise
     except EngineError:
         return None
 
 
-def has_original_process_exited(ctx: StepContext, member: ObservedNode | None) -> bool:
+def has_original_process_exited(ctx: StepContext, member: ObservedNode | UnresponsiveNode | None) -> bool:
     """Return whether the process seen by the safety check has exited. A new one may already be running."""
     return member is None or member.ephemeral_id != ctx.evidence_of(SubStep.SAFETY_CHECK).get("ephemeral_id")
 
 
-async def has_node_stopped(ctx: StepContext, members: Mapping[str, ObservedNode] | None) -> bool:
+async def has_node_stopped(ctx: StepContext, members: Members | None) -> bool:
     """Return whether the node has stopped.
 
     During a full-cluster restart, the cluster may be down and unable to confirm this. An unreachable node then counts
     as stopped, which is verified later when it rejoins.
     """
     if members is not None:
-        return has_original_process_exited(ctx, members.get(ctx.node.name))
+        return has_original_process_exited(ctx, members.by_name.get(ctx.node.name))
     name = ctx.node.name
     return ctx.policy.downtime and (
         not await ctx.engine.is_reachable(name) or await ctx.engine.is_in_other_cluster(name)

@@ -12,12 +12,12 @@ from shardlift.execution.context import StepContext, StepFailedError, StepResult
 from shardlift.execution.host_work.external import (
     ExternalOperations,
     check_node_rejoined,
-    fetch_members_by_name,
+    fetch_members_if_reachable,
     has_node_stopped,
 )
 from shardlift.execution.nodes.join_wait import JOIN_POLL_INTERVAL_S, wait_for_new_member
 from shardlift.execution.nodes.missing_member import require_no_cluster_uuid_mismatch
-from shardlift.model import ObservedNode
+from shardlift.model.observation import Members
 from shardlift.model.sub_step import STOPPING
 from shardlift.planning.rejection import is_bootstrap_impossible
 from shardlift.system.subprocesses import format_output_suffix, run_program
@@ -95,7 +95,7 @@ class HostCommandOperations(ExternalOperations):
         member = None
         async for _ in ctx.poll_until_timeout(timeout_s, pause_last_s=JOIN_POLL_INTERVAL_S):
             members = await _fetch_members(ctx)
-            member = (members or {}).get(ctx.node.name)
+            member = (members or Members()).details.get(ctx.node.name)
             if result := await check_node_rejoined(ctx, member):
                 return StepResult(result.desc, evidence)
             await require_no_cluster_uuid_mismatch(ctx.engine, [] if member else [ctx.node])
@@ -108,9 +108,9 @@ class HostCommandOperations(ExternalOperations):
         )
 
 
-async def _fetch_members(ctx: StepContext) -> Mapping[str, ObservedNode] | None:
+async def _fetch_members(ctx: StepContext) -> Members | None:
     try:
-        return await fetch_members_by_name(ctx)
+        return await fetch_members_if_reachable(ctx)
     except SameNameError as error:  # a script cannot rename a node
         raise StepFailedError(error.message, remedy=advise("{}; then try again", error.remedy)) from None
 

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 
-from shardlift.errors import EngineError, SameNameError
+from shardlift.errors import EngineError, SameNameError, UnresponsiveMemberError
 from shardlift.execution.context import (
     POLL_IDLE_FACTOR,
     AbortedError,
@@ -22,7 +22,7 @@ from shardlift.execution.context import (
 from shardlift.execution.host_work.external import (
     ExternalOperations,
     check_node_rejoined,
-    fetch_members_by_name,
+    fetch_members_if_reachable,
     has_node_stopped,
     has_original_process_exited,
 )
@@ -40,6 +40,7 @@ from shardlift.model import (
     WaitKind,
     make_pause_wait,
 )
+from shardlift.model.observation import Members
 from shardlift.model.task import WITHOUT_DATA
 from shardlift.planning.advice.manual_rejection import describe_manual_rejection
 from shardlift.planning.advice.manual_upgrade import (
@@ -65,7 +66,7 @@ class ManualOperations(ExternalOperations):
         async for _ in ctx.poll_until_timeout(math.inf):
             await _raise_if_aborted_or_paused(ctx)
             async with _handle_duplicate_node_names(ctx, _raise_if_aborted_or_paused):
-                members = await fetch_members_by_name(ctx)
+                members = await fetch_members_if_reachable(ctx)
                 if await has_node_stopped(ctx, members):
                     return StepResult(
                         "The node was stopped manually.", {"todo": todo, "commands": list(get_commands(todo))}
@@ -73,7 +74,7 @@ class ManualOperations(ExternalOperations):
                 if members is None:
                     continue
                 if not todo or not ctx.plan.fresh_data:  # a stopping node no longer reports its data paths
-                    todo = await _build_instruction(ctx, members.get(ctx.node.name))
+                    todo = await _build_instruction(ctx, members.details.get(ctx.node.name))
                 if await monitor.can_stop():
                     then = "Shardlift continues when the node has rejoined"
                     await _prompt_operator(ctx, f"you: on {quote_name(ctx.node.name)}, {todo}. {then}", todo)
@@ -94,8 +95,8 @@ class ManualOperations(ExternalOperations):
         async for _ in ctx.poll_until_timeout(math.inf, pause_last_s=JOIN_POLL_INTERVAL_S):
             members = None
             async with _handle_duplicate_node_names(ctx, _fail_if_aborted):
-                members = await fetch_members_by_name(ctx)
-                member = None if members is None else members.get(ctx.node.name)
+                members = await fetch_members_if_reachable(ctx)
+                member = None if members is None else members.details.get(ctx.node.name)
                 if result := await check_node_rejoined(ctx, member):
                     return result
                 await _fail_if_aborted(ctx)
@@ -141,7 +142,10 @@ class _StopMonitor:
         if ctx.policy.downtime:
             return True
         if start_s >= self._read_at_s:
-            self._problem = await self._find_stop_blocker()
+            try:
+                self._problem = await self._find_stop_blocker()
+            except UnresponsiveMemberError as error:
+                self._problem = error.message
             self._read_at_s = start_s + POLL_IDLE_FACTOR * (ctx.clock.elapsed_s() - start_s)
             await self._toggle_replica_allocation(held=self._problem is None)
         if self._problem is not None:
@@ -264,7 +268,7 @@ async def _fail_if_aborted(ctx: StepContext) -> None:
         )
 
 
-async def _find_other_down_nodes(ctx: StepContext, members: Mapping[str, ObservedNode] | None) -> list[str]:
+async def _find_other_down_nodes(ctx: StepContext, members: Members | None) -> list[str]:
     """Return the other nodes that are down. If there is no master, query each node directly."""
     others = [node.name for node in ctx.cluster.nodes if node.name not in ctx.down_nodes]
     if members is not None:

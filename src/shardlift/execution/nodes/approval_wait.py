@@ -1,25 +1,116 @@
-"""Describes a canary that is waiting for approval: its shards, the missing replicas, and whether it can be rejected."""
+"""The canary's wait for approval, which reports its state, its shards and whether it can be rejected."""
 
 from __future__ import annotations
 
+import math
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+
 from shardlift.engine.parsers import infer_engine
-from shardlift.execution.context import StepContext
+from shardlift.errors import EngineError
+from shardlift.execution.context import POLL_IDLE_FACTOR, RejectedError, StepContext, SuspendedError
 from shardlift.execution.shards.missing_copies import fetch_canary_shard_status
-from shardlift.model import ObservedNode, Version, Wait, WaitKind
-from shardlift.model.wait import CAN_REVERT
+from shardlift.model import EXCLUDE_NAME, ObservedNode, Version, Wait, WaitKind, make_pause_wait
+from shardlift.model.observation import Members
+from shardlift.model.task import WITHOUT_DATA
+from shardlift.model.wait import (
+    CAN_REVERT,
+    CANARY_CHANGED_AT,
+    CANARY_INCIDENTS,
+    CANARY_PROBLEM,
+    CANARY_PROCESS,
+    CanaryProblem,
+)
 from shardlift.planning.rejection import find_version_obstacle
 
+_POLL_INTERVAL_S = 15.0
+_LATEST_PROCESS = "canary_latest_ephemeral_id"
+_HISTORY = (WITHOUT_DATA, CANARY_PROCESS, _LATEST_PROCESS, CANARY_PROBLEM, CANARY_INCIDENTS, CANARY_CHANGED_AT)
 
-def describe_approval_wait(ctx: StepContext, canary: ObservedNode, held: int | None = None, missing: str = "") -> Wait:
-    """Build the wait status for a canary that needs approval.
 
-    The status does not offer the option to reject the canary. `held` is the number of shard copies on the canary, or
-    None if unknown.
+async def wait_for_approval(
+    ctx: StepContext, earlier: Mapping[str, object], verify: Callable[[ObservedNode], Awaitable[None]]
+) -> None:
+    """Wait until an operator approves the canary or aborts the task.
+
+    Raises RejectedError if the operator rejects the canary. There is no timeout. During the wait, the only missing
+    replicas are those that no other node can accept, and the wait status lists them. If someone removes the canary's
+    allocation exclusion, Shardlift restores it. A canary that stops does not fail the task, which would lift that
+    exclusion and end the chance to reject it.
+
+    `earlier`: the evidence so far.
+    `verify`: checks each process of the canary against the plan.
     """
-    reason = f"approval; the canary is running {canary.engine} {canary.version}, and receives no "
+    history = {key: earlier[key] for key in _HISTORY if key in earlier}
+    history.setdefault(CANARY_CHANGED_AT, ctx.clock.now().isoformat())
+    wait = ctx.approval_wait or _describe_wait(ctx, history)
+    reported = None
+    verified = None
+    read_at_s = -math.inf
+    async for _ in ctx.poll_until_timeout(math.inf):
+        if await _is_wait_over(ctx):
+            return
+        await ctx.undo_log.resume_jobs()
+        if ctx.plan.drained:
+            with suppress(EngineError):  # retried on the next poll
+                await ctx.undo_log.add_list_item(EXCLUDE_NAME, ctx.node.name)
+        if (start_s := ctx.clock.elapsed_s()) < read_at_s:
+            continue
+        with suppress(EngineError):
+            members = await ctx.engine.fetch_members()
+            if (canary := members.details.get(ctx.node.name)) and canary.ephemeral_id != verified:
+                await verify(canary)
+                verified = canary.ephemeral_id
+            if (updated := _update_history(history, members, ctx.node.name)) != history:
+                history = updated | {CANARY_CHANGED_AT: ctx.clock.now().isoformat()}
+            held, missing = await fetch_canary_shard_status(ctx)
+            offer = {CAN_REVERT: True} if not held and _can_revert(ctx, members) else {}
+            wait = _describe_wait(ctx, history | offer, held, missing)
+        read_at_s = start_s + max(_POLL_INTERVAL_S, POLL_IDLE_FACTOR * (ctx.clock.elapsed_s() - start_s))
+        if wait != reported:
+            await ctx.report(wait.as_progress())
+            reported = wait
+
+
+async def _is_wait_over(ctx: StepContext) -> bool:
+    control = await ctx.control()
+    if control.rejected:
+        raise RejectedError("an operator rejected the canary")
+    if control.approved or control.aborting:
+        return True
+    if control.paused:
+        raise SuspendedError(make_pause_wait(ctx.task_id))
+    return False
+
+
+def _update_history(history: Mapping[str, object], members: Members, name: str) -> dict[str, object]:
+    """Return the evidence with the canary's current problem. Leaving and then restarting counts as one incident."""
+    updated = {key: value for key, value in history.items() if key != CANARY_PROBLEM}
+    member = members.by_name.get(name)
+    latest = history.get(_LATEST_PROCESS, history.get(CANARY_PROCESS))
+    is_new = member is None or latest not in {None, member.ephemeral_id}
+    if is_new and history.get(CANARY_PROBLEM) != CanaryProblem.DOWN:
+        updated[CANARY_INCIDENTS] = int(str(history.get(CANARY_INCIDENTS, 0))) + 1
+    if member is None:
+        return updated | {CANARY_PROBLEM: CanaryProblem.DOWN.value}
+    if updated.setdefault(CANARY_PROCESS, member.ephemeral_id) != member.ephemeral_id:
+        updated |= {CANARY_PROBLEM: CanaryProblem.RESTARTED.value, _LATEST_PROCESS: member.ephemeral_id}
+    elif CANARY_INCIDENTS in updated:
+        updated[CANARY_PROBLEM] = CanaryProblem.REJOINED.value
+    if name in members.unresponsive_names:
+        updated[CANARY_PROBLEM] = CanaryProblem.UNRESPONSIVE.value
+    return updated
+
+
+def _describe_wait(ctx: StepContext, history: Mapping[str, object], held: int | None = None, missing: str = "") -> Wait:
+    """Build the wait status. `held` is the number of shard copies on the canary, or None if unknown."""
+    state = f"is running {ctx.image.engine} {ctx.image.version}"
+    if CANARY_PROBLEM in history:
+        state = CanaryProblem(str(history[CANARY_PROBLEM])).phrase
+    reason = f"approval; the canary {state}, and receives no "
     took = f"more shards until then; it received {held} when it was started after the task had failed"
     reason += took if held else "shards until then"
-    evidence: dict[str, object] = {"task_id": ctx.task_id}
+    evidence = {**history, "task_id": ctx.task_id}
     if held is not None:
         evidence["copies_held"] = held
     if missing:
@@ -28,16 +119,7 @@ def describe_approval_wait(ctx: StepContext, canary: ObservedNode, held: int | N
     return Wait(WaitKind.APPROVAL, reason, evidence)
 
 
-async def fetch_approval_wait_status(ctx: StepContext, canary: ObservedNode) -> Wait:
-    """Build the canary's approval wait status from the cluster's current state. Raises EngineError."""
-    shard_count, missing = await fetch_canary_shard_status(ctx)
-    wait = describe_approval_wait(ctx, canary, shard_count, missing)
-    if shard_count or not await _can_revert(ctx):
-        return wait
-    return Wait(wait.kind, wait.reason, {**wait.evidence, CAN_REVERT: True})
-
-
-async def _can_revert(ctx: StepContext) -> bool:
+def _can_revert(ctx: StepContext, members: Members) -> bool:
     """Return whether the node versions allow a rejection. Temporary obstacles, such as a down node, are ignored."""
     if ctx.plan.lacks_old_version:
         return False
@@ -47,5 +129,5 @@ async def _can_revert(ctx: StepContext) -> bool:
     if any(node.image_id == ctx.image.id for node in ctx.cluster.nodes):  # this includes nodes that are down
         return False
     old = Version.parse(ctx.plan.from_version)
-    others = [member for member in await ctx.engine.fetch_nodes() if member.name != ctx.node.name]
+    others = [member for member in members.responding if member.name != ctx.node.name]
     return find_version_obstacle(others, infer_engine(old), old, str(ctx.image.version)) is None

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 from shardlift.engine.protocol import Engine
-from shardlift.errors import DriverError
+from shardlift.errors import DriverError, UnresponsiveMemberError
 from shardlift.execution.context import StepContext, StepFailedError
 from shardlift.hosts.protocol import Hosts
 from shardlift.model import Node, ObservedNode, SubStep
+from shardlift.model.observation import Members
 from shardlift.model.task import WITHOUT_DATA
 from shardlift.planning.advice.discovery import advise_seed_hosts
 from shardlift.planning.discovery import Reachability, describe_seeds, format_address, predict_reachability
@@ -16,17 +17,27 @@ from shardlift.text.quoting import quote_name
 from shardlift.text.remedy import advise
 
 
-async def diagnose_missing_node(
-    engine: Engine, node: Node, nodes: Iterable[Node], members: Mapping[str, ObservedNode]
-) -> str | None:
+async def report_unresponsive_members(ctx: StepContext, names: Sequence[str], progress: Mapping[str, object]) -> None:
+    """Report the wait for these members. Raises UnresponsiveMemberError instead if that would delay an abort."""
+    error = UnresponsiveMemberError(names)
+    if (await ctx.control()).aborting:
+        raise error
+    await ctx.report({**progress, "waiting_for": error.wait_reason})
+
+
+async def diagnose_missing_node(engine: Engine, node: Node, nodes: Iterable[Node], members: Members) -> str | None:
     """Explain why a node has not joined and how to fix it, or return None if the cause is unknown.
 
     `nodes`: the nodes that the cluster should have.
     """
+    if node.name in members.unresponsive_names:
+        return UnresponsiveMemberError([node.name]).message
     quoted_name = quote_name(node.name)
     known = {other.name for other in nodes}
     address = format_address(node.address, node.transport_port)
-    renamed = next((name for name, member in members.items() if member.address == address and name not in known), None)
+    renamed = next(
+        (name for name, member in members.by_name.items() if member.address == address and name not in known), None
+    )
     if renamed is not None:
         return (
             f"a node named {quote_name(renamed)} joined from the address of {quoted_name}: "
@@ -36,14 +47,14 @@ async def diagnose_missing_node(
     return await diagnose_cluster_uuid_mismatch(engine, node)
 
 
-async def advise_discovery_fix(hosts: Hosts, node: Node, members: Mapping[str, ObservedNode]) -> str | None:
+async def advise_discovery_fix(hosts: Hosts, node: Node, members: Members) -> str | None:
     """Return the cause and remedy if the node's seed hosts lead to no master-eligible node, otherwise None."""
     try:
         config = await hosts.read_discovery_config(node)
     except DriverError:
         return None
-    masters = [member for member in members.values() if member.is_master_eligible and member.name != node.name]
-    if config is None or not masters:
+    masters = [member for member in members.responding if member.is_master_eligible and member.name != node.name]
+    if config is None or not masters or members.unresponsive:
         return None
     address = format_address(node.address, node.transport_port)
     targets = [master.address for master in masters]

@@ -76,7 +76,7 @@ class ResumeState:
         known = self.rows[name, SubStep.SAFETY_CHECK].evidence.get("ephemeral_id")
         if not self.operated or known is None:
             return False
-        return all(member.ephemeral_id != known for member in await self.engine.fetch_nodes())
+        return not (await self.engine.fetch_members()).has_process(known)
 
     async def split_batch(self, batch: tuple[NodePlan, ...]) -> tuple[tuple[NodePlan, ...], ...]:
         """Split the batch into the nodes that are down and the nodes that are running, in that order.
@@ -103,9 +103,8 @@ class ResumeState:
 
         The shutdown and the replacement are skipped for a node that an operator finished manually.
 
-        The sub-steps that make a stop safe are skipped for a half-upgraded node that is down or not in the cluster. A
-        hung node may be missing from the node list while the cluster still counts its shard copies. The shutdown
-        sub-step always repeats its own checks. Raises EngineError.
+        The sub-steps that make a stop safe are skipped for a half-upgraded node that is down or not in the cluster.
+        The shutdown sub-step always repeats its own checks. Raises EngineError.
         """
         if name in self.finished and step in {SubStep.NODE_SHUTDOWN, SubStep.NODE_REPLACEMENT}:
             return StepResult(
@@ -113,7 +112,7 @@ class ResumeState:
             )
         if step >= SubStep.CONFIGURATION_BACKUP or not self.has_replacement_started(name):
             return None
-        if await self.is_node_running(name) and await self._is_in_cluster(name):
+        if await self.is_node_running(name) and name in await self.engine.fetch_members():
             return None
         return StepResult(
             "Not needed: the node is partially upgraded, and is down or not in the cluster.",
@@ -133,11 +132,6 @@ class ResumeState:
             "continues its upgrade, and data that only this node holds is unavailable until it rejoins"
         )
 
-    async def _is_in_cluster(self, name: str) -> bool:
-        if any(member.name == name for member in await self.engine.fetch_nodes()):
-            return True
-        return any(copy.node == name for copy in await self.engine.fetch_shards())
-
     async def _is_completed_manually(self, plan: NodePlan) -> bool:
         """Return whether an operator has finished the work on the node manually.
 
@@ -151,7 +145,7 @@ class ResumeState:
             return False
         if self._is_step_done(name, SubStep.PLUGIN_INSTALLATION) or not await self.is_node_running(name):
             return False
-        member = next((candidate for candidate in await self.engine.fetch_nodes() if candidate.name == name), None)
+        member = await self.engine.fetch_node(name)
         if member is None or not self._is_node_in_planned_state(plan, member):
             return False
         # Check the running node rather than the host's files, because an engine loads plugins only at startup.
@@ -210,9 +204,8 @@ class ResumeState:
         ]
         if started and self.operated:  # the host work is complete, unless the old version is running again
             target = self.image.engine, self.image.version
-            done = {
-                member.name for member in await self.engine.fetch_nodes() if (member.engine, member.version) == target
-            }
+            members = [await self.engine.fetch_node(name) for name in started]
+            done = {member.name for member in members if member and (member.engine, member.version) == target}
             started = [name for name in started if name not in done]
         if not started:
             return

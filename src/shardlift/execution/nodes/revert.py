@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 
 import structlog
 
-from shardlift.errors import DriverError
+from shardlift.errors import DriverError, UnresponsiveMemberError
 from shardlift.execution.context import StepContext
 from shardlift.execution.nodes.versions import start_planned_version
 from shardlift.hosts.protocol import CannotRevertError, HostUnreachableError, RevertDriver
@@ -58,12 +58,11 @@ async def _revert_upgrade(ctx: StepContext, driver: RevertDriver) -> NodeRevertR
     if name not in members and not too_late and await ctx.driver.fetch_image_id(ctx.node) == ctx.node.image_id:
         await _start_old_version(ctx)
         members = await _fetch_member_versions(ctx)
-    if name in members and members[name] != target:
+    if members.get(name) not in {None, target}:
         return NodeRevertResult(
             returned=True, note=f"{name} was reverted to its old version; a retry upgrades it again"
         )
-    # A hung node may be missing from the node list while its copies still count.
-    if name in members or any(copy.node == name for copy in await ctx.engine.fetch_shards()):
+    if name in members:
         return None
     if too_late:
         return NodeRevertResult(
@@ -95,10 +94,9 @@ async def _restart_node_on_old_host(ctx: StepContext, host: NewHost) -> NodeReve
     """
     # It may have joined from the new host under a different name, and received shard copies.
     address = f"[{host.address}]:" if ":" in host.address else f"{host.address}:"
-    members = await ctx.engine.fetch_nodes()
-    names = {ctx.node.name, *(member.name for member in members if member.address.startswith(address))}
-    is_member = any(member.name in names for member in members) or any(
-        copy.node in names for copy in await ctx.engine.fetch_shards()
+    members = await ctx.engine.fetch_members()
+    is_member = ctx.node.name in members or any(
+        member.address.startswith(address) for member in members.by_name.values()
     )
     if is_member or host.model:
         return None
@@ -127,8 +125,13 @@ def _is_old_version_rejected(ctx: StepContext) -> bool:
     return strict or image.engine is not ctx.cluster.engine or image.version.major > ctx.cluster.version.major
 
 
-async def _fetch_member_versions(ctx: StepContext) -> dict[str, tuple[EngineKind, Version]]:
-    return {member.name: (member.engine, member.version) for member in await ctx.engine.fetch_nodes()}
+async def _fetch_member_versions(ctx: StepContext) -> dict[str, tuple[EngineKind, Version] | None]:
+    """Return each member's release, or None if it does not respond. The failed node counts only while it runs."""
+    members = await ctx.engine.fetch_members()
+    if ctx.node.name in members.unresponsive_names and await ctx.hosts.find_process(ctx.node) is None:
+        raise UnresponsiveMemberError([ctx.node.name])  # the master is about to remove it
+    releases = {member.name: (member.engine, member.version) for member in members.responding}
+    return {name: releases.get(name) for name in members.by_name}
 
 
 async def _start_old_version(ctx: StepContext) -> None:
@@ -178,7 +181,7 @@ async def _reinstall_old_version(ctx: StepContext, driver: RevertDriver) -> Node
 async def _wait_for_join(ctx: StepContext) -> bool:
     """Wait for the node to join the cluster. Returns False if its process exits or the boot timeout expires."""
     async for _ in ctx.poll_until_timeout(ctx.settings.boot_timeout_s):
-        if any(member.name == ctx.node.name for member in await ctx.engine.fetch_nodes()):
+        if ctx.node.name in await ctx.engine.fetch_members():
             return True
         if await ctx.hosts.find_process(ctx.node) is None:
             return False

@@ -18,6 +18,7 @@ from dataclasses import replace
 from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext, StepFailedError
 from shardlift.execution.nodes.process_exit import make_engine_exit_error
+from shardlift.execution.nodes.stop_check import observe_responding_cluster
 from shardlift.execution.nodes.temporary_master import wait_for_quorum_with_spare, wait_for_quorum_without_spare
 from shardlift.execution.shards.evacuation import evacuate_node
 from shardlift.execution.shards.explicit_moves import move_unreplicated_shards
@@ -168,7 +169,7 @@ async def find_spare_node(ctx: StepContext, name: str) -> Node | None:
 
 
 async def _register_spare(ctx: StepContext, name: str) -> Node:
-    rule_input = await ctx.build_rule_input(await ctx.engine.observe())
+    rule_input = await ctx.build_rule_input(await observe_responding_cluster(ctx))
     ((address, http_port, transport_port),) = await ctx.provisioner.allocate_endpoints(
         1, await ctx.undo_log.load_used_addresses()
     )
@@ -226,7 +227,7 @@ async def _wait_for_spare_to_leave(ctx: StepContext, spare: Node) -> None:
     Until then, the cluster still reports the node's shard copies as started.
     """
     async for _ in ctx.poll_until_timeout(_LEAVE_TIMEOUT_S):
-        member = spare.name in {member.name for member in await ctx.engine.fetch_nodes()}
+        member = spare.name in await ctx.engine.fetch_members()
         # One list may still include the dead node after the other has dropped it.
         if not member and all(copy.node != spare.name for copy in await ctx.engine.fetch_shards()):
             return
@@ -238,9 +239,7 @@ async def _wait_for_spare_to_leave(ctx: StepContext, spare: Node) -> None:
 
 async def _exclude_spare_from_voting(spare_ctx: StepContext) -> None:
     """Exclude the spare node from voting, so that the cluster keeps its majority when it stops."""
-    member = next(
-        (candidate for candidate in await spare_ctx.engine.fetch_nodes() if candidate.name == spare_ctx.node.name), None
-    )
+    member = await spare_ctx.engine.fetch_node(spare_ctx.node.name)
     if member is None or not member.is_master_eligible:
         return
     if not await spare_ctx.undo_log.exclude_from_voting(spare_ctx.node.name):
@@ -271,7 +270,7 @@ async def _stop_spare(spare_ctx: StepContext) -> None:
 async def _require_safe_to_stop(spare_ctx: StepContext) -> None:
     copies = await spare_ctx.engine.fetch_shards()
     if any(copy.node == spare_ctx.node.name for copy in copies):
-        present = {member.name for member in await spare_ctx.engine.fetch_nodes()} | spare_ctx.down_nodes
+        present = {member.name for member in await spare_ctx.engine.fetch_all_nodes()} | spare_ctx.down_nodes
         missing = sorted(node.name for node in spare_ctx.cluster.nodes if node.name not in present)
         if missing:
             raise StepFailedError(

@@ -6,11 +6,13 @@ No other node may be down, the rest must be able to elect a master, and the node
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection, Container
 from dataclasses import replace
 
+from shardlift.errors import UnresponsiveMemberError
 from shardlift.execution.context import StepContext, StepFailedError
 from shardlift.execution.rejection.obstacles import fetch_rejection_obstacle
-from shardlift.model import ALLOCATION_ENABLE, ObservedNode
+from shardlift.model import ALLOCATION_ENABLE, Observation, ObservedNode
 from shardlift.planning.rules.availability import report_last_started_copies
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.safety import build_electorate, find_last_copies, format_shard_names
@@ -19,16 +21,25 @@ from shardlift.text.quoting import quote_name
 from shardlift.text.remedy import advise
 
 
+class UnreachableMemberError(StepFailedError):
+    """A member responds to the other nodes, but not in time to Shardlift."""
+
+
 async def find_stop_blocker(ctx: StepContext) -> StepFailedError | None:
-    """Return an error that explains why the node cannot stop now, or None if stopping is safe."""
+    """Return an error that explains why the node cannot stop now, or None if stopping is safe.
+
+    Raises UnresponsiveMemberError if that is unknown.
+    """
+    everyone = await ctx.engine.fetch_members()
+    await require_responses(ctx, everyone.unresponsive_names, everyone.details)
     if ctx.rejects is not None:
         obstacle = await fetch_rejection_obstacle(
             ctx.engine, ctx.cluster, ctx.node.name, ctx.image, ctx.plan.from_version
         )
         if obstacle is not None:
             return StepFailedError(obstacle.reason, remedy=obstacle.remedy)
-    members = await ctx.engine.fetch_nodes()
-    if down := await _find_down_nodes(ctx, members):
+    members = everyone.responding
+    if down := [name for name in await _find_down_nodes(ctx, members) if name not in everyone.unresponsive_names]:
         return _make_down_nodes_error(ctx, down, members)
     if problem := await _find_quorum_problem(ctx, members):
         return StepFailedError(
@@ -49,10 +60,31 @@ async def find_stop_blocker(ctx: StepContext) -> StepFailedError | None:
     return None
 
 
+async def require_responses(ctx: StepContext, unresponsive: Collection[str], responding: Container[str]) -> None:
+    """Raise UnresponsiveMemberError if a member's state is unknown, because the node must not stop then.
+
+    Work on a node that has already left the cluster makes nothing worse. A repair or a rejection does not wait for its
+    own node, which may be hung.
+    """
+    name = ctx.node.name
+    if name not in responding and name not in unresponsive:
+        return
+    if awaited := [other for other in unresponsive if other != name or not (ctx.plan.repair or ctx.rejects)]:
+        await ctx.raise_if_aborted("before the node was stopped")
+        raise UnresponsiveMemberError(awaited)
+
+
+async def observe_responding_cluster(ctx: StepContext) -> Observation:
+    """Observe the cluster for a decision about the node. See `require_responses`."""
+    seen = await ctx.engine.observe()
+    await require_responses(ctx, seen.unresponsive, seen.members)
+    return seen
+
+
 async def fetch_stop_rule_input(ctx: StepContext) -> RuleInput:
     """Observe the cluster and build the input for the rules that decide whether the node can stop."""
     return replace(
-        await ctx.build_rule_input(await ctx.engine.observe()),
+        await ctx.build_rule_input(await observe_responding_cluster(ctx)),
         node_plan=ctx.plan,
         downtime=ctx.policy.downtime,
         batch_peers=ctx.also_down,
@@ -67,13 +99,16 @@ def _make_down_nodes_error(ctx: StepContext, down: list[str], members: tuple[Obs
     An adopted node that is still a member but does not respond is either hung or has a new address.
     """
     adopted = {node.name: node for node in ctx.cluster.nodes if node.rest_url is not None}
-    if not set(down) <= adopted.keys() & {member.name for member in members}:
+    if gone := sorted({*down} - {member.name for member in members}):
         return StepFailedError(
-            f"{', '.join(down)} left the cluster after the safety check",
+            f"{', '.join(gone)} left the cluster after the safety check",
             evidence={"away": down},
             remedy="check its log for the cause, start it, then try again",
         )
-    return StepFailedError(
+    if down[0] not in adopted:
+        unresponsive = UnresponsiveMemberError(down)
+        return UnreachableMemberError(unresponsive.message, evidence={"away": down}, remedy=unresponsive.remedy)
+    return UnreachableMemberError(
         f"{quote_name(down[0])} is in the cluster, but is not responding at {adopted[down[0]].url}",
         evidence={"away": down},
         remedy=advise(

@@ -8,7 +8,7 @@ configuration is in the cluster.
 
 from __future__ import annotations
 
-from shardlift.errors import EngineError
+from shardlift.errors import EngineError, UnresponsiveMemberError
 from shardlift.execution.context import StepContext, StepFailedError
 
 _VOTING_TIMEOUT_S = 60.0
@@ -40,7 +40,7 @@ async def _find_quorum_problem(ctx: StepContext, leaving: frozenset[str], requir
     Returns a description of the problem, or an empty string. If `required` is given, that node must also be a
     master-eligible member of the cluster.
     """
-    members = await ctx.engine.fetch_nodes()
+    members = await ctx.engine.fetch_all_nodes()
     voters = {member.name for member in members if member.is_master_eligible}
     if required is not None and required not in voters:
         return f"{required} is not in the cluster as a master-eligible node"
@@ -58,6 +58,8 @@ async def _wait_for_enough_voters(
     async for _ in ctx.poll_until_timeout(_VOTING_TIMEOUT_S):
         try:
             reason = await _find_quorum_problem(ctx, leaving, required)
+        except UnresponsiveMemberError:  # that has its own, longer wait
+            raise
         except EngineError as error:
             reason = error.message
         if not reason:

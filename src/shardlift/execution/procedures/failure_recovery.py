@@ -113,7 +113,7 @@ async def _restart_unchanged_nodes(downtime: FullRestartState, ctx: StepContext)
     missing = list(downtime.task.total)
     async for _ in ctx.poll_until_timeout(ctx.settings.boot_timeout_s):
         with suppress(EngineError):
-            members = {member.name for member in await ctx.engine.fetch_nodes()}
+            members = await ctx.engine.fetch_members()
             missing = [node.name for node in nodes if node.name not in members]
         if not missing:
             for node in nodes:

@@ -10,7 +10,7 @@ from typing import ClassVar
 import structlog
 
 from shardlift.errors import DriverError, EngineError, ShardliftError
-from shardlift.execution.context import StepContext, StepResult, Steps
+from shardlift.execution.context import NewExecutorNeededError, StepContext, StepResult, Steps
 from shardlift.execution.nodes.revert import NodeRevertResult, revert_failed_node
 from shardlift.execution.procedures.procedure import STEPS, Batch, Procedure, RecoveryResult
 from shardlift.execution.rejection.restart import restart_canary
@@ -98,7 +98,7 @@ class RollingProcedure(Procedure):
             result = await self.run.retry(lambda: self._restart_failed_node(self.create_context(plan, step), step))
         except (EngineError, DriverError) as error:  # for example, the host is down
             return (f"Shardlift could not determine whether {plan.name} can be reverted: {error.message}",)
-        except ShardliftError:  # the cluster lease or the database is lost
+        except (ShardliftError, NewExecutorNeededError):  # for example, the cluster lease is lost
             raise
         except Exception as error:  # noqa: BLE001  (the task must end, or the next process would fail here again)
             _log.exception("node recovery failed", task=self.run.task.id, node=plan.name)

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from shardlift.errors import DriverError, EngineError
 from shardlift.execution.context import StepContext, StepFailedError
-from shardlift.execution.host_work.external import fetch_members_by_name, has_original_process_exited
+from shardlift.execution.host_work.external import fetch_members_if_reachable, has_original_process_exited
 from shardlift.execution.host_work.host_command import CANNOT_BOOTSTRAP, HostCommandOperations
 from shardlift.execution.nodes.revert import NodeRevertResult
 from shardlift.model import EXCLUDE_NAME, EngineKind, SubStep, Version
@@ -27,9 +27,10 @@ async def restart_canary(ctx: StepContext, failed: SubStep) -> NodeRevertResult 
     # The cluster may need the canary's vote to respond. The exclusion is already set unless someone removed it.
     with suppress(EngineError):
         await ctx.undo_log.add_list_item(EXCLUDE_NAME, ctx.node.name)
-    members = await fetch_members_by_name(ctx)
-    if member := (members or {}).get(ctx.node.name):
-        restarted = has_original_process_exited(ctx, member) and str(member.version) == ctx.plan.from_version
+    members = await fetch_members_if_reachable(ctx)
+    if members is not None and ctx.node.name in members:
+        member = members.details.get(ctx.node.name)
+        restarted = member and has_original_process_exited(ctx, member) and str(member.version) == ctx.plan.from_version
         return (
             NodeRevertResult(returned=ctx.policy.is_operator_managed, note=_describe_restart_success(ctx))
             if restarted
@@ -52,7 +53,7 @@ async def _restart_with_driver(ctx: StepContext) -> NodeRevertResult | None:
         ctx.check_lease()
         await ctx.driver.start(ctx.node)
         async for _ in ctx.poll_until_timeout(ctx.settings.boot_timeout_s):
-            if ctx.node.name in (await fetch_members_by_name(ctx) or {}):
+            if ctx.node.name in (await fetch_members_if_reachable(ctx) or {}):
                 return NodeRevertResult(returned=False, note=_describe_restart_success(ctx))
             if await ctx.hosts.find_process(ctx.node) is None:
                 break

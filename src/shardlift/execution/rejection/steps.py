@@ -14,6 +14,7 @@ from shardlift.execution.host_work.driver import confirm_data_paths
 from shardlift.execution.nodes.stop_check import find_stop_blocker
 from shardlift.execution.steps.task_status_update import finish_node
 from shardlift.model import EXCLUDE_NAME, Health, ObservedNode, SubStep
+from shardlift.model.observation import UnresponsiveNode
 from shardlift.text.formatting import pluralize
 
 
@@ -35,7 +36,8 @@ async def check_rejection_safety(ctx: StepContext) -> StepResult:
     desc = f"The canary holds no shards, and all other nodes are up with the old version.{noted}"
     if member is None:
         return StepResult(desc)
-    return StepResult(desc, {"ephemeral_id": member.ephemeral_id, "node_id": member.id, "version": str(member.version)})
+    version = {"version": str(member.version)} if isinstance(member, ObservedNode) else {}
+    return StepResult(desc, {"ephemeral_id": member.ephemeral_id, "node_id": member.id, **version})
 
 
 async def prepare_old_release(ctx: StepContext) -> StepResult:
@@ -119,7 +121,7 @@ REJECTION_STEPS: dict[SubStep, Step] = {
 }
 
 
-async def _wait_until_safe_to_stop(ctx: StepContext) -> ObservedNode | None:
+async def _wait_until_safe_to_stop(ctx: StepContext) -> ObservedNode | UnresponsiveNode | None:
     """Wait indefinitely until the canary can stop, and return it if it is in the cluster. Raises AbortedError."""
     next_check_s = -math.inf
     reported = ""
@@ -133,7 +135,7 @@ async def _wait_until_safe_to_stop(ctx: StepContext) -> ObservedNode | None:
                 await ctx.report({"waiting_for": reason})
                 reported = reason
         await ctx.raise_if_aborted("before the canary was stopped")
-    return next((member for member in await ctx.engine.fetch_nodes() if member.name == ctx.node.name), None)
+    return (await ctx.engine.fetch_members()).by_name.get(ctx.node.name)
 
 
 async def _find_wait_reason(ctx: StepContext) -> str | None:

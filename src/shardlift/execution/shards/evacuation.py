@@ -27,6 +27,7 @@ from shardlift.execution.shards.explicit_moves import (
 )
 from shardlift.execution.shards.recovery_rate import run_with_raised_recovery_limit
 from shardlift.model import EXCLUDE_ID, EXCLUDE_NAME, CopyState, Explanation, ObservedNode, ShardCopy, SubStep
+from shardlift.model.observation import UnresponsiveNode
 from shardlift.planning.advice.blocked_copies import report_stalled_copies
 from shardlift.planning.safety import find_last_copies
 from shardlift.system.deadlines import Deadline
@@ -115,7 +116,7 @@ async def _drain_node(ctx: StepContext) -> StepResult:
     )
 
 
-async def _ensure_exclusion(ctx: StepContext, member: ObservedNode, progress: _Progress) -> None:
+async def _ensure_exclusion(ctx: StepContext, member: ObservedNode | UnresponsiveNode, progress: _Progress) -> None:
     """Exclude the node from shard allocation, restoring the exclusion if another client removed it.
 
     A canary is excluded by name, because it may rejoin with a different node ID. It is not also excluded by ID, because
@@ -202,11 +203,10 @@ def _format_shard_names(copies: Iterable[ShardCopy]) -> list[str]:
     return [f"{copy.index}[{copy.shard}]" for copy in copies][:_NAMED_MAX]
 
 
-async def require_cluster_member(ctx: StepContext) -> ObservedNode:
+async def require_cluster_member(ctx: StepContext) -> ObservedNode | UnresponsiveNode:
     """Return the node as the cluster sees it. Raises StepFailedError if it is not in the cluster."""
-    for member in await ctx.engine.fetch_nodes():
-        if member.name == ctx.node.name:
-            return member
+    if member := (await ctx.engine.fetch_members()).by_name.get(ctx.node.name):
+        return member
     raise StepFailedError(
         "the node is not in the cluster",
         evidence={

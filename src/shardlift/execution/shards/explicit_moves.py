@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from shardlift.execution.context import POLL_IDLE_FACTOR, StepContext, StepFailedError, StepResult
+from shardlift.execution.nodes.stop_check import observe_responding_cluster
 from shardlift.execution.shards.in_flight_limit import Group, start_relocations
 from shardlift.model import CopyState, Finding, Move, ShardCopy
 from shardlift.planning.plan.explicit_moves import plan_evacuation
@@ -136,7 +137,7 @@ async def _start_next_moves(
 async def _plan_moves(ctx: StepContext, state: _EvacuationState, groups: frozenset[Group]) -> None:
     start_s = ctx.clock.elapsed_s()
     first = frozenset[str]()
-    observation = await ctx.engine.observe()
+    observation = await observe_responding_cluster(ctx)
     if state.everything:
         groups = frozenset(group for group in groups if state.tries[group] < _TRIES_MAX)
         first = ctx.upgraded_batches[-1] - ctx.down_nodes if ctx.upgraded_batches else first

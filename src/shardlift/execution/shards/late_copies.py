@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from shardlift.execution.context import StepContext
+from shardlift.execution.nodes.stop_check import observe_responding_cluster
 from shardlift.execution.shards.in_flight_limit import Group, start_relocations
 from shardlift.model import CopyState, Finding, ShardCopy
 from shardlift.planning.plan.explicit_moves import plan_evacuation
@@ -49,7 +50,7 @@ async def relocate_new_shards(ctx: StepContext) -> LateCopies:
     here = late & {copy.group for copy in shards if copy.node == ctx.node.name and copy.state is CopyState.STARTED}
     if leaving or not here:
         return LateCopies(leaving)
-    observation = await ctx.engine.observe()
+    observation = await observe_responding_cluster(ctx)
     plan = plan_evacuation(
         await ctx.build_rule_input(observation),
         ctx.node.name,

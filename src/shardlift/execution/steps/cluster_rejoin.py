@@ -4,23 +4,22 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from contextlib import suppress
+from functools import partial
 
-from shardlift.errors import EngineError, HookError
+from shardlift.errors import ConnectionProblem, EngineError, HookError, UnresponsiveMemberError
 from shardlift.execution.context import (
     POLL_IDLE_FACTOR,
-    RejectedError,
     StepContext,
     StepFailedError,
     StepResult,
-    SuspendedError,
 )
-from shardlift.execution.nodes.approval_wait import describe_approval_wait, fetch_approval_wait_status
+from shardlift.execution.nodes.approval_wait import wait_for_approval
 from shardlift.execution.nodes.join_wait import JOIN_POLL_INTERVAL_S, wait_for_new_member
 from shardlift.execution.nodes.missing_member import (
     advise_discovery_fix,
     detect_lost_data,
     diagnose_missing_node,
+    report_unresponsive_members,
     require_no_cluster_uuid_mismatch,
 )
 from shardlift.execution.nodes.process_exit import make_engine_exit_error
@@ -35,18 +34,18 @@ from shardlift.model import (
     ObservedHealth,
     ObservedNode,
     SubStep,
-    make_pause_wait,
 )
+from shardlift.model.observation import Members
 from shardlift.model.task import APPROVED_AT
+from shardlift.model.wait import CANARY_PROCESS
 from shardlift.planning.rules.unassigned import find_unexpected_unassigned_copies
+from shardlift.text.formatting import format_names
 from shardlift.text.quoting import quote_name
 from shardlift.text.remedy import advise
 
 _LONG_POLL_S = 2.0
-# How long another node may be missing before the sub-step fails. The engines themselves drop a node after three failed
-# checks of 1 s by default; this is three times as long.
+# How long a node that has left the cluster state may take to rejoin before the sub-step fails.
 _MISSING_NODE_TIMEOUT_S = 10.0
-_CANARY_POLL_INTERVAL_S = 15.0
 
 
 async def wait_for_cluster_rejoin(ctx: StepContext) -> StepResult:
@@ -57,20 +56,11 @@ async def wait_for_cluster_rejoin(ctx: StepContext) -> StepResult:
     Checks first: whether the node is a new process with the planned engine, image and zone. A stale entry for the old
     process has the old ephemeral ID. May run twice: it only waits, and reverts the changes that remain in the undo log.
     """
-    waiting_canary = await _find_canary_awaiting_approval(ctx)
-    member = waiting_canary or await _wait_for_join(ctx)
-    progress = detect_lost_data(ctx, member)
-    if progress and waiting_canary is None:
-        await ctx.report(progress)
-    notes = list(await ctx.undo_log.revert_changes(key=ALLOCATION_ENABLE))
-    await ctx.undo_log.revert_changes(kind=VOTING)
-    if ctx.plan.canary:
-        await _wait_for_approval(ctx, member, progress)
-        progress[APPROVED_AT] = ctx.clock.now().isoformat()  # keeps the approval wait out of later nodes' estimates
-        await ctx.report(progress)
+    notes: list[str] = []
+    member, progress = await (_join_as_canary(ctx, notes) if ctx.plan.canary else _join(ctx, notes))
     # Shards can recover on the node only once its exclusion is removed: by ID, or by name for a canary.
     notes += [*await ctx.undo_log.revert_changes(key=EXCLUDE_ID), *await ctx.undo_log.revert_changes(key=EXCLUDE_NAME)]
-    status = await _wait_until_stable(ctx, progress)
+    status = await _wait_until_stable(ctx, progress, notes)
     await ctx.count_recoveries()
     # Restore traffic last, so that the node does not serve requests while its copies are still recovering.
     hook_response = await restore_client_traffic(ctx)
@@ -89,71 +79,52 @@ async def wait_for_cluster_rejoin(ctx: StepContext) -> StepResult:
     )
 
 
-async def _find_canary_awaiting_approval(ctx: StepContext) -> ObservedNode | None:
-    """Return the canary if an earlier run left it waiting for approval and it is still in the cluster.
+async def _join(ctx: StepContext, notes: list[str]) -> tuple[ObservedNode, dict[str, object]]:
+    """Wait for the node, and allow replicas again. Returns the node and the progress, and adds to `notes`."""
+    member = await _wait_for_join(ctx, {})
+    if progress := detect_lost_data(ctx, member):
+        await ctx.report(progress)
+    notes += await ctx.undo_log.revert_changes(key=ALLOCATION_ENABLE)
+    await ctx.undo_log.revert_changes(kind=VOTING)
+    return member, progress
 
-    This function must not report progress, because that would overwrite the recorded wait status. Raises
-    StepFailedError if the canary does not match the plan.
-    """
+
+async def _join_as_canary(ctx: StepContext, notes: list[str]) -> tuple[ObservedNode, dict[str, object]]:
+    """Like `_join`, but also wait for approval. A wait that an earlier run recorded continues without a gap."""
     if ctx.approval_wait is None:
-        return None
-    try:
-        members = await ctx.engine.fetch_nodes()
-    except EngineError:
-        return None
-    canary = next((member for member in members if member.name == ctx.node.name), None)
-    if canary is not None:
-        await require_node_matches_plan(ctx, canary)
-    return canary
+        member, progress = await _join(ctx, notes)
+        earlier: Mapping[str, object] = {**progress, CANARY_PROCESS: member.ephemeral_id}
+    else:
+        earlier = ctx.approval_wait.evidence
+    await wait_for_approval(ctx, earlier, partial(require_node_matches_plan, ctx))
+    progress = {APPROVED_AT: ctx.clock.now().isoformat()}  # keeps the approval wait out of later nodes' estimates
+    member = await _wait_for_join(ctx, progress)  # it may have stopped or restarted since
+    progress |= detect_lost_data(ctx, member)
+    await ctx.report(progress)
+    return member, progress
 
 
-async def _wait_for_approval(ctx: StepContext, member: ObservedNode, progress: Mapping[str, object]) -> None:
-    """Wait until an operator approves the canary or aborts the task.
-
-    Raises RejectedError if the operator rejects the canary. There is no timeout. During the wait, the only missing
-    replicas are those that no other node can accept, and the wait status lists them. If someone removes the canary's
-    allocation exclusion, Shardlift restores it.
-    """
-    wait = describe_approval_wait(ctx, member)
-    reported = None
-    read_at_s = -math.inf
-    async for _ in ctx.poll_until_timeout(math.inf):
-        control = await ctx.control()
-        if control.rejected:
-            raise RejectedError("an operator rejected the canary")
-        if control.approved or control.aborting:
-            return
-        if control.paused:
-            raise SuspendedError(make_pause_wait(ctx.task_id))
-        await ctx.undo_log.resume_jobs()
-        if ctx.plan.drained:
-            with suppress(EngineError):  # retried on the next poll
-                await ctx.undo_log.add_list_item(EXCLUDE_NAME, ctx.node.name)
-        if (start_s := ctx.clock.elapsed_s()) < read_at_s:
-            continue
-        with suppress(EngineError):
-            wait = await fetch_approval_wait_status(ctx, member)
-        read_at_s = start_s + max(_CANARY_POLL_INTERVAL_S, POLL_IDLE_FACTOR * (ctx.clock.elapsed_s() - start_s))
-        if wait != reported:
-            await ctx.report({**progress, **wait.as_progress()})
-            reported = wait
-
-
-async def _wait_for_join(ctx: StepContext) -> ObservedNode:
-    """Wait until the node is in the cluster as a new process. Raises StepFailedError."""
+async def _wait_for_join(ctx: StepContext, progress: Mapping[str, object]) -> ObservedNode:
+    """Wait until the node is in the cluster as a new process, and responds. Raises StepFailedError."""
     old = ctx.evidence_of(SubStep.SAFETY_CHECK).get("ephemeral_id")
-    await ctx.report({"waiting_for": "the node to join the cluster"})
-    seen: ObservedNode | None = None
-    members: dict[str, ObservedNode] = {}
+    await ctx.report({**progress, "waiting_for": "the node to join the cluster"})
+    members = Members()
     async for _ in ctx.poll_until_timeout(ctx.settings.rejoin_timeout_s, pause_last_s=JOIN_POLL_INTERVAL_S):
         try:
-            members = {member.name: member for member in await ctx.engine.fetch_nodes()}
-        except EngineError:
+            members = await ctx.engine.fetch_members()
+        except EngineError as error:
+            await _raise_if_abort_is_blocked(ctx, error)
             await wait_for_new_member(ctx, None)
             continue
-        seen = members.get(ctx.node.name)
+        seen = members.details.get(ctx.node.name)
         if seen is not None and seen.ephemeral_id != old:
             break
+        if ctx.node.name in members and not members.has_process(old):
+            await report_unresponsive_members(ctx, [ctx.node.name], progress)
+        elif APPROVED_AT in progress and (await ctx.control()).aborting:
+            raise StepFailedError(
+                "the canary is not in the cluster", remedy="check its log for the cause, and start it"
+            )
         if await wait_for_new_member(ctx, members):
             continue
         await require_no_cluster_uuid_mismatch(ctx.engine, [ctx.node])
@@ -171,6 +142,12 @@ async def _wait_for_join(ctx: StepContext) -> ObservedNode:
         )
     await require_node_matches_plan(ctx, seen)
     return seen
+
+
+async def _raise_if_abort_is_blocked(ctx: StepContext, error: EngineError) -> None:
+    """End the wait if an abort is pending and the credentials are invalid, because nothing can be observed."""
+    if error.connection_problem is ConnectionProblem.CREDENTIALS and (await ctx.control()).aborting:
+        raise error
 
 
 async def require_node_matches_plan(ctx: StepContext, member: ObservedNode) -> None:
@@ -208,14 +185,15 @@ async def require_node_matches_plan(ctx: StepContext, member: ObservedNode) -> N
         )
 
 
-async def _wait_until_stable(ctx: StepContext, progress: Mapping[str, object]) -> Health:
+async def _wait_until_stable(ctx: StepContext, progress: Mapping[str, object], notes: list[str]) -> Health:
     """Wait for green health, or for yellow if mixed versions explain every unassigned shard copy.
 
+    All members must respond, except in a repair, a rejection or an abort, which only add that gap to `notes`.
     `progress` is included in each report. Raises StepFailedError after `rejoin_timeout_s` without progress.
     """
     recoveries = _RecoveryProgress(ctx)
     explainer = UnassignedShardExplainer(ctx)
-    gone_since_s: float | None = None
+    attendance = _Attendance(ctx)
     read_at_s = -math.inf
     is_last = False
     reason = "the cluster did not respond"
@@ -228,23 +206,11 @@ async def _wait_until_stable(ctx: StepContext, progress: Mapping[str, object]) -
             # Right after the join, copies are unassigned and nothing is moving yet, so also wait for green. Keep the
             # wait short, because a cluster that is yellow due to mixed versions never turns green.
             health = await ctx.engine.fetch_health(wait_stable=True, wait_status=Health.GREEN, timeout_s=_LONG_POLL_S)
-            members = await ctx.engine.fetch_nodes()
-            present = {member.name for member in members}
-            missing = [node.name for node in ctx.cluster.nodes if node.name not in present]
-            if missing:
-                gone = [name for name in missing if name not in ctx.also_down]
-                now_s = ctx.clock.elapsed_s()
-                gone_since_s = (now_s if gone_since_s is None else gone_since_s) if gone else None
-                if gone_since_s is not None and observed_s - gone_since_s >= _MISSING_NODE_TIMEOUT_S:
-                    raise StepFailedError(
-                        f"{', '.join(gone)} left the cluster while {ctx.node.name} was down",
-                        evidence={"missing": gone, "health": str(health.status)},
-                        remedy="check its log for the cause, start it, then try again",
-                    )
-                continue
-            gone_since_s = None
-            if health.is_stable:
+            if obstacle := await attendance.find_obstacle(health, observed_s):
+                reason, remedy = obstacle, "check that node's load and log"
+            elif health.is_stable:
                 if health.status is Health.GREEN:
+                    notes += attendance.gaps
                     return health.status
                 start_s = ctx.clock.elapsed_s()
                 if start_s < read_at_s and not is_last:
@@ -253,6 +219,7 @@ async def _wait_until_stable(ctx: StepContext, progress: Mapping[str, object]) -
                 unexplained = find_unexpected_unassigned_copies(observation)
                 read_at_s = start_s + POLL_IDLE_FACTOR * (ctx.clock.elapsed_s() - start_s)
                 if health.status is Health.YELLOW and not unexplained:
+                    notes += attendance.gaps
                     return health.status
                 reason, remedy = (
                     await explainer.retry_and_explain_allocation(observation, unexplained),
@@ -264,12 +231,55 @@ async def _wait_until_stable(ctx: StepContext, progress: Mapping[str, object]) -
             waiting_for = f"the cluster to stabilize: {reason}{f'; remedy: {remedy}' if remedy else ''}"
             await ctx.report({**progress, "waiting_for": waiting_for, "shards_left": health.initializing})
         except EngineError as error:
+            await _raise_if_abort_is_blocked(ctx, error)
             reason = error.message
     raise StepFailedError(
         f"the cluster did not stabilize within {ctx.settings.rejoin_timeout_s:.0f} s: {reason}",
         evidence={"why": reason},
         remedy=advise("{}, then try again", remedy or "find the cause with GET _cluster/allocation/explain and fix it"),
     )
+
+
+class _Attendance:
+    """Tracks the nodes that have left the cluster or do not respond. `gaps` describes those that were not awaited."""
+
+    def __init__(self, ctx: StepContext) -> None:
+        self._ctx = ctx
+        self._gone_since_s: float | None = None
+        self.gaps: list[str] = []
+
+    async def find_obstacle(self, health: ObservedHealth, observed_s: float) -> str:
+        """Describe the nodes to wait for, if any. Raises StepFailedError if a node has left and does not return."""
+        ctx = self._ctx
+        members = await ctx.engine.fetch_members()
+        missing = [node.name for node in ctx.cluster.nodes if node.name not in members]
+        gone = [name for name in missing if name not in ctx.also_down]
+        if not gone:
+            self._gone_since_s = None
+        elif self._gone_since_s is None:
+            self._gone_since_s = ctx.clock.elapsed_s()
+        elif observed_s - self._gone_since_s >= _MISSING_NODE_TIMEOUT_S:
+            when = "after it had rejoined" if gone == [ctx.node.name] else f"while {ctx.node.name} was down"
+            raise StepFailedError(
+                f"{', '.join(gone)} left the cluster {when}",
+                evidence={"missing": gone, "health": str(health.status)},
+                remedy="check its log for the cause, start it, then try again" + self._advise_repair(members),
+            )
+        self.gaps = [UnresponsiveMemberError(members.unresponsive_names).message] if members.unresponsive else []
+        if missing:
+            return f"the cluster is missing {format_names(missing)}"
+        if not self.gaps or ctx.plan.repair or ctx.rejects or (await ctx.control()).aborting:
+            return ""
+        return self.gaps[0]
+
+    def _advise_repair(self, members: Members) -> str:
+        """Return the alternative for the last old node, which a cluster of newer nodes may not accept again."""
+        ctx = self._ctx
+        if ctx.image.version == ctx.cluster.version or any(
+            node.version != ctx.image.version for node in members.responding
+        ):
+            return ""
+        return "; or, if the cluster refuses its old version, abort the task: a new upgrade repairs that node first"
 
 
 class _RecoveryProgress:

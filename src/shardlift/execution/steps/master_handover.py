@@ -24,7 +24,7 @@ async def hand_over_master(ctx: StepContext) -> StepResult:
     if elected != ctx.node.name:
         await ctx.undo_log.revert_changes(kind=VOTING)
         return StepResult(f"Not needed: the elected master is {elected}.", {"elected": elected})
-    members = await ctx.engine.fetch_nodes() if ctx.also_down else ()
+    members = await ctx.engine.fetch_all_nodes() if ctx.also_down else ()
     other_masters = [member.name for member in members if member.name in ctx.also_down and member.is_master_eligible]
     for name in (*other_masters, ctx.node.name):
         if not await ctx.undo_log.exclude_from_voting(name):

@@ -7,7 +7,7 @@ from dataclasses import replace
 from shardlift.execution.context import StepContext, StepFailedError, StepResult
 from shardlift.execution.host_work import get_host_operations
 from shardlift.execution.nodes.spare_nodes import add_temporary_master
-from shardlift.execution.nodes.stop_check import find_stop_blocker
+from shardlift.execution.nodes.stop_check import UnreachableMemberError, find_stop_blocker
 from shardlift.execution.nodes.versions import require_same_version
 from shardlift.execution.shards.late_copies import LateCopies, relocate_new_shards
 from shardlift.hosts.concurrency import map_concurrently
@@ -94,9 +94,13 @@ async def _require_safe_to_stop(ctx: StepContext) -> float:
         if late.leaving:
             await ctx.raise_if_aborted("before the node was stopped")
             await ctx.report({"waiting_for": late.wait_reason})
+        may_be_slow = isinstance(problem, UnreachableMemberError)
+        if may_be_slow:
+            await ctx.raise_if_aborted("before the node was stopped")
+            await ctx.report({"waiting_for": f"a response: {problem.message}"})
         if late.leaving or moved_s is None:
             moved_s = ctx.clock.elapsed_s()
-        elif start_s - moved_s >= _GRACE_PERIOD_S:
+        elif start_s - moved_s >= (ctx.settings.safety_timeout_s if may_be_slow else _GRACE_PERIOD_S):
             break
     assert problem is not None, "the loop ran at least once"
     raise problem

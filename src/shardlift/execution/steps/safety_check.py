@@ -40,7 +40,8 @@ async def run_safety_check(ctx: StepContext) -> StepResult:
     outcome = f"All checks passed: the cluster is {state.health.status}, and its master is {state.elected}.{noted}"
     member = state.find_node(ctx.node.name)
     if member is None:
-        return StepResult(outcome)
+        hung = (await ctx.engine.fetch_members()).by_name.get(ctx.node.name) if state.unresponsive else None
+        return StepResult(outcome, {"ephemeral_id": hung.ephemeral_id, "node_id": hung.id} if hung else {})
     return StepResult(
         outcome, {"ephemeral_id": member.ephemeral_id, "node_id": member.id, "version": str(member.version)}
     )

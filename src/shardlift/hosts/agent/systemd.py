@@ -42,9 +42,9 @@ from shardlift.text.remedy import advise
 
 PART_BYTES = 16 * 1024**2  # as in shell/files.sh
 _REHEARSAL_TIMEOUT_S = 660.0  # up to 300 s waiting for another rehearsal, then unpacking, then up to 240 s
-# /run belongs to root, and is empty after a reboot.
-_UPLOAD = """umask 077 && mkdir -p "${1%/*}" && cat >"$1.new" || exit
-test "$(sha256sum <"$1.new" | cut -c 1-64)" = "$2" && mv "$1.new" "$1" || exit 1"""
+# /run belongs to root, and is empty after a reboot. Two installations may upload at the same time.
+_UPLOAD = """umask 077 && mkdir -p "${1%/*}" && cat >"$1.$$" || exit
+test "$(sha256sum <"$1.$$" | cut -c 1-64)" = "$2" && mv "$1.$$" "$1" || exit 1"""
 PARTS = """head files arguments unit configured_paths next_start systemd guard data_entries data_paths staging sources
     installation packages deb rpm archive plugins keystore configuration restore_configuration restore install_job tidy
     moves spare settle kept kept_release running last_start metadata sandbox_environment rehearsal rollback_rehearsal

@@ -603,7 +603,7 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         if node.name not in self._units:
             raise DriverError(
                 f"Shardlift does not know the systemd unit of {node.name}",
-                remedy=advise("run `shardlift cluster adopt` again, with --ssh"),
+                remedy=advise("when the node is running, run `shardlift cluster adopt` again, with --ssh"),
             )
         return self._units[node.name]
 

@@ -25,7 +25,7 @@ def no_archived_settings(rule_input: RuleInput) -> Iterator[Finding]:
     A new version archives the cluster settings that it does not recognize, and then rejects every settings update.
     Shardlift removes the settings that its upgrade archives, and records their values in the task. The rule warns in
     advance about those that you set. It blocks if a setting is already archived, unless the target version is known to
-    have removed it.
+    have removed it. It then only warns.
     """
     settings = rule_input.seen.settings
     target = format_release(rule_input.image.reference)
@@ -34,6 +34,12 @@ def no_archived_settings(rule_input: RuleInput) -> Iterator[Finding]:
         yield blocks(
             reason="the cluster has archived settings, and rejects every settings update until you remove them",
             evidence=format_names([f"{key}={settings.get_effective_value(key)}" for key in settings.archived_keys]),
+            remedy=advise_removing_archived_settings(settings),
+        )
+    elif settings.archived_keys and rule_input.node is None and rule_input.cluster.id:
+        yield warns(
+            reason="the cluster has archived settings, and rejects every settings update until the task removes them",
+            evidence=format_names(settings.archived_keys),
             remedy=advise_removing_archived_settings(settings),
         )
     if rule_input.node is not None:

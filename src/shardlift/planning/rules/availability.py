@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from shardlift.model import Finding, ObservedIndex, Strategy, TaskKind
+from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.diagnose_commands import advise_diagnosis
 from shardlift.planning.advice.remedy_requests import format_index_update
 from shardlift.planning.plan.votes import find_relocating_masters, find_temporary_master_problem, predict_electorate
@@ -37,13 +38,17 @@ def nodes_present(rule_input: RuleInput) -> Iterator[Finding]:
     """Every node is in the cluster, or the task repairs it first.
 
     A missing node that is part of the task is only a warning, because an upgrade often repairs a node that cannot join.
-    No healthy node is stopped while another one is missing.
+    No healthy node is stopped while another one is missing. A member that does not respond may only be slow, so it
+    blocks every task that would stop a healthy node. You can still restart it, or a missing node, on its own.
     """
     repaired = {
         node.name for node in (rule_input.missing_nodes if rule_input.is_repair else rule_input.nodes_to_repair)
     }
     for node in rule_input.missing_nodes:
         if rule_input.node is not None and node.name in {rule_input.node.name, *rule_input.batch_peers}:
+            continue
+        if node.name in rule_input.seen.unresponsive:
+            yield report_unresponsive_member(rule_input, node.name)
             continue
         if node.name not in repaired:
             report = blocks
@@ -60,6 +65,17 @@ def nodes_present(rule_input: RuleInput) -> Iterator[Finding]:
             evidence=f"current nodes: {format_names(sorted(rule_input.seen.members)) or 'none'}",
             remedy=advise_diagnosis(rule_input.cluster, remedy, [node.name]),
         )
+
+
+def report_unresponsive_member(rule_input: RuleInput, name: str) -> Finding:
+    """Return the finding about a member whose state is unknown."""
+    return (warns if rule_input.is_only_repairing else blocks)(
+        name,
+        reason="the node is in the cluster, but not responding",
+        evidence="GET _nodes?timeout=3s omits it",
+        remedy="check its load, garbage collection and log; wait for it, or restart only this node if it hangs",
+        tag=FindingTag.PASSES_BY_ITSELF,
+    )
 
 
 @rule(RuleStage.PLAN, mode=RestartMode.ROLLING)

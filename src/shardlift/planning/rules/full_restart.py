@@ -11,6 +11,7 @@ from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.blocked_copies import RULE
 from shardlift.planning.estimates.downtime import format_downtime_estimate
 from shardlift.planning.roles import get_expected_data_nodes, get_expected_masters
+from shardlift.planning.rules.availability import report_unresponsive_member
 from shardlift.planning.rules.leftovers import READ_ONLY
 from shardlift.planning.rules.rule_input import RuleInput, blocks, format_cluster_setting_request, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, has_readiness_data, rule
@@ -81,6 +82,9 @@ def all_nodes_stop(rule_input: RuleInput) -> Iterator[Finding]:
     """
     cluster = rule_input.cluster
     for node in rule_input.missing_nodes:
+        if node.name in rule_input.seen.unresponsive:
+            yield report_unresponsive_member(rule_input, node.name)
+            continue
         yield blocks(
             node.name,
             reason="the node is not in the cluster, but all nodes must stop and start together",

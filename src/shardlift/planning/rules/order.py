@@ -58,10 +58,15 @@ def unavailable_budget(rule_input: RuleInput) -> Iterator[Finding]:
     A task does not start with more than one missing node, because that indicates another problem. Repairing a missing
     node is always allowed.
     """
-    out = [node.name for node in rule_input.missing_nodes]
+    stopping = {node.name for node in rule_input.nodes_to_stop}
+    ignored = {*rule_input.seen.unresponsive} - stopping  # `nodes_present` reports these
+    out = [node.name for node in rule_input.missing_nodes if node.name not in ignored]
     if not rule_input.batches and rule_input.node is None and len(out) > rule_input.budget:
+        state = "down or not responding" if rule_input.seen.unresponsive else "not in the cluster"
         yield _report_too_many_nodes_down(
-            rule_input, rule_input.cluster.name, f"not in the cluster: {format_names(out)}"
+            rule_input,
+            rule_input.cluster.name,
+            f"{state}: {format_names(out)}",
         )
     for batch in _iter_batches(rule_input):
         others = sorted(batch.down - batch.names)

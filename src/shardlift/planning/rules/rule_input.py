@@ -164,7 +164,7 @@ class RuleInput(RuleOptions):
 
     @property
     def missing_nodes(self) -> tuple[Node, ...]:
-        """The nodes that should be in the cluster and are not."""
+        """The nodes that have left the cluster or do not respond."""
         return tuple(node for node in self.cluster.nodes if node.name not in self.seen.members)
 
     @property
@@ -172,6 +172,11 @@ class RuleInput(RuleOptions):
         """The missing nodes that the task repairs before it stops any other node."""
         names = {node.name for node in self.nodes_to_stop}
         return tuple(node for node in self.missing_nodes if node.name in names)
+
+    @property
+    def is_only_repairing(self) -> bool:
+        """Whether no responding node will be stopped."""
+        return self.nodes_to_repair == self.nodes_to_stop
 
     @property
     def is_repair(self) -> bool:

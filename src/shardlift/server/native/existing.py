@@ -188,6 +188,9 @@ class AdoptedAnswer(Document):
     reached: int = Field(description="Number of nodes that respond at their own URL, or at one from the request")
     down: list[str] = Field(description="Nodes outside the cluster that were adopted before, or have a container")
     diagnose_command: str | None = Field(description="The command that examines those nodes; null if there are none")
+    credentials_only: bool = Field(
+        default=False, description="Whether only the credentials were replaced, as during a task; no node was examined"
+    )
 
 
 class HostDocument(Document):

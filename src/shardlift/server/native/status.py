@@ -16,6 +16,7 @@ from shardlift.server.native.schemas.summaries import (
     INTERRUPTED_DESCRIPTION,
     FactDocument,
     NowDocument,
+    ProblemFields,
     StateName,
     SummaryDocument,
 )
@@ -70,7 +71,7 @@ class NodeLineDocument(Document):
     now: Text = Field(description="What it is doing, human-readable; empty if it is running normally")
 
 
-class Status(Document):
+class Status(ProblemFields):
     """The detailed status of a cluster or a task, including cluster health and node states."""
 
     cluster_id: str = Field(description="Cluster ID")
@@ -128,7 +129,7 @@ def _build_cluster_line(cluster_state: ClusterState) -> ClusterLine:
 @authorize_as(Permission.READ)
 async def status_of_cluster(caller: ClusterDep) -> Status:
     """Return the status of a cluster and its nodes. Queries only the cluster, not its hosts."""
-    state = await state_loader.load_cluster_state(caller.service, caller.cluster, fresh_s=_MAX_AGE_S)
+    state = await state_loader.load_cluster_state(caller.service, caller.cluster, fresh_s=_MAX_AGE_S, patient=True)
     return await _build_status(caller, state, of_task=False)
 
 
@@ -138,7 +139,9 @@ async def status_of_task(caller: CallerDep, task: TaskDep) -> Status:
     """Return the status of a task and its cluster's nodes, even if the task has ended."""
     cluster = await caller.service.load_cluster(task.cluster_id)
     return await _build_status(
-        caller, await state_loader.load_cluster_state(caller.service, cluster, task, _MAX_AGE_S), of_task=True
+        caller,
+        await state_loader.load_cluster_state(caller.service, cluster, task, _MAX_AGE_S, patient=True),
+        of_task=True,
     )
 
 
@@ -170,4 +173,7 @@ async def _build_status(caller: Caller, state: ClusterState, *, of_task: bool) -
         facts=[FactDocument.model_validate(fact) for fact in all_facts],
         nodes=[NodeLineDocument.model_validate(node) for node in nodes],
         interrupted=state.is_interrupted,
+        connection_problem=state.seen.connection_problem,
+        unresponsive_nodes=list(state.unresponsive_nodes),
+        canary_problem=state.canary_problem,
     )

@@ -12,7 +12,15 @@ from typing import TYPE_CHECKING
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.config.settings import Settings
 from shardlift.config.state_dir import load_state_dir_id
-from shardlift.errors import BusyError, EngineError, NotFoundError, RefusedError, ShardliftError, UsageError
+from shardlift.errors import (
+    BusyError,
+    EngineError,
+    NotFoundError,
+    RefusedError,
+    ShardliftError,
+    UnresponsiveMemberError,
+    UsageError,
+)
 from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.kinds import get_cluster_type, select_driver
 from shardlift.model import SSH, Access, Cluster, Node, ObservedNode, SshAccess, Task, TaskStatus
@@ -20,6 +28,7 @@ from shardlift.model.access import ComposeProject
 from shardlift.model.cluster import HERE
 from shardlift.planning.advice.diagnose_commands import build_access_diagnose_command
 from shardlift.planning.allocation.limits import detect_zone_attribute
+from shardlift.service.clusters.credentials import replace_credentials
 from shardlift.service.clusters.discovery import DiscoveredCluster, build_observed_cluster
 from shardlift.service.clusters.names import validate_adopted_cluster_name
 from shardlift.store.encryption import Encryption, load_used_key_ids
@@ -55,6 +64,7 @@ class AdoptionResult:
     `reached`: the number of nodes that respond at their own URL or at a URL from the request.
     `down`: the nodes that are missing from the cluster, but were adopted before or have a Compose container.
     `diagnose_command`: the command that diagnoses the missing nodes.
+    `credentials_only`: the nodes were not discovered again, so the other fields report nothing.
     """
 
     cluster: Cluster
@@ -63,6 +73,7 @@ class AdoptionResult:
     reached: int
     down: tuple[str, ...]
     diagnose_command: str | None
+    credentials_only: bool = False
 
 
 class ClusterNameConflictError(UsageError):
@@ -109,9 +120,32 @@ class Adoption:
 
         Raises `ClusterNameConflictError` if the name belongs to a different cluster. With `replaces`, that cluster is
         removed from the database instead, so that the new one inherits nothing from it.
+
+        While a task runs or a member does not respond, only the credentials can be replaced.
         """
         validate_adopted_cluster_name(name)
         before = await self._find_adopted_cluster(project_id, name)
+        if before is not None and before.busy_with and (result := await self._replace_credentials(before, access)):
+            return result
+        try:
+            return await self._discover_and_store(project_id, name, access, before, replaces=replaces)
+        except UnresponsiveMemberError:
+            if before is not None and (result := await self._replace_credentials(before, access)):
+                return result
+            raise
+
+    async def _replace_credentials(self, cluster: Cluster, access: Access) -> AdoptionResult | None:
+        if cluster.access is None or not await replace_credentials(
+            self._store.database, self._backend, self._encryption, cluster, access
+        ):
+            return None
+        return AdoptionResult(
+            await self._store.load_cluster(cluster.id), {}, (), len(cluster.nodes), (), None, credentials_only=True
+        )
+
+    async def _discover_and_store(
+        self, project_id: str, name: str, access: Access, before: Cluster | None, *, replaces: bool
+    ) -> AdoptionResult:
         if access.compose is None:
             discovered = await self._discover_cluster(access)
         else:
@@ -170,11 +204,13 @@ class Adoption:
             raise NotListeningError(error.url, access.ssh) from None
         async with engine:
             access = replace(access, cluster_uuid=await engine.fetch_cluster_uuid())
-            members = await engine.fetch_nodes()
+            members = await engine.fetch_all_nodes()
             places = await engine.fetch_node_locations()
             settings = await engine.fetch_settings(defaults=True)
+        if late := [member.name for member in members if member.name not in places]:
+            raise UnresponsiveMemberError(late)
         scheme = "https" if access.urls[0].startswith("https:") else "http"
-        if without_http := [member.name for member in members if not places.get(member.name, ("",))[0]]:
+        if without_http := [member.name for member in members if not places[member.name][0]]:
             raise UsageError(
                 f"Shardlift cannot query each node directly: no HTTP address for {format_names(without_http)}",
                 remedy="remove `http.enabled: false` from their settings, restart them, then try again",

@@ -54,7 +54,7 @@ async def discover_compose_cluster(access: Access, settings: Settings) -> Discov
         engine, _ = await connect_to_cluster(access, docker.connect)
         async with engine:
             access = replace(access, cluster_uuid=await engine.fetch_cluster_uuid())
-            members = await engine.fetch_nodes()
+            members = await engine.fetch_all_nodes()
             places = await engine.fetch_node_locations()
             cluster_settings = await engine.fetch_settings(defaults=True)
         services = await identify_nodes(access, urls, docker.connect)

@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING
 
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.config.settings import Settings
-from shardlift.errors import UsageError
+from shardlift.errors import EngineError, UsageError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.model import Access, Cluster, SshAccess, TaskStatus
 from shardlift.model.access import ComposeProject
+from shardlift.planning.advice.connection import ACCESS_PROBLEMS, CONNECTION_PHRASES, advise_connection
 from shardlift.planning.advice.diagnose_commands import build_diagnose_command
 from shardlift.service.clusters.discovery import add_host_access, validate_host
 from shardlift.store.encryption import Encryption
@@ -75,7 +76,9 @@ class DiagnosisService:
         else:
             units = [(node.address, access.ssh.units.get(node.name)) for node in cluster.nodes]
             diagnosis = await examination.diagnose_units(units)
-        if diagnosis.is_healthy or not await self._has_unfinished_task(cluster):
+        if diagnosis.is_healthy:
+            return replace(diagnosis, notes=(*await self._describe_access_problem(cluster), *diagnosis.notes))
+        if not await self._has_unfinished_task(cluster):
             return diagnosis
         note = advise(
             "A task on this cluster has not finished, and manual steps would conflict with it. "
@@ -83,6 +86,18 @@ class DiagnosisService:
             cluster.name,
         )
         return replace(diagnosis, steps=(), notes=(note, *diagnosis.notes))
+
+    async def _describe_access_problem(self, cluster: Cluster) -> tuple[str, ...]:
+        """Return a note if Shardlift cannot use the REST API of the running nodes."""
+        try:
+            async with self._backend.open_engine(cluster) as engine:
+                await engine.fetch_health()
+        except EngineError as error:
+            if (problem := error.connection_problem) is not None:
+                remedy = "check the network to and between its nodes, and their logs for discovery errors"
+                remedy = advise_connection(cluster, problem) if problem in ACCESS_PROBLEMS else remedy
+                return (advise("The cluster {}: {}.", CONNECTION_PHRASES[problem], remedy),)
+        return ()
 
     async def _diagnose_project(self, login: SshAccess, project: ComposeProject) -> Diagnosis:
         access = add_host_access(Access(()), login, here=False, project=project)

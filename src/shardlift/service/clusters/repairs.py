@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.errors import NotFoundError, RefusedError
 from shardlift.execution.backend import ClusterBackend
+from shardlift.execution.claims import ClusterClaim
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.protocol import Driver, require_capability
 from shardlift.model import ALLOCATION_ENABLE, Cluster, Task, TaskStatus
@@ -31,7 +32,14 @@ class Repairs:
     `held` is a function that acquires the cluster lease, which prevents concurrent changes during a repair.
     """
 
-    def __init__(self, store: Store, backend: ClusterBackend, held: LeaseAcquirer) -> None:
+    def __init__(
+        self,
+        store: Store,
+        backend: ClusterBackend,
+        held: LeaseAcquirer,
+        create_claim: Callable[[Cluster], ClusterClaim],
+    ) -> None:
+        self._create_claim = create_claim
         self._store = store
         self._backend = backend
         self._held = held
@@ -45,6 +53,7 @@ class Repairs:
         if unknown := sorted({*names} - {node.name for node in cluster.nodes}):
             raise NotFoundError(f"cluster {cluster.name} has no node {unknown[0]!r}", remedy="choose one of its nodes")
         require_not_busy(cluster)
+        await self._create_claim(cluster).require_unclaimed()
         await retry_on_late_renewal(lambda: self._start_nodes(cluster, names))
 
     async def _start_nodes(self, cluster: Cluster, names: Sequence[str]) -> None:
@@ -64,6 +73,7 @@ class Repairs:
         """Enable shard allocation, as the `allocation_enabled` rule recommends."""
         set_audit_action("cluster.allocation", project_id=cluster.project_id, cluster_id=cluster.id)
         require_not_busy(cluster)
+        await self._create_claim(cluster).require_unclaimed()
         await retry_on_late_renewal(lambda: self._enable_allocation(cluster))
 
     async def _enable_allocation(self, cluster: Cluster) -> None:

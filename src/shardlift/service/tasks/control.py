@@ -12,7 +12,8 @@ from functools import partial
 
 from shardlift.access.permissions import Permission, require_permission
 from shardlift.errors import NotFoundError, RefusedError, UsageError
-from shardlift.model import Image, Task, TaskKind, TaskStatus, Wait, WaitKind, describe_partial_progress
+from shardlift.execution.claims import ClusterClaim
+from shardlift.model import Cluster, Image, Task, TaskKind, TaskStatus, Wait, WaitKind, describe_partial_progress
 from shardlift.model.requests import PolicyChange
 from shardlift.service.tasks.policies import apply_policy_change
 from shardlift.store.store import Store, set_policy
@@ -31,7 +32,15 @@ class TaskControl:
     that looks up an image by ID.
     """
 
-    def __init__(self, store: Store, clock: Clock, project_max: int, image: Callable[[str], Image]) -> None:
+    def __init__(
+        self,
+        store: Store,
+        clock: Clock,
+        project_max: int,
+        image: Callable[[str], Image],
+        create_claim: Callable[[Cluster], ClusterClaim],
+    ) -> None:
+        self._create_claim = create_claim
         self._store = store
         self._clock = clock
         self._project_max = project_max
@@ -55,6 +64,8 @@ class TaskControl:
 
         The canary need not have rejoined yet.
         """
+        if task.approved and task.status is TaskStatus.SUCCESS:
+            return
         require_task_in_progress(task, "approved")
         if not any(node.canary for node in task.plan.nodes):
             raise RefusedError(
@@ -94,6 +105,7 @@ class TaskControl:
         if task.kind is TaskKind.ROLLING_BACK and not task.plan.automatic:  # Also discards writes since the failure.
             require_permission(Permission.ROLL_BACK)
         if task.status is TaskStatus.FAILED and not task.aborting:
+            await self._create_claim(await self._store.load_cluster(task.cluster_id)).require_unclaimed()
             await self._store.request_retry(task.id)
             return
         _require_not_rejected(task, "retried")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from shardlift.access.audit import set_audit_action
@@ -12,8 +13,9 @@ from shardlift.access.permissions import (
     needs_permission,
     require_permission,
 )
-from shardlift.errors import DriverError, EngineError, RefusedError
+from shardlift.errors import DriverError, EngineError, RefusedError, UnresponsiveMemberError, report_completed
 from shardlift.execution.backend import ClusterBackend
+from shardlift.execution.claims import ClusterClaim
 from shardlift.execution.downtime.rollback import create_rollback_task, require_same_nodes
 from shardlift.execution.nodes.versions import verify_rollback_data
 from shardlift.execution.rollback_data import delete_obsolete_rollback_data
@@ -32,6 +34,7 @@ from shardlift.system.clock import Clock
 from shardlift.text.formatting import format_names
 from shardlift.text.remedy import advise
 
+_FINALIZED = ("the upgrade was finalized, so a rollback is no longer possible",)
 _RECENT_TASKS_MAX = 100
 _CHECKS_TIMEOUT_S = 1500.0  # Below the CLI's response timeout of 1,800 s.
 _VERSION_CHANGE_STEP = SubStep.NODE_REPLACEMENT
@@ -62,6 +65,7 @@ class RollbackService:
     _clock: Clock
     _held: LeaseAcquirer
     _activities: Activities
+    _create_claim: Callable[[Cluster], ClusterClaim]
 
     @needs_permission(Permission.SEE)
     async def load_rollback_data(self, task: Task) -> RollbackData:
@@ -106,6 +110,7 @@ class RollbackService:
         `deadline_s` is the deadline for the rehearsal. If it is None, the rehearsal is skipped.
         """
         upgrade = await self._store.load_task(kept.task_id)
+        gap = await self._create_claim(cluster).require_unclaimed()
         async with self._backend.open_engine(cluster) as engine:
             await require_same_nodes(cluster, engine, upgrade.total)
         try:
@@ -116,7 +121,7 @@ class RollbackService:
             raise RefusedError(
                 f"cluster {cluster.name} cannot be rolled back: {error.message}", remedy=error.remedy
             ) from None
-        warnings: tuple[str, ...] = ()
+        warnings: tuple[str, ...] = (gap,) if gap else ()
         unknown = [node.name for node, is_known in zip(cluster.nodes, known, strict=True) if not is_known]
         if unknown and driver.inspects:
             cause = f"The host agent on {format_names(unknown)} is too old to report the version in its rollback data"
@@ -153,12 +158,16 @@ class RollbackService:
                 await self._authorize_finalize(cluster, rollback_data)  # A rollback may have just released the lease.
                 journal = RecoveryJournal(self._store.database, lease)
                 await journal.release_rollback_data(idle=True)
-                return await delete_obsolete_rollback_data(journal, self._backend.get_cluster_driver(cluster), cluster)
+                with report_completed(_FINALIZED):
+                    return await delete_obsolete_rollback_data(
+                        journal, self._backend.get_cluster_driver(cluster), cluster
+                    )
 
         leftovers = await retry_on_late_renewal(finalize_upgrade_with_lease)
         jobs = JobStore(self._store.database)
-        for path in await jobs.list_active(JobKind.UPGRADE, cluster.id):  # The next hop is waiting for this.
-            await jobs.resume(path.id)
+        with report_completed(_FINALIZED):
+            for path in await jobs.list_active(JobKind.UPGRADE, cluster.id):  # The next hop is waiting for this.
+                await jobs.resume(path.id)
         return FinalizeResult(rollback_data, leftovers)
 
     async def _authorize_finalize(self, cluster: Cluster, kept: RollbackData) -> None:
@@ -179,9 +188,13 @@ class RollbackService:
         try:
             async with self._backend.open_engine(cluster) as engine:
                 health = await engine.fetch_health()
-                members = await engine.fetch_nodes()
+                members = await engine.fetch_all_nodes()
         except EngineError as error:
-            return f"it is not responding ({error.message})"
+            return (
+                error.message
+                if isinstance(error, UnresponsiveMemberError)
+                else f"it is not responding ({error.message})"
+            )
         if len(releases := sorted({f"{member.engine}:{member.version}" for member in members})) > 1:
             return f"its nodes run {format_names(releases)}"
         if health.status is Health.RED:

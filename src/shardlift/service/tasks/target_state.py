@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum, auto
 
-from shardlift.errors import EngineError, ShardliftError
+from shardlift.errors import EngineError, ShardliftError, UnresponsiveMemberError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.model import Cluster, Image, ObservedNode, TaskKind, TaskStatus
@@ -127,14 +127,17 @@ class _TargetEvaluator:
         members: dict[str, ObservedNode] = {}
         try:
             async with self._backend.open_engine(cluster) as engine:
-                members = {observed.name: observed for observed in await engine.fetch_nodes()}
+                everyone = await engine.fetch_members()
         except EngineError as error:
             problem = f"the cluster is not responding: {error.message}"
         else:
-            missing = [node.name for node in cluster.nodes if node.name not in members]
+            members = dict(everyone.details)
+            missing = [node.name for node in cluster.nodes if node.name not in everyone]
             problem = (
                 f"{format_names(missing)} {'is' if len(missing) == 1 else 'are'} not in the cluster" if missing else ""
             )
+            if everyone.unresponsive and not missing:
+                problem = UnresponsiveMemberError(everyone.unresponsive_names).message
         for node in cluster.nodes:
             member = members.get(node.name)
             if member is not None and (member.engine, member.version) != (target.engine, target.version):

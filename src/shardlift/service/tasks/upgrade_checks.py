@@ -39,7 +39,7 @@ class UpgradeChecker:
         request = upgrade.request
         admission = self._admission
         images = upgrade.require_upgrade_path() if as_path else (upgrade.target,)
-        require_idle_for_check(cluster)
+        await require_idle_for_check(admission.create_claim(cluster))
         hosts = admission.backend.get_cluster_driver(cluster)
         intent = build_upgrade_intent(cluster, request, snapshot_first=request.snapshot)
         intent = await add_node_duration_estimate(admission.store, cluster, replace(intent, rehearse=False))

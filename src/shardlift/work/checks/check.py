@@ -7,8 +7,9 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from shardlift.engine.protocol import Engine
-from shardlift.errors import BusyError, EngineError, RefusedError
+from shardlift.errors import BusyError, ConnectionProblem, EngineError, RefusedError
 from shardlift.execution.backend import ClusterBackend
+from shardlift.execution.claims import ClusterClaim
 from shardlift.execution.preparation import add_discovery_configs, fetch_host_reports
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.hosts.protocol import Hosts, Provisioner, RollbackDriver
@@ -27,7 +28,7 @@ from shardlift.model import (
 )
 from shardlift.model.requests import Intent, RuleOptions, extract_options
 from shardlift.planning.advice.blocked_copies import report_rejected_moves, report_unverified_moves
-from shardlift.planning.advice.diagnose_commands import advise_diagnosis
+from shardlift.planning.advice.connection import CONNECTION_PHRASES, advise_connection
 from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.rollback_data import find_storage_problems
 from shardlift.planning.rules.rule_input import RuleInput
@@ -41,13 +42,15 @@ from shardlift.work.checks.threads import run_in_thread_if_large
 CLUSTER_FREE = "cluster_free"
 
 
-def require_idle_for_check(cluster: Cluster) -> None:
+async def require_idle_for_check(claim: ClusterClaim) -> None:
     """Raise BusyError, with a finding attached, if a task is running on the cluster.
 
     A check at that time would report the task's temporary settings as problems.
     """
+    cluster = claim.cluster
     try:
         require_not_busy(cluster)
+        await claim.require_unclaimed()
     except BusyError as error:
         reason = "the cluster cannot be checked while Shardlift is working on it"
         error.findings = (
@@ -183,10 +186,14 @@ async def _observe_cluster(engine: Engine, cluster: Cluster, clock: Clock, *, re
             engine, clock, readiness=readiness, abandoned=cluster.abandoned, verifications=cluster.verifications
         )
     except EngineError as error:
-        raise RefusedError(
-            f"cluster {cluster.name} is not responding: {error.message}",
-            remedy=advise_diagnosis(cluster, "start its nodes, then try again"),
-        ) from error
+        problem = error.connection_problem or ConnectionProblem.NO_RESPONSE
+        remedy = advise_connection(cluster, problem)
+        refusal = RefusedError(
+            f"cluster {cluster.name} {CONNECTION_PHRASES[problem]}: {error.message}",
+            remedy=remedy if error.connection_problem else error.remedy or remedy,
+        )
+        refusal.connection_problem = error.connection_problem
+        raise refusal from error
 
 
 async def build_rule_input(

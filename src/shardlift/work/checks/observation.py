@@ -1,4 +1,4 @@
-"""Cluster observation for a check, repeated once if the first result shows a transient state."""
+"""Cluster observation for a check, repeated if the first result shows a transient state."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from shardlift.planning.new_copies import exclude_new_indices, should_observe_ag
 from shardlift.system.clock import Clock
 
 _RETRY_DELAY_S = 2.0  # the shards of a new index need half a second
+_SLOW_NODE_RETRIES = 2
 _SECURITY_PLUGINS = ("opensearch-security", "opendistro_security")
 
 
@@ -32,6 +33,10 @@ async def observe_cluster_for_check(
     """
     read = partial(engine.observe, readiness=readiness, backups=True, abandoned=abandoned, verifications=verifications)
     observation = await read()
+    for _ in range(_SLOW_NODE_RETRIES):  # a garbage collection must not block a task
+        if observation.unresponsive:
+            await clock.sleep(_RETRY_DELAY_S)
+            observation = await read()
     if not should_observe_again(observation):
         return observation
     await clock.sleep(_RETRY_DELAY_S)

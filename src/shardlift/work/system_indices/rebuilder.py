@@ -300,7 +300,7 @@ class SystemIndexRebuilder:
             saved = await self._restore_and_verify_documents(saved, new)
             _log_step(saved, RebuildStep.VERIFIED)
         if is_security_index(saved.definition):
-            await self._api.reload_security([node.name for node in await self._engine.fetch_nodes()])
+            await self._api.reload_security([node.name for node in await self._engine.fetch_all_nodes()])
         if is_guarded(new):
             await self._indices.put_settings(new.name, build_final_settings(saved))
             _log_step(saved, RebuildStep.OPENED)

@@ -6,6 +6,8 @@ from typing import Annotated
 
 from pydantic import BeforeValidator, Field
 
+from shardlift.errors import ConnectionProblem
+from shardlift.model.wait import CanaryProblem
 from shardlift.server.native.schemas.base import Document, Text
 from shardlift.summary.data import ActionKind, SummaryState
 from shardlift.summary.phase import Phase
@@ -80,7 +82,19 @@ class LiveDocument(Document):
     notes: Text = Field(description="At the end: the parts of `fail_message` other than the cause")
 
 
-class NowDocument(Document):
+class ProblemFields(Document):
+    """The problems that a status can report."""
+
+    connection_problem: ConnectionProblem | None = Field(
+        default=None, description="Why Shardlift cannot use the cluster's REST API, or null"
+    )
+    unresponsive_nodes: list[str] = Field(default=[], description="Nodes that are in the cluster, but do not respond")
+    canary_problem: CanaryProblem | None = Field(
+        default=None, description="What has happened to the canary during its wait for approval, or null"
+    )
+
+
+class NowDocument(ProblemFields):
     """The one-line status of a cluster, as shown in cluster lists."""
 
     state: StateName

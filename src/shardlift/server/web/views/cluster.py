@@ -58,6 +58,7 @@ def build_node_rows(state: ClusterState, survey: ClusterDetails | None, elected:
     for node in state.cluster.nodes:
         member = members.get(node.name)
         absent = "down" if node.name in state.down_nodes else "unknown" if unknown else "away"
+        absent = "not responding" if node.name in state.seen.unresponsive else absent
         total = member.disk_total_bytes if member is not None else None
         marks = tuple(_iter_watermarks(survey.settings, total)) if survey is not None and total else ()
         copies = survey.copies.get(node.name, 0) if survey is not None and member is not None else None
