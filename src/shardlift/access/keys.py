@@ -15,7 +15,7 @@ import structlog
 
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
-from shardlift.errors import ShardliftError, UsageError
+from shardlift.errors import ShardliftError, UsageError, report_completed
 from shardlift.model.requests import Credentials
 from shardlift.store.encryption import EncryptionError
 from shardlift.store.keys import Key, KeyRow, KeyStore, NewSecrets
@@ -193,7 +193,8 @@ class KeyService:
             count = await self._store.reencrypt()
             encryption.end_rotation()
         self._key_cache = _Cache()
-        await self._store.database.purge()
+        with report_completed([f"the master key was rotated, and the new key {new} needs a backup"]):
+            await self._store.database.purge()
         return old, new, count
 
     @needs_permission(Permission.MANAGE_MASTER_KEY)

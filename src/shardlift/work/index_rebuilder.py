@@ -23,7 +23,7 @@ from typing import TypeVar
 import structlog
 
 from shardlift.engine.protocol import Engine, IndicesApi
-from shardlift.errors import EngineError, FencedError, RefusedError, ShardliftError
+from shardlift.errors import EngineError, FencedError, RefusedError, ShardliftError, report_completed
 from shardlift.model import WRITE_BLOCK, Gates, IndexBody, ObservedNode, Rebuild
 from shardlift.planning.estimates.recovery_rate import assess_load
 from shardlift.planning.paths.copy_evidence import (
@@ -254,7 +254,8 @@ class Reindexer:
         await self._verify_copy(current, new)
         await self._swap_indices(old, new)
         if old.data_stream is not None:
-            await self._write_api.delete(old.name)
+            with report_completed([f"{new} has replaced {old.name} in its data stream"]):
+                await self._write_api.delete(old.name)
         _log.info("index rebuilt", index=old.name, new=new)
 
     async def _swap_indices(self, old: IndexBody, new: str) -> None:

@@ -30,6 +30,7 @@ from shardlift.planning.paths.reindexing import (
     plan_rebuilds,
 )
 from shardlift.store.database import StoreError
+from shardlift.text.formatting import format_names
 from shardlift.text.remedy import Remedy, advise
 from shardlift.work.checks.check import check_cluster_rules
 from shardlift.work.copy_checks import find_copy_obstacles
@@ -221,6 +222,7 @@ async def _run_rebuilds(
     progress: dict[str, object] = {}
     reported: dict[str, object] = {}
     failures: list[ShardliftError] = []
+    rebuilt: list[str] = []
 
     def record_counts(done: int, total: int) -> None:
         progress.update(done_documents=done, total_documents=total)
@@ -238,6 +240,7 @@ async def _run_rebuilds(
                         else reindexer
                     )
                     await rebuilder.rebuild_index(rebuild)
+                    rebuilt.append(rebuild.index)
                 except ShardliftError as error:
                     lease.check()
                     _log.warning(
@@ -258,6 +261,7 @@ async def _run_rebuilds(
     await run_supervised(rebuild_all(), update_progress)
     if failures:
         suffix = f"; {len(failures) - 1} more failed" if len(failures) > 1 else ""
+        suffix += f"; already rebuilt, with the old index deleted: {format_names(rebuilt)}" if rebuilt else ""
         raise ShardliftError(
             f"{failures[0].message}{suffix}", remedy=failures[0].remedy or "check the log, then try again"
         )

@@ -9,7 +9,7 @@ import posixpath
 from dataclasses import dataclass
 
 from shardlift.engine.protocol import Engine, ProbeError
-from shardlift.errors import BusyError, EngineError, RefusedError
+from shardlift.errors import BusyError, EngineError, RefusedError, report_completed
 from shardlift.execution.downtime.repositories import fetch_writable_locations, verify_repositories
 from shardlift.execution.undo_log import REPOSITORY, UndoLog
 from shardlift.model.abandoned_history import Definition, get_repository_location
@@ -37,6 +37,14 @@ async def rotate_repositories(engine: Engine, journal: RecoveryJournal) -> tuple
 
     If one cannot be rotated, RefusedError is raised after the others are done.
     """
+    done: list[str] = []
+    with report_completed(done):
+        return await _rotate_affected_repositories(engine, journal, done)
+
+
+async def _rotate_affected_repositories(
+    engine: Engine, journal: RecoveryJournal, done: list[str]
+) -> tuple[Rotation, ...]:
     if not (histories := await journal.load_abandoned_history()):
         return ()
     history = histories[-1]
@@ -69,11 +77,10 @@ async def rotate_repositories(engine: Engine, journal: RecoveryJournal) -> tuple
                 remedy=remedy,
             )
         rotated.append(Rotation(name, get_repository_location(new), archive))
+        done.append(f"repository {quote_name(name)} was rotated, and {quote_name(archive)} has its earlier snapshots")
     if refused:
         raise RefusedError(
-            "; ".join(
-                [*refused, *(f"repository {quote_name(rotation.repository)} was rotated" for rotation in rotated)]
-            ),
+            "; ".join(refused),
             remedy=f"register a new repository whose path ends in {history.directory}, and use it for new snapshots "
             "(`shardlift docs snapshots`)",
         )

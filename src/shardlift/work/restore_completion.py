@@ -14,7 +14,7 @@ from datetime import datetime
 from http import HTTPStatus
 
 from shardlift.engine.protocol import Engine
-from shardlift.errors import EngineError
+from shardlift.errors import EngineError, FencedError
 from shardlift.model import Cluster, EngineKind, ObservedNode, Version
 from shardlift.model.cluster_objects import ClusterObjects, ObjectKind, format_object_kind
 from shardlift.model.restore import (
@@ -75,17 +75,27 @@ class RestoreFinisher:
 
         `everything`: create all missing objects, not only those that the restored indices need.
         """
-        saved = self.saved or ClusterObjects()
         try:
-            current = await self.engine.objects.read(self.oldest.engine)
-            restored, fresh = (
-                await self._find_existing_indices(contents, current)
-                if everything and not plan.names
-                else _get_restored_names(plan, current)
-            )
-        except EngineError as error:
+            return await self._complete(plan, contents, now, everything=everything)
+        except (EngineError, FencedError) as error:
             unchecked = f"cannot check templates, pipelines, policies and aliases: {error.message}"
-            return RestoreReport(warnings=(advise("{}. Run `{}`", unchecked, self._format_resume_command()),))
+            return RestoreReport(
+                created=tuple(self._created),
+                missing=tuple(self._missing),
+                suspended=tuple(self._suspended),
+                warnings=(advise("{}. Run `{}`", unchecked, self._format_resume_command()),),
+            )
+
+    async def _complete(
+        self, plan: RestorePlan, contents: SnapshotContents, now: datetime, *, everything: bool
+    ) -> RestoreReport:
+        saved = self.saved or ClusterObjects()
+        current = await self.engine.objects.read(self.oldest.engine)
+        restored, fresh = (
+            await self._find_existing_indices(contents, current)
+            if everything and not plan.names
+            else _get_restored_names(plan, current)
+        )
         assignments = [*find_policy_assignments(fresh, saved, current, int(now.timestamp() * 1000))]
         unsafe = {
             (entry.kind, entry.policy)

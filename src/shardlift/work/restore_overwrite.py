@@ -6,7 +6,7 @@ import asyncio
 import secrets
 from collections import Counter
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from http import HTTPStatus
 
@@ -14,6 +14,7 @@ from shardlift.access.permissions import Permission, require_permission
 from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, RefusedError, ShardliftError, UsageError
 from shardlift.model import Cluster, Snapshot, SnapshotState
+from shardlift.model.containers import advise_adoption
 from shardlift.model.restore import NameKind, SnapshotContents
 from shardlift.model.snapshot import VerificationStatus
 from shardlift.planning.restore.plan import RestorePlan, describe_overwrite
@@ -151,15 +152,35 @@ class OverwriteGuard:
                 )
             raise
 
-    async def wait_for_security_index(self) -> None:
-        """Wait up to a minute for the security index to be restored, because native users are rejected until then."""
+    async def wait_for_security_index(self) -> tuple[str, ...]:
+        """Wait up to a minute for the security index to be restored, because native users are rejected until then.
+
+        Returns a warning if Shardlift's account no longer works.
+        """
         deadline = Deadline(_LOGIN_TIMEOUT_S, self.clock.elapsed_s)
+        status = None
         while SECURITY_FEATURE in self.plan.feature_states and not deadline.has_expired():
-            with suppress(EngineError):
+            self.engine.logins.set_starting_nodes(node.name for node in self.target.nodes)
+            try:
                 restored = (await self.engine.restores.fetch_progress()).restored
+                status = None
                 if not any(index.left for index in restored if index.index.startswith(".security")):
-                    return
+                    break
+            except EngineError as error:
+                status = error.status
             await self.clock.sleep(_POLL_S)
+        self.engine.logins.set_starting_nodes(())
+        self.engine.logins.lift()
+        if status not in {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN}:
+            return ()
+        return (
+            advise(
+                "the restore has replaced all users, roles and keys, and Shardlift's account no longer works. Log in "
+                "as an administrator from the snapshot, and create the account again. Then run `{}` with the same "
+                "options as before",
+                advise_adoption(self.target),
+            ),
+        )
 
     async def _close_index(self, index: str, closed: list[str]) -> None:
         self.lease.check()

@@ -7,8 +7,8 @@ Shardlift exits.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Coroutine, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Collection, Coroutine, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from enum import StrEnum
@@ -188,6 +188,7 @@ class RestoreService:
         saved, warnings = await self._load_saved_objects(source, snapshot)
         async with lock_cluster(self._store, self._backend, self._hold_lease, target) as (engine, lease):
             nodes, settings = await asyncio.gather(engine.fetch_nodes_with_load(), engine.fetch_settings(defaults=True))
+            nodes = nodes or await engine.fetch_all_nodes()  # raises if still no member responds
             require_compatible_snapshot(snapshot, target.name, nodes)
             if target.id != source.id:
                 repository = await _get_shared_repository(engine, snapshot, source, target)
@@ -216,13 +217,14 @@ class RestoreService:
             completion = RestoreFinisher(engine, lease, target, snapshot.name, saved, oldest, elsewhere)
 
             async def restore() -> StartedRestore:
-                async with overwrite.close_replaced_indices():
-                    applied = await _submit_restore(engine, lease, order, plan, target)
-                await overwrite.wait_for_security_index()
+                safety_name = safety.snapshot.seen.name if safety.snapshot else None
+                with _mention_safety_snapshot(safety_name):
+                    async with overwrite.close_replaced_indices():
+                        applied = await _submit_restore(engine, lease, order, plan, target)
+                lockout = await overwrite.wait_for_security_index()
                 everything = indices in {"", "*", NO_INDICES} and not renaming.pattern
                 report = await completion.run(applied, contents, self._clock.now(), everything=everything)
-                report = replace(report, warnings=(*warnings, *report.warnings))
-                safety_name = safety.snapshot.seen.name if safety.snapshot else None
+                report = replace(report, warnings=(*lockout, *warnings, *report.warnings))
                 return StartedRestore(snapshot.name, target, applied, report, safety_name, safety.unsaved)
 
             return await _run_shielded(restore())
@@ -266,6 +268,17 @@ class RestoreService:
             return await self._objects.load(source.project_id, snapshot.uuid), warnings
         except EncryptionError:
             return None, [*warnings, "the master key cannot decrypt the templates and aliases saved with this snapshot"]
+
+
+@contextmanager
+def _mention_safety_snapshot(name: str | None) -> Iterator[None]:
+    """Extend an error after which the restore may have started."""
+    try:
+        yield
+    except EngineError as error:
+        if name is not None:
+            error.message += f"; if the restore has started, the replaced data is in the safety snapshot {name}"
+        raise
 
 
 async def _run_shielded(work: Coroutine[object, object, StartedRestore]) -> StartedRestore:

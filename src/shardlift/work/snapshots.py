@@ -20,7 +20,15 @@ import structlog
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.engine.protocol import Engine
-from shardlift.errors import BusyError, EngineError, NotFoundError, RefusedError, ShardliftError, UsageError
+from shardlift.errors import (
+    BusyError,
+    EngineError,
+    NotFoundError,
+    RefusedError,
+    ShardliftError,
+    UsageError,
+    report_completed,
+)
 from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.downtime.repositories import verify_repositories
 from shardlift.hosts.kinds import get_cluster_type
@@ -201,7 +209,8 @@ class SnapshotService:
                 engine, self._create_journal(lease), repository
             )  # while the snapshot is still evidence
             await self._delete_snapshots(lease, cluster, engine, [snapshot])
-            await verify_repositories(engine, self._create_journal(lease), repository)
+            with report_completed([f"the snapshot {snapshot.seen.name} was deleted"]):
+                await verify_repositories(engine, self._create_journal(lease), repository)
 
     @needs_permission(Permission.ROLL_BACK)
     async def rotate(self, cluster: Cluster) -> tuple[Rotation, ...]:
@@ -423,10 +432,13 @@ class SnapshotService:
         for snapshot in snapshots:
             _require_not_mounted(snapshot.seen, mounts)
         repository = await _resolve_repository(cluster, engine)
-        for snapshot in snapshots:
-            lease.check()
-            await engine.delete_snapshot(repository, snapshot.seen.name)
-            await self._objects.delete(cluster.project_id, snapshot.seen.uuid)
+        done: list[str] = []
+        with report_completed(done):
+            for snapshot in snapshots:
+                lease.check()
+                await engine.delete_snapshot(repository, snapshot.seen.name)
+                done.append(f"the snapshot {snapshot.seen.name} was deleted")
+                await self._objects.delete(cluster.project_id, snapshot.seen.uuid)
 
     async def _require_safe_repository(self, cluster: Cluster, engine: Engine) -> None:
         """Raise RefusedError if a new snapshot could reuse files from an upgrade that was rolled back."""

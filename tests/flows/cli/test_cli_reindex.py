@@ -173,3 +173,16 @@ async def test_scan_for_interrupted_rebuilds_retries_only_transient_errors(
             await lab.service.rebuilder.resume_orphaned_rebuilds()
     assert calls
     assert (len(calls) > 1) is again
+
+
+@pytest.mark.slow
+@pytest.mark.lab(images=(ES_8, ES_9), runs=ES_8)
+async def test_failed_rebuild_names_indices_that_are_already_replaced(lab: SimulationLab) -> None:
+    def reject_second_index(when: str, what: str, where: str) -> None:
+        if (when, what) == ("before", "create_index") and "index-1" in where:
+            raise EngineError("the engine refuses it", status=400)
+
+    operation_id = await crash_during_rebuild(lab)
+    lab.fault = reject_second_index
+    await lab.advance_jobs()
+    assert "with the old index deleted: index-0" in (await lab.service.operations.show(operation_id)).error.message

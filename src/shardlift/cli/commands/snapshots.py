@@ -23,9 +23,10 @@ from shardlift.cli.display.output import (
 )
 from shardlift.cli.display.prompts import confirm_by_typing_name, require_terminal
 from shardlift.cli.display.restores import print_restore_result, print_restore_statuses, wait_for_restore
+from shardlift.cli.display.termination import InterruptedCommandError
 from shardlift.cli.options.common import ClusterRef
 from shardlift.cli.options.completion import complete_snapshot_name
-from shardlift.errors import EngineError, NotFoundError, ShardliftError, UsageError
+from shardlift.errors import NotFoundError, ShardliftError, UsageError
 from shardlift.model import SnapshotState
 from shardlift.model.snapshot import VerificationStatus
 from shardlift.summary.wording import to_sentence
@@ -150,22 +151,28 @@ def restore(
         if not yes:
             _confirm_restore(error.message, target)
         started = _post_confirmed_restore(client, path, body, target)
+    _report_restore(client, started, no_wait=no_wait, as_json=as_json)
+
+
+def _report_restore(client: NativeApiClient, started: Document, *, no_wait: bool, as_json: bool) -> None:
+    """Follow a restore that the engine has accepted. What it has replaced is printed even if that fails."""
+    summary = None
+    failure: ShardliftError | None = None
     try:
         summary = None if no_wait else wait_for_restore(client, started)
     except KeyboardInterrupt:
-        shows = command("shardlift snapshot list {}", started["cluster"])
-        print_notice(f"the restore continues in the cluster; `{shows}` shows its status")
-        raise typer.Exit(INTERRUPTED) from None
-    except EngineError as error:
-        if "security" not in started.get("feature_states", ()):
-            raise
-        print_notice(f"warning: {error.message}. The snapshot may not contain Shardlift's account: create it again")
-        summary = None
+        failure = InterruptedCommandError("the command was interrupted, but the cluster continues")
+    except ShardliftError as error:
+        failure = error
     if as_json:
         status = "RUNNING" if summary is None else _FINAL_STATUSES[summary.state]
-        print_json(started | {"status": status, "problem": (summary and summary.advice) or None})
+        problem = (summary and summary.advice) or None
+        print_json((failure.as_dict() if failure else {}) | started | {"status": status, "problem": problem})
     else:
-        print_restore_result(started, summary)
+        print_restore_result(started, summary, offer_undo=failure is not None)
+    if failure is not None:
+        print_notice("stopped following the restore: " + failure.explanation)
+        raise typer.Exit(failure.exit_code)
     if summary is not None and summary.advice:
         raise typer.Exit(1)
 

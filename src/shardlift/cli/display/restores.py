@@ -29,6 +29,7 @@ from shardlift.summary.restore_summary import (
 )
 from shardlift.text.formatting import format_duration, format_names, format_size, pluralize
 from shardlift.text.quoting import command, quote_name
+from shardlift.text.remedy import advise
 
 _POLL_INTERVAL_S = 1.0
 _LINES_MAX = 4  # progress log lines
@@ -69,7 +70,10 @@ def _fetch_restore_summary(client: NativeApiClient, started: Document) -> Restor
         raise NotFoundError(
             f"another client deleted {format_names([*map(quote_name, gone)])} during the restore",
             remedy=(
-                f"`{command('shardlift snapshot list {}', started['cluster'])}` shows the status of the other indices"
+                advise(
+                    "`{}` shows the status of the other indices",
+                    command("shardlift snapshot list {}", started["cluster"]),
+                )
             ),
         )
     known = {index.index: index for restore in response["restores"] for index in _parse_index_restores(restore)}
@@ -86,7 +90,7 @@ def _parse_index_restores(restore: Document) -> list[IndexRestore]:
     ]
 
 
-def print_restore_result(started: Document, summary: RestoreSummary | None) -> None:
+def print_restore_result(started: Document, summary: RestoreSummary | None, *, offer_undo: bool = False) -> None:
     """Print the result of `snapshot restore`. The summary is None with --no-wait. Older servers send fewer fields."""
     sheet = OutputBuffer(make_stdout_console())
     cluster = started["cluster"]
@@ -104,24 +108,28 @@ def print_restore_result(started: Document, summary: RestoreSummary | None) -> N
         sheet.add_blank_line().text(f"Not restored, because these indices do not need them: {not_needed}.")
         everything = ("shardlift snapshot restore {} {} --indices {}", cluster, started["snapshot"], NO_INDICES)
         sheet.text("To restore them too:").command(command(*everything))
+    if offer_undo and (undo := _build_undo_command(started)):
+        sheet.add_blank_line().text("To return to the previous data:").command(undo)
     sheet.print()
 
 
 def _build_undo_command(started: Document) -> str:
     """Return the command that undoes a restore by restoring the safety snapshot.
 
-    Return an empty string if the safety snapshot contains none of the replaced indices.
+    Return an empty string if the safety snapshot contains nothing that was replaced.
     """
     unsaved = started.get("unsaved", ())
     saved = [index for index in started.get("replaced", ()) if index not in unsaved]
-    if not (saved and started["safety_snapshot"]):
+    options = ["--global-state"] * started.get("global_state", False)
+    if features := started.get("feature_states"):
+        options += ["--feature-states", ",".join(features)]
+    if not ((saved or options) and started["safety_snapshot"]):
         return ""
-    cluster = started["cluster"]
-    snapshot = started["safety_snapshot"]
     # Without --indices, a restore skips system indices, and is refused if the snapshot has an incomplete index.
-    if unsaved or any(index.startswith(SYSTEM_PREFIXES) for index in saved):
-        return command("shardlift snapshot restore {} {} --replace --indices {}", cluster, snapshot, ",".join(saved))
-    return command("shardlift snapshot restore {} {} --replace", cluster, snapshot)
+    if options or unsaved or any(index.startswith(SYSTEM_PREFIXES) for index in saved):
+        options += ["--indices", ",".join(saved) or NO_INDICES]
+    words = [started["cluster"], started["safety_snapshot"], *["--replace"] * bool(saved), *options]
+    return command("shardlift snapshot restore" + " {}" * len(words), *words)
 
 
 def _build_headline(started: Document, summary: RestoreSummary | None) -> tuple[str, str]:
