@@ -89,7 +89,7 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
 
 @pytest.mark.parametrize(
     "seed",
-    [1676, 1_000_368, 1_000_423, 2_000_358, 500_041, 500_320, 1_500_122],
+    [1676, 1_000_368, 1_000_423, 2_000_358, 500_041, 500_320, 1_500_122, 3_500_498],
     ids=[
         "the wait for requests ends",
         "the wait for a lease ends",
@@ -98,6 +98,7 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
         "a spare node cannot be evacuated",
         "the only node is slow",
         "the last old node is refused",
+        "a member is slow during a revert",
     ],
 )
 def test_regression_seed_finds_no_violations(seed: int, template: Path) -> None:

@@ -52,9 +52,7 @@ async def _revert_upgrade(ctx: StepContext, driver: RevertDriver) -> NodeRevertR
     name = ctx.node.name
     target = (ctx.image.engine, ctx.image.version)
     members = await _fetch_member_versions(ctx)
-    too_late = {version for other, version in members.items() if other != name} == {
-        target
-    } and _is_old_version_rejected(ctx)
+    too_late = name not in members and _is_too_late_to_revert(ctx, members)
     if name not in members and not too_late and await ctx.driver.fetch_image_id(ctx.node) == ctx.node.image_id:
         await _start_old_version(ctx)
         members = await _fetch_member_versions(ctx)
@@ -113,6 +111,19 @@ async def _restart_node_on_old_host(ctx: StepContext, host: NewHost) -> NodeReve
     except DriverError as error:
         return replace(result, note=f"{result.note}; the seed hosts may still list {host.name}: {error.message}")
     return result
+
+
+def _is_too_late_to_revert(ctx: StepContext, members: dict[str, tuple[EngineKind, Version] | None]) -> bool:
+    """Return whether all members run a target that refuses the old version.
+
+    Raises UnresponsiveMemberError if that depends on a member whose version is unknown.
+    """
+    other_releases = set(members.values()) - {None, (ctx.image.engine, ctx.image.version)}
+    if not members or other_releases or not _is_old_version_rejected(ctx):
+        return False
+    if unknown := [name for name, release in members.items() if release is None]:
+        raise UnresponsiveMemberError(unknown)
+    return True
 
 
 def _is_old_version_rejected(ctx: StepContext) -> bool:
