@@ -178,6 +178,8 @@ async def _remove_exclusion(stage: FaultTarget, fault: ScenarioFault) -> None:
 
 
 async def _create_index(stage: FaultTarget, fault: ScenarioFault) -> None:
+    if fault.where in stage.world.indices:
+        raise KeyError(f"{fault.where} already exists")
     stage.world.create_index(IndexSpec(fault.where, primaries=1, replicas=int(fault.value)))
 
 

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from shardlift.background.loops import Loops
+from shardlift.engine.logins import act_as_operator
 from shardlift.errors import RefusedError, ShardliftError
 from shardlift.execution.executor import StepEvent
 from shardlift.model import Image
@@ -166,7 +167,8 @@ class TriggeredFaultTrial(Trial, ABC):
             await self.clock.sleep(1)
         process = self.rng.choice(listening)
         self.invariants.log_event(f"a person asks {process.name}: {name}")
-        response = process.create_task(request)
+        with act_as_operator():  # as the server does for a request that changes something
+            response = process.create_task(request)
         self._trigger_faults(process, "abort" if name.startswith("abort") else "request")
         await asyncio.wait([response], timeout=_REQUEST_TIMEOUT_S)
         if not response.done():
