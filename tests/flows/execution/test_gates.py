@@ -10,6 +10,7 @@ import pytest
 from shardlift.errors import RefusedError, UsageError
 from shardlift.execution.executor import StepEvent
 from shardlift.model import BreachAction, Gates, Policy, StepStatus, Strategy, TaskStatus, WaitAction, WaitKind, Window
+from shardlift.model.claim import CLAIM_PREFIX
 from shardlift.model.requests import PolicyChange
 from tests.support.clusters.worlds import Observer, SimulationLab, trigger_once
 from trials.virtual_time import EPOCH
@@ -47,10 +48,10 @@ async def test_abort_stops_waiting_for_unresponsive_cluster(lab: SimulationLab, 
     assert lab.list_affected_nodes("stop") == []
 
 
-async def test_task_waiting_for_window_changes_nothing_and_can_be_aborted(lab: SimulationLab) -> None:
+async def test_task_waiting_for_window_only_claims_cluster_and_can_be_aborted(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade(policy=TUESDAY)
     await lab.run_tasks()
-    assert (lab.world.persistent, lab.world.effects) == ({}, [])
+    assert (list(lab.world.persistent), lab.world.effects) == ([CLAIM_PREFIX + lab.cluster.id], [])
     assert (await lab.reload_task(task)).hold_until == EPOCH + timedelta(hours=23)
     await lab.service.pause(task.id)
     await lab.service.resume(task.id)
@@ -60,6 +61,7 @@ async def test_task_waiting_for_window_changes_nothing_and_can_be_aborted(lab: S
     await lab.service.abort(task.id)
     assert await lab.service.leases.list_claimable() == (lab.cluster.id,)
     assert (await lab.run_tasks()).status is TaskStatus.FAILED
+    assert (lab.world.persistent, lab.world.effects) == ({}, [])
 
 
 async def test_concurrent_policy_changes_are_both_applied(lab: SimulationLab) -> None:
