@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from itertools import groupby
-
 from shardlift.cli.connection.client import Document
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console
 from shardlift.text.formatting import format_names, format_release, pluralize
 
 _STATES = {
+    "running": "cannot join its cluster",
     "restarting": "is in a restart loop",
     "failed": "has failed",
     "held": "was stopped by Shardlift",
@@ -26,7 +24,7 @@ _RECOVERY_HEADLINES = {
 
 def print_diagnosis(diagnosis: Document) -> None:
     sheet = OutputBuffer(make_stdout_console())
-    running = [node for node in diagnosis["nodes"] if node["state"] == "running"]
+    running = [node for node in diagnosis["nodes"] if node["way_out"] == "none"]
     for node in diagnosis["nodes"]:
         if node not in running:
             _add_node(sheet, node)
@@ -51,7 +49,7 @@ def _add_node(sheet: OutputBuffer, node: Document) -> None:
     recovery = _RECOVERY_HEADLINES.get(node["way_out"], "").format(
         format_release(node["target"]) if node["target"] else ""
     )
-    mark = "trouble" if node["state"] in {"restarting", "failed", "stopped"} else "unknown"
+    mark = "trouble" if node["state"] in {"running", "restarting", "failed", "stopped"} else "unknown"
     sheet.add_headline(mark, f"{_format_name(node)} {state}{restarts}. {recovery or 'The way out is unknown.'}")
     sheet.text(node["reason"], indent=2).add_blank_line()
     old = [f"{name} ({format_release(release)})" for name, release in node["old_indices"].items()]
@@ -64,7 +62,7 @@ def _add_node(sheet: OutputBuffer, node: Document) -> None:
         "data path": node["data_paths"],
         "written by": _format_data_release(node),
         "old indices": format_names(old),
-        "opens with": _format_ranges(node["compatible"]) or "unknown",
+        "opens with": _format_compatible_releases(node),
         "not examined": "; ".join(node["gaps"]),
     }
     sheet.add_fields(fields, indent=2).add_blank_line()
@@ -72,12 +70,12 @@ def _add_node(sheet: OutputBuffer, node: Document) -> None:
 
 def _add_step(sheet: OutputBuffer, number: int, step: Document) -> None:
     where = f"On {step['host']}: " if step["host"] else ""
-    manual = "" if step["commands"] else " (manual step)"
-    sheet.add_blank_line().text(f"{where}{step['text']}{manual}.", lead=f"{number:2}. ")
+    label, style = ("", "") if step["commands"] else ("MANUAL STEP. ", "bold yellow")
+    sheet.add_blank_line().text(f"{label}{where}{step['text']}.", lead=f"{number:2}. ", style=style)
     if step["warning"]:
         sheet.text(step["warning"], indent=4, lead="Warning: ", hang=4, style="yellow")
     for line in step["commands"]:
-        sheet.command(line, indent=6)
+        sheet.command(line, indent=4)
 
 
 def _format_name(node: Document) -> str:
@@ -90,16 +88,7 @@ def _format_data_release(node: Document) -> str:
     return format_release(node["written_by"]) + " or earlier" * bool(node["is_upper_bound"])
 
 
-def _format_ranges(releases: Sequence[str]) -> str:
-    """Summarize a list of releases, grouped by major version.
-
-    Each group reads "X and N later releases up to Y". A plain range would be misleading, because an Elasticsearch
-    version between X and Y can be excluded by its release date.
-    """
-    parts = []
-    for _, group in groupby(releases, key=lambda release: release.partition(".")[0]):
-        first, *later = group
-        newest = later[-1].partition(":")[2] if later else ""
-        suffix = f" and {pluralize(len(later), 'later release')} up to {newest}" if later else ""
-        parts.append(format_release(first) + suffix)
-    return "; ".join(parts)
+def _format_compatible_releases(node: Document) -> str:
+    """List the compatible releases that matter for the recovery."""
+    relevant = {node["written_by"], node["installed"], node["target"]}
+    return ", ".join(format_release(release) for release in node["compatible"] if release in relevant) or "unknown"

@@ -17,9 +17,11 @@ from rich.text import Text
 
 from shardlift.text.quoting import to_printable
 from shardlift.text.remedy import get_commands, split_at_commands
+from shardlift.text.scripts import format_script, is_script
 
 PIPE_WIDTH = 10_000
 _GAP = "  "
+_SCRIPT_WIDTH_MAX = 120
 _MIN_WRAP_WIDTH = 20  # narrower text columns are hard to read
 # Maps a summary state or finding severity to its symbol, ASCII fallback and style.
 _MARKS = {
@@ -101,8 +103,9 @@ class OutputBuffer:
         return self
 
     def command(self, text: str, *, indent: int = 2) -> Self:
-        """Add a command or request on its own line, for the user to copy."""
-        self.lines.append(Text(" " * indent + to_printable(text)))
+        """Add a command or request on its own line, for the user to copy. A script gets one line for each command."""
+        lines = format_script(to_printable(text), min(self.width, _SCRIPT_WIDTH_MAX) - indent)
+        self.lines += (Text(" " * indent + line) for line in lines)
         return self
 
     def add_fields(self, fields: Mapping[str, object], *, indent: int = 0) -> Self:
@@ -170,12 +173,13 @@ def _pad_to_width(text: str, width: int) -> str:
 
 def _wrap_with_commands(text: str, commands: Sequence[str], first_room: int, room: int) -> list[str]:
     """Wrap text at word boundaries. If it needs several lines, each command gets its own line."""
-    if cell_len(text) <= first_room or room > PIPE_WIDTH // 2:
+    if (cell_len(text) <= first_room or room > PIPE_WIDTH // 2) and not any(map(is_script, commands)):
         return [text]
     lines: list[str] = []
     for part, to_copy in split_at_commands(text, commands) if commands else [(text, False)]:
         if to_copy:
-            lines += [_GAP + part] if lines else ["", _GAP + part]
+            lines = lines or [""]
+            lines += (_GAP + line for line in format_script(part, min(room, _SCRIPT_WIDTH_MAX) - len(_GAP)))
         else:
             bound = _CODE.sub(lambda code: code[0].replace(" ", _NO_BREAK_SPACE), part)
             lines += (

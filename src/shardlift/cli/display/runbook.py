@@ -6,6 +6,7 @@ from shardlift.cli.connection.client import Document
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console, print_json
 from shardlift.text.quoting import quote_name
+from shardlift.text.scripts import is_script
 
 
 def print_runbook(runbook: Document, *, as_json: bool) -> None:
@@ -23,7 +24,7 @@ def print_runbook(runbook: Document, *, as_json: bool) -> None:
             ).add_blank_line()
             heading = action["node"]
         where = quote_name(action["where"]) if action["where"] == action["node"] else action["where"]
-        if sheet.console.is_terminal and not action.get("in_words"):
+        if (sheet.console.is_terminal or is_script(action["command"])) and not action.get("in_words"):
             sheet.text(f"- {where}:").command(action["command"], indent=4)
         else:
             sheet.text(f"- {where}: {action['command']}", hang=2)

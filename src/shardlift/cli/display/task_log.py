@@ -12,6 +12,7 @@ from shardlift.model.sub_step import STOPPING
 from shardlift.model.wait import CANARY_PROBLEM, CanaryProblem
 from shardlift.summary.wording import format_count
 from shardlift.text.formatting import format_size, pluralize
+from shardlift.text.remedy import Remedy
 
 _STOP_HEARTBEAT_INTERVAL_S = 20  # a stop usually takes a few seconds
 _HEARTBEAT_INTERVAL_S = 120  # after this long without output, log what the task is waiting for
@@ -110,7 +111,7 @@ class TaskLog:
                 commands = build_wait_commands(actions, waits["evidence"])
             if waits["evidence"].get(CANARY_PROBLEM) in {CanaryProblem.DOWN, CanaryProblem.UNRESPONSIVE}:
                 commands = ()
-            state = f"waiting for {waits['reason']}"
+            state = Remedy(f"waiting for {waits['reason']}", waits["evidence"].get("commands", ()))
         elif task["aborting"]:
             state = "aborting at the next safe point"
         elif task.get("paused"):

@@ -17,6 +17,7 @@ from shardlift.model import StepStatus, SubStep, TaskStatus, Wait, WaitAction, W
 from shardlift.summary.phase import Phase
 from shardlift.text.formatting import format_size, pluralize
 from shardlift.text.quoting import to_printable
+from shardlift.text.scripts import is_script
 
 APPROVE_PROMPT = "Or press y to approve it."
 _APPROVE_OR_REJECT_PROMPT = "Or press y to approve it, or r to reject it."
@@ -99,7 +100,8 @@ class TaskView:
         if summary["detail"]:
             needs.text(get_summary_detail(summary))
         add_next_steps(needs.add_blank_line(), summary, self.followed.summarized_task)
-        if len(needs.lines) <= room:
+        # The view would move a long line out of its script.
+        if len(needs.lines) <= room and not any(map(is_script, summary["commands"])):
             sheet.add_blank_line().lines.extend(needs.lines)
         elif (text := "".join(map(str, needs.lines))) != self._printed:
             self._printed = text

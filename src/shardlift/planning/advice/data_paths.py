@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from shardlift.releases.data_entries import DATA_ENTRIES
+from shardlift.text.scripts import comment
 
 SET_ASIDE_PREFIX = ".rejected-"  # a data path is often a mount point, so the data stays inside it
 _PATH = re.compile(r"(?:/\w[\w.@ -]{0,200}){1,30}/?", re.ASCII)
@@ -36,27 +37,25 @@ def describe_data_move(reported: str) -> str:
     )
 
 
-def build_mount_check(user: str, paths: Sequence[str]) -> str:
-    """Build commands that exit if a data path is missing, or if anything is mounted on or inside the engine's files."""
-    return (
-        f"mounts=$(LC_ALL=C.UTF-8 findmnt -lno TARGET); {_format_path_loop(paths)} "
-        f'real=$(runuser -u {user} -- realpath -e "$data"); {_EACH_ENTRY} '
-        'if echo "$mounts" | sed "s|.*|mounted: &/|" | grep -F "mounted: $real/$name/"; '
-        'then echo "unmount this first"; exit 1; fi; done; done'
-    )
+def iter_mount_check(paths: Sequence[str]) -> Iterator[str]:
+    """Yield commands that exit if a data path is missing, or if anything is mounted on or inside the engine's files."""
+    yield comment("A mount inside the data would move with it.")
+    yield 'mounts=$(LC_ALL=C.UTF-8 findmnt -lno TARGET | sed "s|.*|mounted: &/|")'
+    yield _format_path_loop(paths)
+    yield 'real=$(as_engine realpath -e "$data")'
+    yield _EACH_ENTRY
+    yield '! grep -F "mounted: $real/$name/" <<<"$mounts" || fail "unmount this first"'
+    yield from ("done", "done")
 
 
-def build_data_move_commands(user: str, paths: Sequence[str]) -> str:
-    """Build commands that move the engine's files into a subdirectory of each data path.
-
-    To prevent symlink attacks, the commands run as the engine's user instead of root. That user can create symbolic
-    links in the data paths.
-    """
-    as_user = f"runuser -u {user} --"
-    return (
-        f'{_format_path_loop(paths)} aside=$({as_user} mktemp -d -p "$data" {SET_ASIDE_PREFIX}XXXXXX); {_EACH_ENTRY} '
-        f'{as_user} find "$data/" -mindepth 1 -maxdepth 1 -name $name -exec mv -t "$aside" {{}} +; done; done'
-    )
+def iter_data_move_commands(paths: Sequence[str]) -> Iterator[str]:
+    """Yield commands for `EngineService.build_script` that move the engine's files into a subdirectory of each path."""
+    yield comment("Set the data aside, because the old version cannot open it.")
+    yield _format_path_loop(paths)
+    yield f'aside=$(as_engine mktemp -d -p "$data" {SET_ASIDE_PREFIX}XXXXXX)'
+    yield _EACH_ENTRY
+    yield 'as_engine find "$data/" -mindepth 1 -maxdepth 1 -name $name -exec mv -t "$aside" {} +'
+    yield from ("done", "done")
 
 
 def _format_path_loop(paths: Sequence[str]) -> str:

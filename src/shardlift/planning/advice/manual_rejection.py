@@ -5,19 +5,20 @@ from __future__ import annotations
 from shardlift.model import Image, ObservedNode
 from shardlift.planning.advice.data_paths import (
     SET_ASIDE_PREFIX,
-    build_data_move_commands,
-    build_mount_check,
     describe_data_move,
+    iter_data_move_commands,
+    iter_mount_check,
     parse_safe_data_paths,
 )
 from shardlift.planning.advice.discovery import BOOTSTRAP_REMOVAL
+from shardlift.planning.advice.host_commands import EngineService
 from shardlift.planning.advice.manual_upgrade import (
     can_upgrade_by_command,
     get_canary_backup_files,
     iter_install_commands,
 )
-from shardlift.text.quoting import command
 from shardlift.text.remedy import advise
+from shardlift.text.scripts import comment
 
 _BOOTSTRAP_LINE = "^[^#]*initial_(master|cluster_manager)_nodes"
 
@@ -50,12 +51,18 @@ def _build_revert_command(node: ObservedNode, old: Image, paths: tuple[str, ...]
     """
     engine, (saved, files) = old.engine, get_canary_backup_files(old.engine, node.version)
     checks = (
-        "cd /",
-        f"ls {saved}/{files[-1]}",
-        f'if grep -E "{_BOOTSTRAP_LINE}" /etc/{engine}/{engine}.yml; then echo "remove this setting first"; exit 1; fi',
-        build_mount_check(engine, paths),
+        "set -o pipefail",
+        f"saved={saved}",
+        f"ls $saved/{files[-1]}",
+        comment("With this setting, an empty node could form a new cluster."),
+        f'! as_editor grep -E "{_BOOTSTRAP_LINE}" /etc/{engine}/{engine}.yml || fail "remove this setting first"',
+        *iter_mount_check(paths),
     )
-    copies = f"{saved}/{{{','.join(files)}}}"
-    stopped = (f"cp -a --backup=numbered {copies} /etc/{engine}", build_data_move_commands(engine, paths))
-    cleanup = (f"rm {copies}", f"rmdir --ignore-fail-on-non-empty {saved}")
-    return command("sudo bash -ec {}", "; ".join((*checks, *iter_install_commands(node, old, stopped), *cleanup)))
+    after_stop = (
+        comment("Restore the files that the new version has changed."),
+        f"tar -c -C $saved {' '.join(files)} | as_editor tar -xp --backup=numbered -C /etc/{engine}",
+        *iter_data_move_commands(paths),
+    )
+    cleanup = (f"rm $saved/{{{','.join(files)}}}", "rmdir --ignore-fail-on-non-empty $saved")
+    service = EngineService.from_vendor_defaults(engine)
+    return service.build_script((*checks, *iter_install_commands(node, old, after_stop), *cleanup))

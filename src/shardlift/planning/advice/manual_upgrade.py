@@ -8,41 +8,27 @@ from collections.abc import Iterable, Iterator
 from shardlift.model import EngineKind, Image, NodePlan, ObservedNode, Policy, Version
 from shardlift.planning.advice.data_paths import describe_data_move
 from shardlift.planning.advice.discovery import BOOTSTRAP_REMOVAL
-from shardlift.releases.built_in_plugins import is_built_in_plugin
+from shardlift.planning.advice.host_commands import EngineService, Installation, is_official_plugin
 from shardlift.releases.packages import detect_product, find_systemd_unit, get_vendor_package_name, is_vendor_packaged
 from shardlift.text.quoting import command, quote_name
 from shardlift.text.remedy import advise, join_remedies
+from shardlift.text.scripts import build_script, comment
 
-# The vendors' official plugins, which have one file per release.
-_PLUGIN = re.compile(r"(analysis|discovery|ingest|mapper|repository|store)-[a-z0-9-]+")
-_PLUGIN_URLS = {
-    EngineKind.ELASTICSEARCH: "https://artifacts.elastic.co/downloads/elasticsearch-plugins/{0}/{0}-{1}.zip",
-    EngineKind.OPENSEARCH: "https://artifacts.opensearch.org/releases/plugins/{0}/{1}/{0}-{1}.zip",
-}
-REMEMBER_HOLD = "held=$(apt-mark showhold {})"
-RESTORE_HOLD = 'test -z "$held" || apt-mark hold {}'
 _ZYPPER = ". On a host with zypper, use it for the same steps: download, stop, install, start"
 _STOP_ALL_FIRST = "Stop all nodes before you start any, and stop the master-eligible nodes last"
 _BUNDLED = re.compile(r"opensearch-.*|query-insights")  # the package replaces these itself
-# A grep and sed pattern for the jvm.options lines that differ between major versions of OpenSearch.
-_VERSIONED_JVM_OPTIONS = (
-    r"opensearch-agent\|arrow.memory\|java.security.manager\|SecuredForkJoin\|-XX:.*CMS\|-XX:.*ConcMark"
-)
 
 
 def build_upgrade_command(node: ObservedNode | None, image: Image, *, canary: bool = False) -> str | None:
     """Build a shell command that upgrades the node, or return None if its installation is not supported.
 
-    Steps that can fail run before the node stops. The command exits at the first failure and leaves the unit unmasked,
-    so that systemd can start the engine again. If `canary` is true, the command first backs up the files that are
-    needed to reject the canary.
+    Steps that can fail run before the node stops. The command exits at the first failure, after which systemd can start
+    the engine again. If `canary` is true, the command first backs up the files that are needed to reject the canary.
     """
     if node is None or not can_upgrade_by_command(node, image):
         return None
-    saved, files = get_canary_backup_files(image.engine, image.version)
-    copy = f"mkdir -p -m 700 {saved}; cd /etc/{image.engine}; cp -a {' '.join(files)} {saved}"
-    save = f"test -e {saved}/{files[-1]} || test -L {saved}/{files[-1]} || ({copy})"
-    return command("sudo bash -ec {}", "; ".join((*([save] if canary else []), *iter_install_commands(node, image))))
+    backup = _iter_canary_backup_commands(image) if canary else ()
+    return EngineService.from_vendor_defaults(image.engine).build_script((*backup, *iter_install_commands(node, image)))
 
 
 def build_download_and_stop_commands(node: ObservedNode, image: Image) -> tuple[str, str]:
@@ -50,7 +36,7 @@ def build_download_and_stop_commands(node: ObservedNode, image: Image) -> tuple[
 
     Only valid for a node that `build_upgrade_command` supports.
     """
-    download = command("sudo bash -ec {}", "; ".join(_iter_download_commands(node, image)))
+    download = build_script(_iter_download_commands(node, image), sudo=True)
     return download, command("sudo systemctl stop {}", str(image.engine))
 
 
@@ -231,126 +217,39 @@ def _is_bundled(node: ObservedNode, plugin: str) -> bool:
     return node.engine is EngineKind.OPENSEARCH and _BUNDLED.fullmatch(plugin) is not None
 
 
-def _get_plugin_paths(node: ObservedNode, image: Image) -> dict[str, str]:
-    """Return the download path on the host for each plugin that the package does not include."""
-    names = (plugin.name for plugin in node.plugins if not _is_bundled(node, plugin.name))
-    return {name: get_plugin_download_path(name, image) for name in names if not is_built_in_plugin(name, image)}
+def _list_added_plugins(node: ObservedNode) -> list[str]:
+    return [plugin.name for plugin in node.plugins if not _is_bundled(node, plugin.name)]
+
+
+def _plan_installation(node: ObservedNode, image: Image) -> Installation:
+    service = EngineService.from_vendor_defaults(image.engine)
+    package = get_vendor_package_name(node, image.version)
+    return Installation(service, node.installed_as, package, image, is_downgrade=image.version < node.version)
+
+
+def _iter_canary_backup_commands(image: Image) -> Iterator[str]:
+    saved, files = get_canary_backup_files(image.engine, image.version)
+    yield comment("Save the files that a rejection of the canary needs.")
+    yield "set -o pipefail"
+    yield f"saved={saved}"
+    yield f'files="{" ".join(files)}"'
+    yield f"if test ! -e $saved/{files[-1]} -a ! -L $saved/{files[-1]}; then"
+    yield "mkdir -p -m 700 $saved"
+    yield f"as_editor tar -c -C /etc/{image.engine} $files | tar -x -C $saved $files"
+    yield "fi"
 
 
 def _iter_download_commands(node: ObservedNode, image: Image) -> Iterator[str]:
-    version = str(image.version)
-    is_downgrade = image.version < node.version
-    package = get_vendor_package_name(node, image.version)
-    download, _ = build_package_commands(node.installed_as, package, version, back=is_downgrade)
-    if node.installed_as == "deb":
-        yield command(REMEMBER_HOLD, package)
-    yield from download
-    for name in _get_plugin_paths(node, image):
-        yield build_plugin_download(name, image)
+    installation = _plan_installation(node, image)
+    yield from installation.iter_download()
+    yield from map(installation.build_plugin_download, installation.list_downloaded_plugins(_list_added_plugins(node)))
 
 
-def is_official_plugin(name: str) -> bool:
-    return _PLUGIN.fullmatch(name) is not None
-
-
-def get_plugin_download_path(name: str, image: Image) -> str:
-    return f"/var/cache/{name}-{image.version}.zip"
-
-
-def build_plugin_download(name: str, image: Image) -> str:
-    """Build the command that downloads one of the vendor's official plugins."""
-    url = _PLUGIN_URLS[image.engine].format(name, image.version)
-    return command("curl --fail --location --output {} {}", get_plugin_download_path(name, image), url)
-
-
-def iter_install_commands(node: ObservedNode, image: Image, stopped: Iterable[str] = ()) -> Iterator[str]:
-    """Yield the shell commands that upgrade or downgrade the node to the given image.
-
-    The caller joins the commands and quotes them as a single shell argument, so any name in them must have a known,
-    safe format. `stopped` contains extra commands to run after the node stops, right before the installation.
-    """
-    is_downgrade = image.version < node.version
-    engine = str(image.engine)
-    version = str(image.version)
-    old = [plugin.name for plugin in node.plugins if not _is_bundled(node, plugin.name)]
-    tool = f"/usr/share/{engine}/bin/{engine}-plugin"
-    package = get_vendor_package_name(node, image.version)
-    _, install = build_package_commands(node.installed_as, package, version, back=is_downgrade)
+def iter_install_commands(node: ObservedNode, image: Image, after_stop: Iterable[str] = ()) -> Iterator[str]:
+    """Yield the shell commands that upgrade or downgrade the node to the given image, and start it."""
+    installation = _plan_installation(node, image)
     yield from _iter_download_commands(node, image)
-    yield command("systemctl stop {}", engine)
-    # Packages start the engine automatically, but it must not start before its plugins are installed.
-    unmask = command("systemctl unmask --runtime {}", engine)
-    yield f'trap "{unmask}" EXIT'
-    yield command("systemctl mask --runtime {}", engine)
-    for name in old:
-        yield command("{} remove {} || true", tool, name)
-    yield from stopped
-    # Without the variable, OpenSearch's package may write its demo certificates into the configuration.
-    yield f"DISABLE_INSTALL_DEMO_CONFIG=true {install}"
-    if image.engine is EngineKind.OPENSEARCH and describe_required_repository(node, image) and not is_downgrade:
-        yield from _iter_jvm_options_commands(node.installed_as, version)
-    for file in _get_plugin_paths(node, image).values():
-        yield command("{} install --batch {}", tool, f"file://{file}")
-    yield unmask
-    if node.installed_as == "deb":  # dpkg has removed the hold
-        yield command(RESTORE_HOLD, package)
-    yield command("systemctl restart {}", engine)
-
-
-def build_package_commands(kind: str, name: str, version: str, *, back: bool) -> tuple[tuple[str, ...], str]:
-    """Return the download commands and the install command for a deb or rpm package.
-
-    If `back` is true, the commands downgrade the package.
-    """
-    return (_build_apt_commands if kind == "deb" else _build_dnf_commands)(name, version, back=back)
-
-
-def _build_apt_commands(name: str, version: str, *, back: bool) -> tuple[tuple[str, ...], str]:
-    """Return the apt commands that download and install the package, preserving edited configuration files."""
-    package = f"{name}={version}"
-    older = " --allow-downgrades" if back else ""
-    download = (
-        "apt-get update || true",  # an unrelated repository may be broken
-        command("apt-get install --yes --allow-change-held-packages --download-only {}", package) + older,
-    )
-    install = (
-        "DEBIAN_FRONTEND=noninteractive apt-get install --yes --allow-change-held-packages "
-        "--option Dpkg::Options::=--force-confold {}"
-    )
-    return download, command(install, package) + older
-
-
-def _build_dnf_commands(name: str, version: str, *, back: bool) -> tuple[tuple[str, ...], str]:
-    """Return the dnf commands that download and install the package.
-
-    During the download, dnf prompts the operator before it trusts a new signing key.
-    """
-    # Elastic's installation guide leaves the repository disabled.
-    source = '--setopt="*elastic*.enabled=1" ' if name.startswith(EngineKind.ELASTICSEARCH) else ""
-    package = f"{name}-{version}"
-    dnf = "dnf downgrade" if back else "dnf install"
-    download = command(dnf + " --refresh --downloadonly " + source + "{}", package)
-    return (download,), command(dnf + " --assumeyes " + source + "{}", package)
-
-
-def _iter_jvm_options_commands(kind: str, version: str) -> Iterator[str]:
-    """Yield commands that adapt a jvm.options file left over from an older major version of OpenSearch.
-
-    Lines that match `_VERSIONED_JVM_OPTIONS` are replaced with those from the new package's file. All others are
-    preserved. The package manager writes that file only if jvm.options was edited, so an existing one can be from an
-    earlier upgrade. It is used only if the installed package lists its checksum.
-    """
-    now = "/etc/opensearch/jvm.options"
-    old = f"{now}.before-{version}"
-    md5 = '-e "$(md5sum <$new | cut -c-32)"'
-    sha256 = '-e "$(sha256sum <$new | cut -c-64)"'
-    if kind == "deb":
-        yield f"new={now}.dpkg-dist"
-        is_current = f"dpkg-query --status opensearch | grep -q {md5}"
-    else:
-        yield f"new={now}.rpmnew"
-        is_current = f"rpm -q --dump opensearch | grep -q {sha256} {md5}"  # the package chooses the algorithm
-    yield command("test -e {} || cp -p {} {}", old, now, old)
-    fit = f'grep "$lines" $new | sed -i -e "\\$r /dev/stdin" -e "/$lines/d" {now}'
-    yield f'lines="{_VERSIONED_JVM_OPTIONS}"'
-    yield f"if test -e $new && {is_current}; then {fit}; fi"
+    yield from installation.iter_install(_list_added_plugins(node), after_stop)
+    if image.engine is EngineKind.OPENSEARCH and image.version.major > node.version.major:
+        yield from installation.iter_jvm_options_edit()
+    yield from installation.service.iter_start()

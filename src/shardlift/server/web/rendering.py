@@ -22,6 +22,7 @@ from shardlift.summary.data import SummaryState
 from shardlift.summary.phase import Phase
 from shardlift.text.quoting import to_printable
 from shardlift.text.remedy import get_commands, split_at_commands
+from shardlift.text.scripts import format_script
 
 ASSETS = {"page.css": "text/css", "page.js": "text/javascript"}
 # Renderings are shared between users, so their forms have no CSRF token. `render_full_page` and page.js insert it.
@@ -81,7 +82,7 @@ def get_template_environment() -> Environment:
         "button": build_button,
         "with_cause": highlight_cause,
     }
-    env.filters |= {"split_at_commands": split_at_commands, "commands": get_commands}
+    env.filters |= {"split_at_commands": split_at_commands, "commands": get_commands, "script": format_script}
     env.globals |= {
         "count": wording.format_count,
         "release": wording.format_engine_version,

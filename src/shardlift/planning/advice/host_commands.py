@@ -1,0 +1,261 @@
+"""The builder of the printed commands that install a release on a host, and start its node.
+
+Manual upgrades, runbooks, manual rejections and diagnoses all use it. Each sequence of commands can be repeated after
+an interruption. `tests/real/hosts/test_installation_contract.py` compares their results with those of the host agent.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+
+from shardlift.model import EngineKind, Image
+from shardlift.releases.built_in_plugins import is_built_in_plugin
+from shardlift.text.quoting import command
+from shardlift.text.scripts import build_script, comment
+
+DEMO_GUARD = "plugins.security.shardlift: true"
+FIRST_MAJOR_WITH_JAVA_AGENT = 3
+# The vendors' official plugins, which have one file per release.
+_PLUGIN = re.compile(r"(analysis|discovery|ingest|mapper|repository|store)-[a-z0-9-]+")
+_PLUGIN_URLS = {
+    EngineKind.ELASTICSEARCH: "https://artifacts.elastic.co/downloads/elasticsearch-plugins/{0}/{0}-{1}.zip",
+    EngineKind.OPENSEARCH: "https://artifacts.opensearch.org/releases/plugins/{0}/{1}/{0}-{1}.zip",
+}
+_AGENT_OPTIONS = (
+    "21-:-javaagent:agent/opensearch-agent.jar",
+    "21-:--add-opens=java.base/java.nio=org.apache.arrow.memory.core,ALL-UNNAMED",
+)
+_SECURITY_MANAGER_OPTIONS = ("18-:-Djava.security.manager=allow",)
+
+
+def is_official_plugin(name: str) -> bool:
+    return _PLUGIN.fullmatch(name) is not None
+
+
+@dataclass(frozen=True, slots=True)
+class EngineService:
+    """A node's systemd unit, with its user and directories."""
+
+    unit: str
+    user: str
+    home: str
+    config: str
+
+    @classmethod
+    def from_vendor_defaults(cls, engine: EngineKind) -> EngineService:
+        return cls(f"{engine}.service", str(engine), f"/usr/share/{engine}", f"/etc/{engine}")
+
+    def build_script(self, commands: Iterable[str]) -> str:
+        """Build a script for root, with the shell functions that the commands call.
+
+        The engine's user can replace its files with links, so root leaves them to that user. `as_engine` runs a command
+        as that user, and `as_editor` does so if that user can write to the configuration directory.
+        """
+        lines = list(commands)
+        if any("as_editor " in line for line in lines):
+            lines[:0] = (
+                command("editor() {{ as_engine test -w {} && echo {} || echo root; }}", self.config, self.user),
+                'as_editor() { runuser -u "$(editor)" -- "$@"; }',
+            )
+        if any("as_engine " in line for line in lines):
+            lines[:0] = (command('as_engine() {{ runuser -u {} -- "$@"; }}', self.user), "cd /")
+        return build_script(lines, sudo=True)
+
+    def iter_start_guard(self) -> Iterator[str]:
+        """Yield commands that keep the node down until the script ends. A mask has no effect on a unit in /etc."""
+        yield comment("Prevent the package from starting the node.")
+        yield command("guard={}", self._guard_file)
+        yield 'unguard() { rm -f "$guard"; systemctl daemon-reload; }'
+        yield "trap unguard EXIT"
+        yield 'mkdir -p "${guard%/*}"'
+        yield r'printf "[Unit]\nConditionPathExists=!/\n" >"$guard"'
+        yield "systemctl daemon-reload"
+
+    def iter_start(self) -> Iterator[str]:
+        yield comment("An installation keeps the node down with this file.")
+        yield command("rm -f {}", self._guard_file)
+        yield "systemctl daemon-reload"
+        yield command("systemctl start {}", self.unit)
+
+    @property
+    def _guard_file(self) -> str:
+        return f"/run/systemd/system/{self.unit}.d/installing.conf"
+
+
+@dataclass(frozen=True, slots=True)
+class Installation:
+    """The installation of a release from the vendor's deb or rpm package.
+
+    The flags that start with `may` can be turned off if the host has been examined, which shortens the commands.
+    A directory in /var/cache exists until the installation is complete. `resumed` is the name of such a directory from
+    an interrupted installation, possibly of a different release.
+    """
+
+    service: EngineService
+    kind: str
+    package: str
+    image: Image
+    is_downgrade: bool = False
+    may_lack_security_settings: bool = True
+    may_lack_bundled_plugins: bool = True
+    may_engine_own_home: bool = True
+    resumed: str = ""
+
+    def get_plugin_file(self, name: str) -> str:
+        return f"/var/cache/{name}-{self.image.version}.zip"
+
+    def list_downloaded_plugins(self, names: Iterable[str]) -> list[str]:
+        """Return the plugins that have not become a part of the release."""
+        return [name for name in names if not is_built_in_plugin(name, self.image)]
+
+    def build_plugin_download(self, name: str) -> str:
+        """Build the command that downloads one of the vendor's official plugins."""
+        url = _PLUGIN_URLS[self.image.engine].format(name, self.image.version)
+        return command("curl --fail --location --output {} {}", self.get_plugin_file(name), url)
+
+    def iter_download(self) -> Iterator[str]:
+        """Yield the commands that download the package. dnf prompts before it trusts a new signing key."""
+        if self.kind == "rpm":
+            yield self._build_dnf_command("--refresh --downloadonly")
+            return
+        yield comment("If dpkg was interrupted, let it update its database.")
+        yield "dpkg --set-selections </dev/null"
+        yield comment("An unrelated repository may be broken.")
+        yield "apt-get update || true"
+        yield self._build_apt_command("--download-only")
+
+    def iter_install(self, plugins: Sequence[str] = (), after_stop: Iterable[str] = ()) -> Iterator[str]:
+        """Yield the commands that stop the node, install the package, and replace the given plugins."""
+        is_opensearch = self.image.engine is EngineKind.OPENSEARCH
+        guards_settings = is_opensearch and self.may_lack_security_settings
+        removes_bundled = is_opensearch and self.may_lack_bundled_plugins
+        yield from self.service.iter_start_guard()
+        yield command("systemctl stop {}", self.service.unit)
+        yield from after_stop
+        yield comment("Record what the package resets, in case this is interrupted.")
+        yield command("progress=/var/cache/{}", self.resumed or f"{self.image.engine}-{self.image.version}.installing")
+        yield "mkdir -p $progress"
+        if self.kind == "deb":
+            yield command("apt-mark showhold {} >>$progress/held", self.package)
+        if removes_bundled:
+            yield from self._iter_removed_plugin_listing()
+        if guards_settings:
+            yield from self._iter_demo_guard()
+        yield from self._iter_apt_install() if self.kind == "deb" else self._iter_dnf_install()
+        if plugins or removes_bundled:
+            yield from self.iter_plugin_replacement(plugins, removes_bundled=removes_bundled)
+        if guards_settings:
+            yield "restore_yml"
+        yield "rm -r $progress"
+
+    def iter_plugin_replacement(self, names: Sequence[str], *, removes_bundled: bool = False) -> Iterator[str]:
+        """Yield the commands that replace plugins. All are removed first, because the tool checks the other ones."""
+        user = self.service.user
+        as_owner = 'runuser -u "$owner" -- ' * self.may_engine_own_home
+        yield comment("Remove the old plugins" + ", and those that you had removed" * removes_bundled + ".")
+        yield command("home={}", self.service.home)
+        outdated = [command("{}", name) for name in names] + ["$(cat $progress/removed)"] * removes_bundled
+        if self.may_engine_own_home:
+            yield comment("Root must not run or delete files that the engine can replace.")
+            yield "owner=root"
+            yield command('as_engine test ! -w "$home" -a ! -w "$home/lib" -a ! -w "$home/plugins" || owner={}', user)
+        yield f"for name in {' '.join(outdated)}; do"
+        if self.may_engine_own_home:
+            yield from _iter_plugin_handover()
+        yield as_owner + 'rm -rf --one-file-system "$home/plugins/$name"'
+        if not all(map(is_official_plugin, names)):
+            yield f'test ! -d "$home/bin/$name" || {as_owner}rm -r "$home/bin/$name"'
+        yield "done"
+        if downloaded := self.list_downloaded_plugins(names):
+            yield comment("An interrupted plugin installation leaves this directory.")
+            yield as_owner + 'rm -rf "$home"/plugins/.installing-*'
+        for name in downloaded:
+            tool = f'{as_owner}"$home/bin/{self.image.engine}-plugin"'
+            yield tool + command(" install --batch {}", f"file://{self.get_plugin_file(name)}")
+
+    def iter_jvm_options_edit(self) -> Iterator[str]:
+        """Yield commands that adapt a jvm.options file from a different major version of OpenSearch.
+
+        They ignore .dpkg-dist and .rpmnew files, which can be missing or left from an earlier upgrade.
+        """
+        agent, manager = "opensearch-agent|arrow.memory", "security.manager=allow|SecuredForkJoin"
+        has_agent = self.image.version.major >= FIRST_MAJOR_WITH_JAVA_AGENT
+        options, required, obsolete = (
+            (_AGENT_OPTIONS, agent, manager) if has_agent else (_SECURITY_MANAGER_OPTIONS, manager, agent)
+        )
+        yield comment("Replace the JVM options that depend on the major version.")
+        yield command("file={}", f"{self.service.config}/jvm.options")
+        yield f'old="^[^#]*({obsolete})|^-XX:.*(CMS|ConcMark)"'
+        yield f'new="^[^#]*({required})"'
+        is_missing = f'! as_editor grep -q "^[^#]*{required.partition("|")[0]}" "$file"'
+        yield f'if as_editor grep -qE "$old" "$file" || {is_missing}; then'
+        additions = " ".join(f'-e "\\$a {option}"' for option in options)
+        yield f'as_editor sed -E -i.before-{self.image.version} --follow-symlinks {additions} -e "/$old|$new/d" "$file"'
+        yield "fi"
+
+    def _iter_removed_plugin_listing(self) -> Iterator[str]:
+        list_files = command("dpkg-query -L {}" if self.kind == "deb" else "rpm -ql {}", self.package)
+        yield f'for plugin in $({list_files} | grep "opensearch/plugins/[^/]*$"); do'
+        yield "test -e $plugin || basename $plugin"
+        yield "done >>$progress/removed"
+
+    def _iter_demo_guard(self) -> Iterator[str]:
+        """Yield commands that add a temporary setting, because most packages ignore DISABLE_INSTALL_DEMO_CONFIG."""
+        yield comment("Without a security setting, the package adds its demo users.")
+        yield command("yml={}", f"{self.service.config}/opensearch.yml")
+        yield f'line="{DEMO_GUARD}"'
+        yield 'has_line() { as_editor grep -q "^$1" "$yml"; }'
+        yield 'edit_yml() { as_editor sed -i --follow-symlinks "$1" "$yml"; }'
+        yield 'restore_yml() { ! has_line "$line" || edit_yml "/^$line/d"; }'
+        yield 'trap "unguard; restore_yml" EXIT'
+        yield 'has_line "plugins[.]security[.]" || edit_yml "1i $line"'
+
+    def _iter_apt_install(self) -> Iterator[str]:
+        if self.image.engine is EngineKind.OPENSEARCH:
+            yield comment("The package needs this directory, which systemd removes.")
+            yield "mkdir -p /var/run/opensearch"
+        yield f"export DEBIAN_FRONTEND=noninteractive {self._demo_variable}".rstrip()
+        yield self._build_apt_command("-o Dpkg::Options::=--force-confold")
+        yield command("test ! -s $progress/held || apt-mark hold {}", self.package)
+
+    def _iter_dnf_install(self) -> Iterator[str]:
+        yield self._demo_variable + self._build_dnf_command("--assumeyes")
+        yield comment("Move a version lock to the new version.")
+        yield f'move="s/[0-9]+[.][0-9]+[.][0-9]+/{self.image.version}/"'
+        yield "for file in /etc/dnf/plugins/versionlock.list /etc/dnf/versionlock.toml; do"
+        dnf4_lock = f"/^([0-9]+:)?{self.package}-[0-9]/"
+        dnf5_lock = f"/^name *= *.{self.package}.$/,/packages]]/"
+        yield f'test ! -e $file || sed -i -E -e "{dnf4_lock}$move" -e "{dnf5_lock}$move" $file'
+        yield "done"
+
+    @property
+    def _demo_variable(self) -> str:
+        return "DISABLE_INSTALL_DEMO_CONFIG=true " * (self.image.engine is EngineKind.OPENSEARCH)
+
+    def _build_apt_command(self, options: str) -> str:
+        options += " --allow-downgrades" * self.is_downgrade
+        package = command("{}", f"{self.package}={self.image.version}")
+        return f"apt-get install --yes --allow-change-held-packages {options} {package}"
+
+    def _build_dnf_command(self, options: str) -> str:
+        """Build a command that installs exactly the release, even if it is older, excluded or locked."""
+        options += ' --disableplugin=versionlock --setopt="disable_excludes=all,*"'
+        if self.image.engine is EngineKind.ELASTICSEARCH:  # Elastic's installation guide leaves the repository disabled
+            options += ' --setopt="*elastic*.enabled=1"'
+        return f"dnf install {options} " + command("{}", f"{self.package}-{self.image.version}")
+
+
+def _iter_plugin_handover() -> Iterator[str]:
+    """Yield commands that let the owner of the home directory delete a plugin that root has installed there.
+
+    OpenSearch's packages before 2.13 give that directory to the engine's user. Meanwhile, root owns the parent
+    directories, so that user cannot replace the plugin with a link.
+    """
+    yield 'if test "$owner" != root -a -O "$home/plugins/$name"; then'
+    yield 'chown -h root "$home" "$home/plugins"'
+    yield 'test ! -L "$home/plugins" -a -O "$home/plugins/$name"'
+    yield 'chown -hR "$owner" "$home/plugins/$name"'
+    yield 'chown -h "$owner" "$home/plugins" "$home"'
+    yield "fi"
