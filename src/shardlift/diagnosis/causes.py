@@ -17,6 +17,13 @@ from shardlift.diagnosis.compatibility import (
     needs_other_jvm_options,
 )
 from shardlift.diagnosis.evidence import NodeEvidence, NodeRelease
+from shardlift.diagnosis.progress import (
+    has_unfinished_installation,
+    has_untried_repair,
+    list_lost_plugins,
+    list_unrestored_keystores,
+)
+from shardlift.text.destructive_advice import strip_warnings
 from shardlift.text.formatting import format_names
 
 
@@ -42,6 +49,11 @@ class CauseKind(StrEnum):
     UNIT = "unit"
     PERMISSIONS = "permissions"
     LOCKED_DATA = "locked_data"
+    MISSING_ROLE = "missing_role"
+    EXPIRED_CERTIFICATE = "expired_certificate"
+    HOST_RESOURCE = "host_resource"
+    UNFINISHED_RECOVERY = "unfinished_recovery"
+    REFUSED_JOIN = "refused_join"
     UNRECOGNIZED = "unrecognized"
 
 
@@ -57,9 +69,25 @@ class StartProblem:
     is_in_files: bool = True
 
 
+_MISSING_ROLE = "the node has index data, but no data role"
 # The first match wins.
 _LOG_PATTERNS = (
     (CauseKind.UNIT, re.compile(r"^systemd|^the unit's"), "systemd cannot start the unit"),
+    (
+        CauseKind.MISSING_ROLE,
+        re.compile(r"but has (?:shard data|index metadata)"),
+        _MISSING_ROLE,
+    ),
+    (
+        CauseKind.EXPIRED_CERTIFICATE,
+        re.compile(r"Certificate(?:Expired|NotYetValid)Exception"),
+        "a certificate has expired, or is not valid yet",
+    ),
+    (
+        CauseKind.HOST_RESOURCE,
+        re.compile(r"Address already in use|Cannot assign requested address|No space left|Read-only file system"),
+        "an address or disk of the host is unavailable",
+    ),
     (CauseKind.PERMISSIONS, re.compile(r"AccessDenied|Permission denied"), "the engine cannot access a file"),
     (CauseKind.NEWER_KEYSTORE, re.compile(r"TooNew.{0,300}\.keystore"), "a newer version has converted the keystore"),
     (
@@ -124,6 +152,8 @@ _EXPLAINED_BY = {
 }
 # On data that is too old or too new, the engines can report a corrupt file, a lock or an internal error instead.
 _VERSION_CAUSES = frozenset({CauseKind.NEWER_DATA, CauseKind.SKIPPED_VERSION, CauseKind.OLD_INDEX})
+_REPAIRED_BY_EDITS = frozenset({CauseKind.REJECTED_SETTING, CauseKind.OUTDATED_PLUGIN, CauseKind.JVM_OPTIONS})
+_VERSION_INDEPENDENT = frozenset({CauseKind.MISSING_ROLE, CauseKind.EXPIRED_CERTIFICATE, CauseKind.HOST_RESOURCE})
 
 
 def find_causes(node: NodeEvidence) -> tuple[StartProblem, ...]:
@@ -133,24 +163,44 @@ def find_causes(node: NodeEvidence) -> tuple[StartProblem, ...]:
     it.
     """
     causes = [*(_check_release(node, node.installed) if node.installed else ()), *_check_host(node)]
+    causes += _check_earlier_steps(node, node.installed) if node.installed else ()
     kinds = {cause.kind for cause in causes}
     logged = classify_log_cause(node)
     if logged and logged.kind in _VERSION_CAUSES and node.has_no_data:  # the engine assumes an ancient release
         return tuple(causes)
-    if logged and not kinds & {logged.kind, _EXPLAINED_BY.get(logged.kind), *_VERSION_CAUSES}:
+    if logged is None or kinds & {logged.kind, _EXPLAINED_BY.get(logged.kind)}:
+        return tuple(causes)
+    if affects_every_version(node, logged) or not kinds & _VERSION_CAUSES:
         causes.append(logged)
     return tuple(causes)
+
+
+def affects_every_version(node: NodeEvidence, cause: StartProblem) -> bool:
+    """Return whether a different release would fail for the same cause."""
+    if cause.kind is CauseKind.UNIT:
+        return node.log_cause.startswith("systemd timed out")
+    if cause.kind is CauseKind.PERMISSIONS:  # only a newer release needs to rewrite the keystore
+        return ".keystore.tmp" not in node.log_cause
+    return cause.kind in _VERSION_INDEPENDENT
 
 
 def classify_log_cause(node: NodeEvidence) -> StartProblem | None:
     """Classify the startup error in the node's log.
 
-    Return None if there is no error, or if it was logged by a release that is no longer installed.
+    Return None if there is no error, or if an installation or a repair since that start makes it irrelevant.
     """
-    if not node.log_cause or node.is_untried:
+    if node.is_refused:
+        return StartProblem(CauseKind.REFUSED_JOIN, "the cluster refuses its version", is_in_files=False)
+    if not node.log_cause:
         return None
+    cause = _match_log_patterns(strip_warnings(node.log_cause))
+    is_replaced = node.is_untried and not affects_every_version(node, cause)
+    return None if is_replaced or (cause.kind in _REPAIRED_BY_EDITS and has_untried_repair(node)) else cause
+
+
+def _match_log_patterns(error: str) -> StartProblem:
     for kind, pattern, description in _LOG_PATTERNS:
-        if pattern.search(node.log_cause):
+        if pattern.search(error):
             return StartProblem(kind, description, is_in_files=False)
     return StartProblem(CauseKind.UNRECOGNIZED, "Shardlift does not recognize the logged error", is_in_files=False)
 
@@ -179,13 +229,26 @@ def _check_release(node: NodeEvidence, installed: NodeRelease) -> Iterator[Start
         yield StartProblem(CauseKind.NEWER_LAYOUT, "a newer version has moved the data out of nodes/0")
 
 
+def _check_earlier_steps(node: NodeEvidence, installed: NodeRelease) -> Iterator[StartProblem]:
+    if list_unrestored_keystores(node, installed):
+        yield StartProblem(CauseKind.UNFINISHED_RECOVERY, "an earlier step has set the keystore aside")
+    if lost := list_lost_plugins(node, installed):
+        yield StartProblem(CauseKind.UNFINISHED_RECOVERY, f"an earlier step has removed {format_names(lost)}")
+
+
 def _check_host(node: NodeEvidence) -> Iterator[StartProblem]:
     if node.is_untried and node.log_cause:
         yield StartProblem(CauseKind.UNTRIED_VERSION, "the engine was replaced after its last start")
     if node.settings_problem:
         yield StartProblem(CauseKind.INVALID_SETTINGS_FILE, node.settings_problem)
-    if node.is_package_broken:
+    if node.unreadable_files:
+        yield StartProblem(
+            CauseKind.PERMISSIONS, f"the engine's user cannot read {format_names(node.unreadable_files)}"
+        )
+    if has_unfinished_installation(node):
         yield StartProblem(CauseKind.BROKEN_PACKAGE, "the installation of the package did not finish")
+    if node.lacks_data_role and any(path.has_shards for path in node.data_paths):
+        yield StartProblem(CauseKind.MISSING_ROLE, _MISSING_ROLE)
     if node.is_masked:
         yield StartProblem(CauseKind.MASKED_UNIT, "the unit is masked")
     for path in node.data_paths:

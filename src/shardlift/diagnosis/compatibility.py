@@ -6,6 +6,7 @@ import re
 
 from shardlift.diagnosis.evidence import InstalledPlugin, NodeEvidence, NodeRelease
 from shardlift.model import EngineKind, ObservedIndex, Version
+from shardlift.planning.advice.host_commands import FIRST_MAJOR_WITH_JAVA_AGENT
 from shardlift.planning.paths.versions import (
     find_index_incompatibility,
     find_index_version_problem,
@@ -17,7 +18,6 @@ from shardlift.releases.removed_settings import find_removed_setting_value
 
 _FIRST_FLAT_LAYOUT = Version(8, 0, 0)
 _FIRST_READ_ONLY_SUPPORT = NodeRelease(EngineKind.ELASTICSEARCH, Version(9, 0, 0))
-_FIRST_WITH_AGENT = Version(3, 0, 0)
 _AGENT_OPTION = re.compile(r"(?m)^[0-9:-]{0,9}-javaagent:agent/opensearch-agent\.jar")
 
 
@@ -98,10 +98,6 @@ def list_plugins_to_replace(node: NodeEvidence, release: NodeRelease) -> list[In
     return [plugin for plugin in node.plugins if not plugin.is_bundled and plugin.built_for != release.version]
 
 
-def needs_java_agent(release: NodeRelease) -> bool:
-    return release.engine is EngineKind.OPENSEARCH and release.version >= _FIRST_WITH_AGENT
-
-
 def needs_other_jvm_options(node: NodeEvidence, release: NodeRelease) -> bool:
     """Return whether the Java agent option in jvm.options must be added or removed for the release.
 
@@ -109,7 +105,7 @@ def needs_other_jvm_options(node: NodeEvidence, release: NodeRelease) -> bool:
     """
     if release.engine is not EngineKind.OPENSEARCH or node.jvm_options is None:
         return False
-    return bool(_AGENT_OPTION.search(node.jvm_options)) != needs_java_agent(release)
+    return bool(_AGENT_OPTION.search(node.jvm_options)) != (release.version.major >= FIRST_MAJOR_WITH_JAVA_AGENT)
 
 
 def has_unreadable_keystore(node: NodeEvidence, release: NodeRelease) -> bool:

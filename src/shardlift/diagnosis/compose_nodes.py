@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import posixpath
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from shardlift.diagnosis.data_paths import add_data_evidence
 from shardlift.diagnosis.evidence import NodeEvidence, ServiceState
 from shardlift.diagnosis.installations import add_installation_evidence, classify_live_process
+from shardlift.diagnosis.progress import parse_traces
 from shardlift.errors import DriverError, UsageError
 from shardlift.hosts.agent.node import AgentResponse, assemble_script
 from shardlift.hosts.compose.container import Container
@@ -28,6 +30,7 @@ from shardlift.model.access import ComposeProject
 from shardlift.text.remedy import advise
 
 _TIMEOUT_S = 600.0
+_LOG_LINES = 1000
 _CLEAN_EXIT_CODES = frozenset({0, 130, 143})
 _DEFAULT_USER = "1000:0"  # images that start as root switch to this user
 _OPTION = re.compile(r" -E ?([\w.-]{1,200})=(\S+)")
@@ -93,6 +96,7 @@ async def examine_container(services: Services, container: Container) -> Contain
         kind="compose",
         aliases=(container.name,),
         restarts=container.restart_count,
+        started_at_s=container.started_at_s,
         container=container,
         home=home,
         config=container.environment.get(_CONFIG_VARIABLES[engine]) or f"{home}/config",
@@ -107,6 +111,11 @@ async def examine_container(services: Services, container: Container) -> Contain
     state = _classify_container(node, ports, log_cause)
     has_failed = state in {ServiceState.FAILED, ServiceState.RESTARTING}
     return replace(node, state=state, log_cause=log_cause if has_failed else "")
+
+
+async def read_container_log(services: Services, container: Container) -> Sequence[str]:
+    """Return the end of the log since the container's last start."""
+    return await services.read_log(container, _LOG_LINES, f"--since={container.started_at_s:.6f}")
 
 
 def _classify_container(node: ContainerEvidence, ports: list[int], log_cause: str) -> ServiceState:
@@ -126,9 +135,9 @@ def _classify_container(node: ContainerEvidence, ports: list[int], log_cause: st
 
 async def _read_files(docker: Docker, node: ContainerEvidence, engine: EngineKind) -> ContainerEvidence:
     container = node.container
+    script = f'{assemble_script("evidence").decode()}\neval "$READ_EVIDENCE"'
 
     async def read(*arguments: str) -> AgentResponse:
-        script = f'{assemble_script("evidence").decode()}\neval "$READ_EVIDENCE"'
         run = ("docker", "run", "--rm", "--log-driver=none", "--no-healthcheck", "--pid=host", *ISOLATION_OPTIONS)
         options = (f"--volumes-from={container.id}:ro", *node.user_options, "--entrypoint=sh")
         argv = (*run, *options, container.image_id, "-c", script, "evidence", *arguments)
@@ -141,6 +150,9 @@ async def _read_files(docker: Docker, node: ContainerEvidence, engine: EngineKin
         overrides=list_settings(container.environment) | dict(_OPTION.findall(container.command)),
         is_bundled=lambda plugin: container.find_mount(f"{node.home}/plugins/{plugin}") is None,
     )
+    in_home = ("sh", "-c", f"cd || exit\n{script}", "evidence", "backups", f"backup-{container.name}")
+    backups = parse_traces(AgentResponse((await docker.host.run(in_home, timeout_s=_TIMEOUT_S)).stdout), engine).backups
+    node = replace(node, traces=replace(node.traces, backups=backups))
     configured = node.settings.get("path.data", "data").split(",")
     paths = [posixpath.normpath(posixpath.join(node.home, path.strip())) for path in configured]
     for path in paths:

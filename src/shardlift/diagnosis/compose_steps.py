@@ -6,6 +6,7 @@ import posixpath
 from collections.abc import Iterable, Iterator, Sequence
 
 from shardlift.diagnosis import steps
+from shardlift.diagnosis.backups import DATA_HAS_CHANGED, BackupPlan
 from shardlift.diagnosis.compatibility import (
     has_unreadable_keystore,
     list_plugins_to_replace,
@@ -16,8 +17,9 @@ from shardlift.diagnosis.compatibility import (
 from shardlift.diagnosis.compose_edits import ProjectEdits, Targets, plan_project_edits
 from shardlift.diagnosis.compose_nodes import ContainerEvidence
 from shardlift.diagnosis.decisions import RecoveryDecision, WayOut
-from shardlift.diagnosis.edit_commands import build_content_check, build_edit_commands, build_sed_command
+from shardlift.diagnosis.edit_commands import build_edit_commands
 from shardlift.diagnosis.evidence import NodeRelease
+from shardlift.diagnosis.progress import list_unrestored_keystores
 from shardlift.diagnosis.steps import RecoveryStep, StepKind
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.file_edit import FileEdit
@@ -25,6 +27,7 @@ from shardlift.hosts.compose.services import Services
 from shardlift.text.formatting import format_names
 from shardlift.text.quoting import command
 from shardlift.text.remedy import quote_shell_argument
+from shardlift.text.scripts import build_script, comment
 
 _RECREATION_WARNING = "The new container lacks any files that were added to the old one outside its volumes."
 _SHORT_ID = 12
@@ -41,11 +44,15 @@ class ComposeRunbook:
         self._project = services.docker.project
         self._sudo = "sudo " if self._project.sudo else ""
         self._stamp = stamp
+        self._backups: dict[str, BackupPlan] = {}
 
     async def list_steps(self, decisions: Sequence[tuple[ContainerEvidence, RecoveryDecision]]) -> list[RecoveryStep]:
         recovery_steps: list[RecoveryStep] = []
         recreated = []
         for node, decision in decisions:
+            # The project directory is no place for a backup, because it may be a Git checkout or a build context.
+            prefix = command("~/{}", f"backup-{node.container.name}")
+            self._backups[node.container.name] = BackupPlan(node, decision, prefix, self._stamp)
             if not steps.needs_only_restart(node, decision):
                 recovery_steps += self._iter_preparation_steps(node, decision)
             if (target := decision.target) is None:
@@ -62,9 +69,12 @@ class ComposeRunbook:
         yield RecoveryStep(
             StepKind.STOP, node.host, f"Stop {node.service}, so that Docker does not restart it", (stop,)
         )
-        if steps.can_back_up(node):
-            backup = _format_script(self._iter_backup_commands(node, decision))
-            yield RecoveryStep(StepKind.BACKUP, node.host, steps.describe_backup(node), (backup,))
+        if (backup := self._backups[node.container.name]).is_possible:
+            script = build_script(self._iter_backup_commands(node, decision))
+            yield RecoveryStep(StepKind.BACKUP, node.host, backup.describe(), (script,))
+        for name in node.unreadable_files:
+            text = f"Let the engine's user read {node.config}/{name} in {node.service}"
+            yield RecoveryStep(StepKind.CONFIGURE, node.host, text)
         for path in node.data_paths:
             if path.foreign_owners and (mount := node.container.find_mount(path.path)):
                 user = node.user_options[0].partition("=")[2]
@@ -72,25 +82,37 @@ class ComposeRunbook:
                 yield RecoveryStep(StepKind.CONFIGURE, node.host, text)
 
     def _iter_backup_commands(self, node: ContainerEvidence, decision: RecoveryDecision) -> Iterator[str]:
-        def copy(path: str, archive: str) -> str:
-            return self._format_docker_command("cp", "-L", f"{node.container.name}:{path}", "-") + f" >{archive}"
+        def copy(path: str) -> str:
+            return self._format_docker_command("cp", "-L", f"{node.container.name}:{path}", "-")
 
-        yield from steps.iter_backup_preparation(node, self._get_backup_dir(node))
+        backup = self._backups[node.container.name]
+        inspect = self._format_docker_command("inspect", node.container.name)
+        yield f'test $({inspect} -f "{{{{.State.Running}}}}") = false || fail "stop the node first"'
         for path in node.data_paths if decision.way_out is WayOut.BACK else ():
-            yield f"{copy(f'{path.path}/{path.metadata_file}', '/dev/null')} || {steps.DATA_HAS_CHANGED}"
-        yield copy(node.config, "config.tar")
-        for number, path in enumerate(node.data_paths, 1):
-            yield from (copy(f"{path.path}/{entry}", f"data-{number}-{entry}.tar") for entry in path.entries)
-        yield f"sync *.tar; touch {steps.BACKUP_MARKER}"
+            yield f"{copy(f'{path.path}/{path.metadata_file}')} >/dev/null || {DATA_HAS_CHANGED}"
+        data = {
+            f"data-{number}-{entry}.tar": copy(f"{path.path}/{entry}")
+            for number, path in enumerate(node.data_paths, 1)
+            for entry in path.entries
+        }
+        yield from backup.iter_commands({backup.config_archive: copy(node.config)}, data)
 
-    def _iter_repair_steps(self, node: ContainerEvidence, target: NodeRelease) -> Iterator[RecoveryStep]:
+    def _iter_keystore_steps(self, node: ContainerEvidence, target: NodeRelease) -> Iterator[RecoveryStep]:
         keystore = f"{node.config}/{target.engine}.keystore"
         if has_unreadable_keystore(node, target) and node.container.find_mount(keystore):
-            tool = f"{node.home}/bin/{target.engine}-keystore"
+            listing = command(
+                "as_engine ES_PATH_CONF={} {} list", node.config, f"{node.home}/bin/{target.engine}-keystore"
+            )
+            move = command("as_engine mv -n {} {}", keystore, f"{keystore}.{self._stamp}")
             prompt = ["-it"] if node.keystore and node.keystore.has_password else []
-            listing = self._format_volume_script(node, [command("ES_PATH_CONF={} {} list", node.config, tool)], *prompt)
-            move = self._format_volume_script(node, [command("mv -n {} {}", keystore, f"{keystore}.{self._stamp}")])
-            yield from steps.iter_keystore_steps(node, target, listing, move)
+            scripts = self._format_volume_script(node, [listing], *prompt), self._format_volume_script(node, [move])
+            yield from steps.iter_keystore_steps(node, target, *scripts)
+            yield steps.make_manual_secrets_step(node, target, self._stamp)
+        for old in list_unrestored_keystores(node, target):
+            yield steps.make_manual_secrets_step(node, target, old.stamp)
+
+    def _iter_repair_steps(self, node: ContainerEvidence, target: NodeRelease) -> Iterator[RecoveryStep]:
+        yield from self._iter_keystore_steps(node, target)
         for path in node.data_paths if needs_legacy_layout(node, target) else ():
             line = self._format_volume_script(node, steps.iter_layout_commands(path))
             text = f"Move the data of {node.service} back to nodes/0, where {target} expects it"
@@ -118,14 +140,15 @@ class ComposeRunbook:
         warning = steps.DOWNGRADE_WARNING if is_downgrade else ""
         try:
             plan = await plan_project_edits(self._services.project, targets)
-            commands = tuple(self._build_edit(number, edit, targets) for number, edit in enumerate(plan.edits, 1))
+            commands = [line for edit in plan.edits for line in self._iter_edit_commands(edit, targets)]
         except DriverError as error:
             text = f"Edit the project yourself: {goal}. Shardlift cannot plan that, because {error.message}"
             edit = RecoveryStep(StepKind.INSTALL, host, text, warning=warning)
             return [edit, self._make_recreation_step(targets, ProjectEdits())]
-        recovery_steps = (
-            [RecoveryStep(StepKind.INSTALL, host, f"Edit the project: {goal}", commands, warning)] if commands else []
-        )
+        recovery_steps = []
+        if commands:
+            script = build_script((*self._list_backup_checks(targets), *commands))
+            recovery_steps.append(RecoveryStep(StepKind.INSTALL, host, f"Edit the project: {goal}", (script,), warning))
         for image in plan.images:
             if await self._services.docker.find_image(image) is None:
                 pull = self._format_docker_command("pull", image)
@@ -138,10 +161,11 @@ class ComposeRunbook:
         The step verifies each container's engine version and data before starting it.
         """
         names = [node.service for node, _ in targets]
-        commands = [self._format_backup_check(node for node, _ in targets), command("cd {}", self._project.directory)]
+        commands = [*self._list_backup_checks(targets), command("cd {}", self._project.directory)]
         if plan.built:
             commands.append(self._format_compose_command("build", *plan.built))
         commands.append(self._format_compose_command("up", "--no-start", "--no-deps", *names, *plan.dashboards))
+        commands.append(comment("Check the version and the data of each new container."))
         for node, target in targets:
             files = (f"{node.container.name}:{path}" for path in _iter_expected_files(node, target))
             commands += (self._format_docker_command("cp", file, "-") + " >/dev/null" for file in files)
@@ -153,45 +177,35 @@ class ComposeRunbook:
             text += f". First export {', '.join(self._project.variables)}"
         risks = dict.fromkeys(steps.describe_start_risk(node, target) for node, target in targets)
         warning = " ".join(filter(None, (*risks, _RECREATION_WARNING)))
-        return RecoveryStep(StepKind.START, self._project.host, text, (_format_script(commands),), warning)
+        return RecoveryStep(StepKind.START, self._project.host, text, (build_script(commands),), warning)
 
-    def _build_edit(self, number: int, edit: FileEdit, targets: Targets) -> str:
+    def _iter_edit_commands(self, edit: FileEdit, targets: Targets) -> Iterator[str]:
         for node, _ in targets:
             for mount in node.container.mounts:
                 if (mount.kind, mount.source) == ("volume", edit.file.volume):
                     path = posixpath.join(mount.target, edit.file.path)
-                    return self._format_volume_script(node, build_edit_commands(path, edit.before, edit.after))
-        # Writing in place preserves the owner, and a bind mount of the single file.
-        path = str(edit.file)
-        copy = self._get_backup_dir(targets[0][0]) + command("/{}", f"{number}-{posixpath.basename(path)}")
-        return _format_script(
-            (
-                self._format_backup_check(node for node, _ in targets),
-                f"copy={copy}",
-                self._sudo + command("cat {}", path) + ' >"$copy.new"',
-                build_content_check('"$copy.new"', edit.before),
-                'mv "$copy.new" "$copy"',
-                build_sed_command(path, edit.before, edit.after) + ' "$copy" >"$copy.new"',
-                self._sudo + command("tee {}", path) + ' <"$copy.new" >/dev/null',
-            )
-        )
+                    yield self._define_volume_access(node)
+                    yield from build_edit_commands(path, edit.before, edit.after, "as_engine ")
+                    return
+        # A bind mount of the single file gets the new file when its container starts.
+        *checks, change = build_edit_commands(str(edit.file), edit.before, edit.after, self._sudo)
+        yield from checks
+        yield f'{self._sudo}cp --backup=numbered "$file" {self._backups[targets[0][0].container.name].directory}/'
+        yield change
 
-    def _get_backup_dir(self, node: ContainerEvidence) -> str:
-        """Return the shell-quoted path of the node's backup directory.
+    def _list_backup_checks(self, targets: Targets) -> list[str]:
+        return [self._backups[node.container.name].build_check() for node, _ in targets]
 
-        Backups are kept outside the project directory, which may be a Git checkout or a Docker build context.
-        """
-        return command("~/{}", f"backup-{node.container.name}-{self._stamp}")
+    def _format_volume_script(self, node: ContainerEvidence, commands: Iterable[str], *options: str) -> str:
+        check = self._backups[node.container.name].build_check()
+        return build_script((self._define_volume_access(node, *options), check, *commands))
 
-    def _format_backup_check(self, nodes: Iterable[ContainerEvidence]) -> str:
-        return " ".join(("ls", *(f"{self._get_backup_dir(node)}/{steps.BACKUP_MARKER}" for node in nodes)))
-
-    def _format_volume_script(self, node: ContainerEvidence, commands: Iterable[str], *more: str) -> str:
+    def _define_volume_access(self, node: ContainerEvidence, *more: str) -> str:
+        """Define the shell function `as_engine`, which runs a command on the node's volumes."""
         container = node.container
         image = container.image_id.removeprefix("sha256:")[:_SHORT_ID]
-        options = ("--rm", "--network=none", f"--volumes-from={container.name}", *node.user_options, "--entrypoint=sh")
-        run = self._format_docker_command("run", *more, *options, image, "-ec", "; ".join(commands))
-        return f"{self._format_backup_check([node])} && {run}"
+        options = ("--rm", "--network=none", f"--volumes-from={container.name}", *node.user_options, "--entrypoint=env")
+        return f'as_engine() {{ {self._format_docker_command("run", *more, *options, image)} "$@"; }}'
 
     def _format_compose_command(self, *arguments: str) -> str:
         """Return a Compose command for the project's directory, with the files that created the containers."""
@@ -218,15 +232,9 @@ def _iter_expected_files(node: ContainerEvidence, target: NodeRelease) -> Iterat
     files could give the container an empty volume.
     """
     yield f"{node.home}/lib/{target.engine}-{target.version}.jar"
-    for path in node.data_paths:
-        directory = f"{path.path}/nodes/0" if path.has_flat_layout and needs_legacy_layout(node, target) else path.path
-        yield f"{directory}/{path.metadata_file}"
+    yield from steps.iter_metadata_files(node, target)
 
 
 def _describe_goal(node: ContainerEvidence, target: NodeRelease) -> str:
     settings = format_names(list_removed_settings(node, target))
     return f"run {node.service} with {target}" + (f" and without {settings}" if settings else "")
-
-
-def _format_script(commands: Iterable[str]) -> str:
-    return command("bash -ec {}", "; ".join(commands))

@@ -8,16 +8,16 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 
 from shardlift.diagnosis.byte_reader import ChecksumError, FormatError
-from shardlift.diagnosis.evidence import DataPath, Evidence, NodeRelease
+from shardlift.diagnosis.evidence import RESTORING_DIR, DataPath, Evidence, NodeRelease
 from shardlift.diagnosis.metadata_files import parse_commit, parse_index_state, parse_node_state
-from shardlift.hosts.agent.node import AgentResponse
+from shardlift.hosts.agent.node import AgentResponse, parse_decimal
 from shardlift.model import EngineKind, ObservedIndex, Version
 from shardlift.releases.data_entries import DATA_ENTRIES
 from shardlift.text.formatting import pluralize
 
 _PAGES_MAX = 200  # of 3 MB each
-_COMMIT = re.compile(r"(?:nodes/0/)?_state/segments_([0-9a-z]{1,13})")
-_NODE_STATE = re.compile(r"(?:nodes/0/)?_state/node-([0-9]{1,19})\.st")
+_COMMIT = re.compile(r"(?:nodes(?:\.restoring)?/0/)?_state/segments_([0-9a-z]{1,13})")
+_NODE_STATE = re.compile(r"(?:nodes(?:\.restoring)?/0/)?_state/node-([0-9]{1,19})\.st")
 _LAST_RELEASE_6 = NodeRelease(EngineKind.ELASTICSEARCH, Version(6, 8, 23))
 
 FetchIndexPage = Callable[[str], Awaitable[AgentResponse]]
@@ -89,11 +89,13 @@ def _parse_data_path(path: str, number: str, response: AgentResponse, indices: S
     def get_rows(name: str, length: int) -> list[list[str]]:
         return [row[1:] for row in response.get_rows(name) if row[:1] == [number] and len(row) == length + 1]
 
-    sizes = {name: size for name, size in get_rows("entry", 2) if name in DATA_ENTRIES}
+    sizes = {name: size for name, size in get_rows("entry", 2) if name in {*DATA_ENTRIES, RESTORING_DIR}}
     data_path = DataPath(
         path,
         entries=tuple(sizes),
         size_kib=sum(map(int, sizes.values())) if all(size.isdecimal() for size in sizes.values()) else None,
+        written_at_s=max((parse_decimal(time_s) or 0 for (time_s,) in get_rows("written_at_s", 1)), default=None),
+        has_shards=bool(get_rows("has_shards", 0)),
         is_locked=bool(get_rows("locked", 0)),
         foreign_owners=frozenset(owner for (owner,) in get_rows("denied", 1)),
     )
@@ -101,8 +103,9 @@ def _parse_data_path(path: str, number: str, response: AgentResponse, indices: S
         return replace(data_path, problem=f"the engine's user cannot access all of {path}")
     if not get_rows("readable", 0):
         return replace(data_path, problem=f"{path} does not exist, or the engine's user cannot reach it")
-    if unexpected := get_rows("unexpected", 1):
-        return replace(data_path, problem=f"{path} has more node data in {decode_text(unexpected[0][0])}")
+    # An older agent does not read the data of an interrupted move.
+    if unexpected := {decode_text(name) for (name,) in get_rows("unexpected", 1)} - sizes.keys():
+        return replace(data_path, problem=f"{path} has more node data in {min(unexpected)}")
     if data_path.size_kib is None:
         return replace(data_path, problem=f"the size of {path} is unknown")
     files = {decode_text(name): decode_content(content) for name, content in get_rows("metadata", 2)}
@@ -125,8 +128,8 @@ def _add_node_metadata(data_path: DataPath, files: Mapping[str, bytes], indices:
     Raises FormatError if the metadata cannot be read. There is no fallback to an older Lucene commit, because it could
     report an outdated release.
     """
-    if len({name.partition("/")[0] for name in files}) > 1:
-        raise FormatError("it exists in both _state and nodes/0/_state")
+    if len(directories := {name.rpartition("/")[0] for name in files}) > 1:
+        raise FormatError(f"it exists in both {' and '.join(sorted(directories))}")
     commit = _find_latest_generation_file(files, _COMMIT, base=36)
     state = _find_latest_generation_file(files, _NODE_STATE, base=10)
     if commit is not None:

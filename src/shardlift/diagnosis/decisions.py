@@ -1,8 +1,8 @@
 """Selection of a recovery strategy for each node of a cluster. Performs no I/O.
 
-The preferred target is always the release that last wrote the node's data, because starting that release does not
+The preferred target is the release that last wrote the node's data, because starting that release does not
 upgrade the data. Once the node is running, Shardlift can check and rehearse the actual upgrade. The target is never
-older than that release.
+older than that release. It is newer if the cluster has left that release behind, or if going back would not help.
 """
 
 from __future__ import annotations
@@ -12,13 +12,15 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from shardlift.diagnosis.causes import CauseKind, StartProblem, classify_log_cause, find_causes
+from shardlift.diagnosis.causes import CauseKind, StartProblem, affects_every_version, classify_log_cause, find_causes
 from shardlift.diagnosis.compatibility import (
     can_open_data,
     has_unreadable_keystore,
     needs_legacy_layout,
 )
-from shardlift.diagnosis.evidence import NodeEvidence, NodeRelease, ServiceState
+from shardlift.diagnosis.evidence import RESTORING_DIR, NodeEvidence, NodeRelease, ServiceState
+from shardlift.diagnosis.membership import find_required_release, has_unexamined_members, is_linked_to_upgraded_node
+from shardlift.diagnosis.progress import has_untried_repair
 from shardlift.model import Version
 from shardlift.planning.paths.versions import find_index_incompatibility
 from shardlift.text.formatting import format_names
@@ -30,6 +32,8 @@ _REPAIRABLE = _START_FAILURES | {
     CauseKind.UNTRIED_VERSION,
     CauseKind.BROKEN_PACKAGE,
     CauseKind.MASKED_UNIT,
+    CauseKind.MISSING_ROLE,
+    CauseKind.UNFINISHED_RECOVERY,
 }
 _WAITING = {
     ServiceState.STARTING: "It is still starting. Run the diagnosis again in a minute.",
@@ -65,24 +69,6 @@ class RecoveryDecision:
     target: NodeRelease | None = None
 
 
-def list_cluster_members(node: NodeEvidence, nodes: Sequence[NodeEvidence]) -> list[NodeEvidence]:
-    """Return the nodes that may belong to this node's cluster, including the node itself."""
-    if node.is_single_node:
-        return [node]
-    return [
-        other
-        for other in nodes
-        if not other.is_single_node and (other.cluster_name == node.cluster_name or not other.is_config_known)
-    ]
-
-
-def has_unexamined_members(members: Sequence[NodeEvidence]) -> bool:
-    """Return whether the discovery settings suggest that the cluster has nodes outside `members`."""
-    seed_hosts = {host for node in members for host in node.seed_hosts}
-    has_unmatched = not all(any(_has_address(node, host) for node in members) for host in seed_hosts)
-    return has_unmatched or any("discovery.seed_providers" in node.settings for node in members)
-
-
 def protect_shared_installations(
     nodes: Sequence[NodeEvidence], decisions: Sequence[RecoveryDecision]
 ) -> Iterator[RecoveryDecision]:
@@ -106,21 +92,26 @@ def protect_shared_installations(
             yield decision
 
 
-def decide_recovery(node: NodeEvidence, members: Sequence[NodeEvidence], *, is_complete: bool) -> RecoveryDecision:
-    """Choose the recovery strategy for a node.
-
-    Set `is_complete` if `members` contains every node of the cluster.
-    """
-    if node.state is ServiceState.RUNNING:
+def decide_recovery(node: NodeEvidence, members: Sequence[NodeEvidence], *, is_adopted: bool) -> RecoveryDecision:
+    """Choose the recovery strategy for a node. The members of an adopted cluster are known, and not just inferred."""
+    if node.state is ServiceState.RUNNING and not node.is_refused:
         return RecoveryDecision(WayOut.NONE)
     if node.state in _WAITING:
         return RecoveryDecision(WayOut.UNKNOWN, _WAITING[node.state])
     causes = find_causes(node)
-    if obstacle := _find_obstacle(node, causes):
-        return obstacle
+    return _find_obstacle(node, causes) or _choose_release(node, members, causes, is_adopted=is_adopted)
+
+
+def _choose_release(
+    node: NodeEvidence, members: Sequence[NodeEvidence], causes: Sequence[StartProblem], *, is_adopted: bool
+) -> RecoveryDecision:
     installed = node.installed
     written_by = node.written_by
     assert installed is not None and written_by is not None, "unknown versions are an obstacle"  # noqa: PT018
+    is_complete = is_adopted or not has_unexamined_members(members)
+    if (required := find_required_release(node, members)) or node.is_refused:
+        is_certain = is_adopted or is_linked_to_upgraded_node(node, members) or installed == required
+        return _decide_catch_up(node, required if is_certain and (is_complete or node.is_refused) else None)
     if installed < written_by:
         reason = f"No older release can open this data. To use {installed}, restore a snapshot into a new cluster."
         return RecoveryDecision(WayOut.FORWARD, reason, written_by)
@@ -141,8 +132,9 @@ def _find_obstacle(node: NodeEvidence, causes: Sequence[StartProblem]) -> Recove
     written_by = node.written_by
     if CauseKind.LOCKED_DATA in kinds and any(path.is_locked for path in node.data_paths):
         reason = "Another engine may be running on this data. Stop that process first, and never delete node.lock."
-    elif node.settings_problem:
-        reason = "Correct the settings file, and repeat the diagnosis before you start the node."
+    elif node.settings_problem or (node.unreadable_files and not node.is_config_known):
+        subject = "settings file" if node.settings_problem else "permissions"
+        reason = f"Correct the {subject}, and repeat the diagnosis before you start the node."
     elif installed is None and CauseKind.UNIT in kinds:
         reason = "Correct the unit, and repeat the diagnosis before you start the node."
     elif node.has_no_data:
@@ -186,6 +178,21 @@ def _is_contradicted_by_log(node: NodeEvidence, written_by: NodeRelease, install
     return logged is not None and logged.kind is CauseKind.NEWER_DATA and written_by < installed
 
 
+def _decide_catch_up(node: NodeEvidence, required: NodeRelease | None) -> RecoveryDecision:
+    """Decide for a node that cannot rejoin with its version. `required` is None if its cluster is not fully known."""
+    problem = f"The other nodes are upgraded, so {node.written_by} cannot rejoin them."
+    if required is None:
+        remedy = "Repeat the diagnosis with all hosts of this cluster, as its seed hosts name them, and no others."
+        return RecoveryDecision(WayOut.UNKNOWN, f"{problem} {remedy}")
+    installed = node.installed
+    is_suitable = installed is not None and installed > required and installed.version.major == required.version.major
+    target = installed if installed and is_suitable else required
+    if _can_finish_upgrade([node], target):
+        return RecoveryDecision(WayOut.FORWARD, problem, target)
+    remedy = f"Fix the cause on {target}, or" if can_open_data(node, target) else f"{target} may not open its data, so"
+    return RecoveryDecision(WayOut.UNKNOWN, f"{problem} {remedy} replace the node if the others hold every shard.")
+
+
 def _decide_repair(installed: NodeRelease, causes: Sequence[StartProblem]) -> RecoveryDecision:
     if causes and not any(cause.is_in_files for cause in causes):
         reason = f"{installed} has already written this data, so keep it installed, and fix the logged error."
@@ -207,6 +214,8 @@ def _decide_unfinished_upgrade(
         if any(map(_has_converted_keystore, members)) and any(map(_has_repairable_cause, members)):
             reason = "The new version has already converted the keystore, and the causes can be repaired."
             return RecoveryDecision(WayOut.FORWARD, reason, installed)
+        if any(_fails_on_every_version(other) for other in members if other.installed == installed):
+            return RecoveryDecision(WayOut.FORWARD, f"{written_by} would fail for the same cause.", installed)
     remaining = [other for other in members if other not in upgraded]
     if len(upgraded) > len(remaining) and not any(other.state is ServiceState.RUNNING for other in remaining):
         reason = (
@@ -227,16 +236,29 @@ def _can_finish_upgrade(members: Sequence[NodeEvidence], target: NodeRelease) ->
     steps must be able to fix every startup problem.
     """
     pending = [node for node in members if node.state.is_down and node.installed == target]
-    # Moved data without a new commit shows that the target has rejected the metadata, even if the log is gone.
-    if any(node.written_by and needs_legacy_layout(node, node.written_by) for node in pending):
+    return all(map(_is_repairable, pending)) and all(can_open_data(node, target) for node in members)
+
+
+def _is_repairable(node: NodeEvidence) -> bool:
+    if any(RESTORING_DIR in path.entries for path in node.data_paths):
         return False
-    causes = (cause for node in pending for cause in find_causes(node))
-    is_repairable = all(cause.kind in _REPAIRABLE and cause.is_in_files for cause in causes)
-    return is_repairable and all(can_open_data(node, target) for node in members)
+    # Moved data without a new commit suggests that the new release has rejected the metadata, even if the log is gone.
+    if node.written_by and needs_legacy_layout(node, node.written_by) and not _fails_on_every_version(node):
+        return False
+    return all(
+        cause.kind in _REPAIRABLE if cause.is_in_files else affects_every_version(node, cause)
+        for cause in find_causes(node)
+    )
+
+
+def _fails_on_every_version(node: NodeEvidence) -> bool:
+    return node.state.is_down and any(affects_every_version(node, cause) for cause in find_causes(node))
 
 
 def _has_repairable_cause(node: NodeEvidence) -> bool:
-    return node.state.is_down and any(cause.kind in _START_FAILURES for cause in find_causes(node))
+    """Return whether the node has a cause that the steps repair, or earlier steps have already repaired one."""
+    has_cause = any(cause.kind in _START_FAILURES for cause in find_causes(node))
+    return node.state.is_down and (has_cause or has_untried_repair(node))
 
 
 def _has_converted_keystore(node: NodeEvidence) -> bool:
@@ -244,11 +266,3 @@ def _has_converted_keystore(node: NodeEvidence) -> bool:
     if node.written_by is None or node.installed is None or not node.state.is_down:
         return False
     return has_unreadable_keystore(node, node.written_by) and not has_unreadable_keystore(node, node.installed)
-
-
-def _has_address(node: NodeEvidence, seed_host: str) -> bool:
-    """Return whether the seed host refers to this node. A name also matches without its domain."""
-    names = {"localhost", "127.0.0.1", "::1", node.host, node.service, *node.aliases}
-    names |= {node.settings.get(name, "") for name in ("node.name", "network.host", "network.publish_host")}
-    host = seed_host.removesuffix(f":{node.settings.get('transport.port', 9300)}").strip("[]")
-    return host in names or (":" not in host and host.partition(".")[0] in names)

@@ -18,27 +18,21 @@ _DIGEST_LENGTH = 12
 _TOKEN = re.compile(r"[\w.]+|.", re.DOTALL)
 
 
-def build_edit_commands(path: str, before: str, after: str) -> tuple[str, str]:
-    """Return a (check, edit) pair of shell commands that change a file from `before` to `after`.
+def build_edit_commands(path: str, before: str, after: str, prefix: str = "") -> tuple[str, ...]:
+    """Return the commands of a script that atomically changes a file from `before` to `after`.
 
-    The check fails if the file has changed since it was read. Raises DriverError if the edit cannot be expressed
-    safely.
+    Edits refer to line numbers, so the script fails if the file has changed since it was read. `prefix` precedes each
+    command that opens the file. Raises DriverError if the edit cannot be expressed safely.
     """
-    file = command("{}", path)
-    return build_content_check(file, before), f"{build_sed_command(path, before, after)} -i --follow-symlinks {file}"
+    digest = hashlib.sha256(encode_config(before)).hexdigest()[:_DIGEST_LENGTH]
+    return (
+        command("file={}", path),
+        f'{prefix}sha256sum "$file" | grep -q {digest} || fail "the file has changed: run shardlift diagnose again"',
+        f'{prefix}{_build_sed_command(path, before, after)} -i --follow-symlinks "$file"',
+    )
 
 
-def build_content_check(quoted_path: str, content: str) -> str:
-    """Return a shell command that fails unless the file still has the given content.
-
-    Edits refer to line numbers, so they must not be applied to a modified file.
-    """
-    digest = hashlib.sha256(encode_config(content)).hexdigest()[:_DIGEST_LENGTH]
-    failure = '{ echo "the file has changed: run shardlift diagnose again"; exit 1; }'
-    return f"sha256sum <{quoted_path} | grep -q {digest} || {failure}"
-
-
-def build_sed_command(path: str, before: str, after: str) -> str:
+def _build_sed_command(path: str, before: str, after: str) -> str:
     """Build the sed command that changes `before` to `after`, without the file argument.
 
     Raises DriverError if the command would reveal a password, or if sed would misinterpret an expression.

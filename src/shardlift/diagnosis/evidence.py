@@ -12,6 +12,8 @@ from shardlift.model import EngineKind, Image, ObservedIndex, Version
 from shardlift.releases.references import parse_release_reference
 from shardlift.text.formatting import format_release
 
+RESTORING_DIR = "nodes.restoring"  # holds the data on its way back to `nodes`
+
 
 @total_ordering
 @dataclass(frozen=True, slots=True)
@@ -67,6 +69,35 @@ class Keystore:
 
 
 @dataclass(frozen=True, slots=True)
+class SetAsideKeystore:
+    """A keystore that an earlier recovery has renamed, by appending its `stamp`.
+
+    `is_larger` is true if it is larger than the current keystore, which then lacks some of its secure settings.
+    """
+
+    stamp: str
+    header: Keystore
+    is_larger: bool
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryTraces:
+    """The files that the steps of earlier diagnoses have left. All times are Unix timestamps of the host.
+
+    `backups`: the modification time of each file in each backup, by the backup's stamp.
+    `cached`: the same for the downloaded plugins and unfinished installations in /var/cache.
+    `edited_at_s`: the last change to the settings file, the JVM options or the plugins.
+    `has_demo_guard`: whether an installation has left its temporary setting.
+    """
+
+    backups: Mapping[str, Mapping[str, float]] = field(default_factory=dict)
+    keystores: tuple[SetAsideKeystore, ...] = ()
+    cached: Mapping[str, float] = field(default_factory=dict)
+    edited_at_s: float = 0
+    has_demo_guard: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class InstalledPlugin:
     """A plugin installed on a node.
 
@@ -96,6 +127,8 @@ class DataPath:
     is_upper_bound: bool = False
     oldest_index: NodeRelease | None = None
     metadata_file: str = ""
+    written_at_s: float | None = None
+    has_shards: bool = False
     is_locked: bool = False
     is_corrupt: bool = False
     foreign_owners: frozenset[str] = frozenset()
@@ -103,8 +136,13 @@ class DataPath:
 
     @property
     def has_flat_layout(self) -> bool:
-        """Whether the data is stored directly in the path (Elasticsearch 8 and later) instead of in `nodes/0`."""
-        return self.metadata_file.startswith("_state/")
+        """Whether the data is outside `nodes/0`: where Elasticsearch 8 stores it, or partly moved back."""
+        return self.metadata_file.startswith(("_state/", RESTORING_DIR))
+
+    @property
+    def commit_file(self) -> str:
+        """The path of `metadata_file` before any step has moved it."""
+        return self.metadata_file.removeprefix(f"{RESTORING_DIR}/0/")
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +154,9 @@ class NodeEvidence:
     `kind`: the installation type (deb, rpm, archive or compose).
     `aliases`: other names and addresses of the host or container.
     `shared_home`: the installation directory, if other nodes on the host can share it.
-    `log_cause`: the logged error from the last failed start.
+    `log_cause`: the logged error from the last failed start, or from the last attempt to join if `is_refused`.
+    `is_refused`: whether the node is running, but its cluster does not accept its version.
+    `unreadable_files`: the files in the configuration directory that the engine's user cannot read.
     `settings`: the settings from the settings file, command line and environment. They can contain passwords.
     `is_config_known`: whether the version, the settings and the keystore could all be read.
     `settings_problem`: the error message if the settings file is invalid.
@@ -132,6 +172,11 @@ class NodeEvidence:
     shared_home: str = ""
     restarts: int = 0
     log_cause: str = ""
+    started_at_s: float | None = None
+    is_refused: bool = False
+    unreadable_files: tuple[str, ...] = ()
+    plugin_names: frozenset[str] = frozenset()
+    traces: RecoveryTraces = field(default_factory=RecoveryTraces)
     installed: NodeRelease | None = None
     is_config_known: bool = False
     settings_problem: str = ""
@@ -171,8 +216,23 @@ class NodeEvidence:
         return any(path.is_upper_bound for path in self.data_paths)
 
     @property
+    def needs_recovery(self) -> bool:
+        return self.state.is_down or self.is_refused
+
+    @property
     def may_have_process(self) -> bool:
         return self.state not in {ServiceState.FAILED, ServiceState.STOPPED}
+
+    @property
+    def roles(self) -> tuple[str, ...]:
+        listed = self.settings.get("node.roles", "master,data")
+        return tuple(filter(None, (role.strip(" []\"'") for role in listed.split(","))))
+
+    @property
+    def lacks_data_role(self) -> bool:
+        """Whether the settings are known to exclude every role that can hold shards."""
+        may_hold_shards = any(role.startswith(("data", "search", "warm", "$")) for role in self.roles)
+        return not may_hold_shards or self.settings.get("node.data") == "false"
 
     @property
     def is_single_node(self) -> bool:

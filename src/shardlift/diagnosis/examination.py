@@ -6,11 +6,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from shardlift.config.settings import Settings
-from shardlift.diagnosis.compose_nodes import examine_container, find_node_containers
+from shardlift.diagnosis.compose_nodes import examine_container, find_node_containers, read_container_log
 from shardlift.diagnosis.compose_steps import ComposeRunbook
 from shardlift.diagnosis.evidence import NodeEvidence
+from shardlift.diagnosis.joins import add_join_refusals
 from shardlift.diagnosis.report import Diagnosis, NodeDiagnosis, build_diagnosis, decide_recovery_for_all_nodes
-from shardlift.diagnosis.systemd_nodes import UnitEvidence, examine_host, examine_unit
+from shardlift.diagnosis.systemd_nodes import UnitEvidence, examine_host, examine_unit, read_unit_log
 from shardlift.diagnosis.systemd_steps import UnitRunbook
 from shardlift.diagnosis.upgrade_steps import DiagnosisScope
 from shardlift.errors import DriverError
@@ -57,12 +58,15 @@ class Examination:
 
         try:
             nodes = [node for host_nodes in await map_concurrently(units, examine) for node in host_nodes]
+            nodes = await add_join_refusals(
+                nodes, lambda node: read_unit_log(agents.get_agent(node.host or units[0][0]), node.service)
+            )
         finally:
             await agents.close()
         if len(errors) == len(units):
             raise errors[0]
         decisions = decide_recovery_for_all_nodes(nodes, self.scope)
-        down = [(node, decision) for node, decision in zip(nodes, decisions, strict=True) if node.state.is_down]
+        down = [(node, decision) for node, decision in zip(nodes, decisions, strict=True) if node.needs_recovery]
         steps = [step for node, decision in down for step in UnitRunbook(node, decision, self.stamp).iter_steps()]
         return build_diagnosis(self.scope, list(map(NodeDiagnosis, nodes, decisions)), steps, self.images)
 
@@ -72,11 +76,14 @@ class Examination:
             docker, containers = await find_node_containers(connection.host, project)
             services = Services(docker, connection.state_directory, self.settings.helper_image)
             examined = await map_concurrently(containers, lambda container: examine_container(services, container))
+            examined = await add_join_refusals(examined, lambda node: read_container_log(services, node.container))
             missing = {node.service for node in project.nodes.values()} - {node.service for node in examined}
             gaps = ("the service has no container; create it with `docker compose create`",)
             nodes = [*examined, *(NodeEvidence(project.host, service, gaps=gaps) for service in sorted(missing))]
             decisions = decide_recovery_for_all_nodes(nodes, self.scope)
-            down = [(node, decision) for node, decision in zip(examined, decisions, strict=False) if node.state.is_down]
+            down = [
+                (node, decision) for node, decision in zip(examined, decisions, strict=False) if node.needs_recovery
+            ]
             steps = await ComposeRunbook(services, self.stamp).list_steps(down)
         finally:
             await connection.close()

@@ -11,15 +11,18 @@ from shardlift.diagnosis.byte_reader import FormatError
 from shardlift.diagnosis.data_paths import decode_content, decode_text
 from shardlift.diagnosis.evidence import Evidence, InstalledPlugin, NodeEvidence, NodeRelease, ServiceState
 from shardlift.diagnosis.metadata_files import parse_keystore_header
+from shardlift.diagnosis.progress import parse_traces
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.node import AgentResponse
 from shardlift.hosts.compose.settings_edits import parse_settings
 from shardlift.model import EngineKind, Version
+from shardlift.planning.advice.host_commands import DEMO_GUARD
 
 _VERSION = r"([0-9]{1,4}\.[0-9]{1,4}\.[0-9]{1,4})"
 _JAR = re.compile(rf"(?:elasticsearch|opensearch)-{_VERSION}")
 _PLUGIN_VERSION = re.compile(rf"(?m)^(?:elasticsearch|opensearch)\.version={_VERSION}")
 _PORTS = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
+_DEMO_GUARD_LINE = f"{DEMO_GUARD}\n".encode()
 _LOOP_RESTARTS = 2  # after a single crash, the node may just be starting again
 
 
@@ -42,6 +45,9 @@ def add_installation_evidence(
         gaps.append(f"the engine's lib directory has {len(versions) or 'no'} versions")
     files = {row[0]: decode_content(row[-1]) for row in response.get_rows("config_file")}
     name = f"{engine}.yml"
+    has_demo_guard = files.get(name, b"").startswith(_DEMO_GUARD_LINE)
+    if has_demo_guard:  # the installation step removes it
+        files[name] = files[name].removeprefix(_DEMO_GUARD_LINE)
     settings = {}
     settings_problem = ""
     try:
@@ -61,7 +67,10 @@ def add_installation_evidence(
         installed=NodeRelease(engine, max(versions)) if len(versions) == 1 else None,
         has_x_pack=bool(response.get_value("x_pack")),
         plugins=tuple(_parse_plugins(response, is_bundled)),
+        plugin_names=frozenset(_get_plugin_name(row[0]) for row in response.get_rows("descriptor")),
         keystore=keystore,
+        unreadable_files=response.get_values("unreadable"),
+        traces=replace(parse_traces(response, engine), has_demo_guard=has_demo_guard),
         settings={**settings, **overrides},
         settings_file=files.get(name, b""),
         jvm_options=files["jvm.options"].decode(errors="replace") if "jvm.options" in files else None,
@@ -89,6 +98,10 @@ def classify_live_process(node: NodeEvidence, ports: Collection[int]) -> Service
 def _parse_plugins(response: AgentResponse, is_bundled: Callable[[str], bool]) -> Iterator[InstalledPlugin]:
     """Yield the plugins that require one exact engine version."""
     for row in response.get_rows("descriptor"):
-        name = PurePosixPath(decode_text(row[0])).parent.name
+        name = _get_plugin_name(row[0])
         if version := _PLUGIN_VERSION.search(decode_text(row[-1])):
             yield InstalledPlugin(name, Version.parse(version[1]), is_bundled(name))
+
+
+def _get_plugin_name(encoded_descriptor_path: str) -> str:
+    return PurePosixPath(decode_text(encoded_descriptor_path)).parent.name

@@ -11,13 +11,12 @@ from shardlift.diagnosis.decisions import (
     RecoveryDecision,
     WayOut,
     decide_recovery,
-    has_unexamined_members,
-    list_cluster_members,
     protect_shared_installations,
 )
 from shardlift.diagnosis.evidence import NodeEvidence, NodeRelease, ServiceState
+from shardlift.diagnosis.membership import has_unexamined_members, list_cluster_members
 from shardlift.diagnosis.steps import RecoveryStep, StepKind, sort_steps
-from shardlift.diagnosis.upgrade_steps import DiagnosisScope, iter_upgrade_steps
+from shardlift.diagnosis.upgrade_steps import DiagnosisScope, iter_upgrade_steps, make_node_count_step
 from shardlift.model import Image
 from shardlift.text.diagnose_hints import format_diagnose_command
 from shardlift.text.formatting import format_names
@@ -35,7 +34,7 @@ class NodeDiagnosis:
 
     @property
     def causes(self) -> tuple[StartProblem, ...]:
-        return find_causes(self.node) if self.node.state.is_down else ()
+        return find_causes(self.node) if self.node.needs_recovery else ()
 
     @property
     def compatible_releases(self) -> list[NodeRelease]:
@@ -63,11 +62,9 @@ class Diagnosis:
 
 
 def decide_recovery_for_all_nodes(nodes: Sequence[NodeEvidence], scope: DiagnosisScope) -> list[RecoveryDecision]:
-    decisions = []
-    for node in nodes:
-        members = _list_members(node, nodes, scope)
-        is_complete = scope.is_adopted or not has_unexamined_members(members)
-        decisions.append(decide_recovery(node, members, is_complete=is_complete))
+    decisions = [
+        decide_recovery(node, _list_members(node, nodes, scope), is_adopted=scope.is_adopted) for node in nodes
+    ]
     return list(protect_shared_installations(nodes, decisions))
 
 
@@ -104,6 +101,8 @@ def _iter_final_steps(
     known = [release for release in running if release is not None]
     if len(known) < len(nodes) or len(_list_members(nodes[0], nodes, scope)) < len(nodes):
         return
+    if not scope.is_adopted and (len(nodes) > 1 or has_unexamined_members(nodes)):
+        yield make_node_count_step(nodes)
     goal = max((*known, *(node.installed for node in nodes if node.installed)))
     if min(known) < goal:
         yield from iter_upgrade_steps(scope, nodes, min(known), goal, images)
@@ -120,8 +119,24 @@ def _iter_notes(scope: DiagnosisScope, results: Sequence[NodeDiagnosis]) -> Iter
             )
         if node.state is ServiceState.RESTARTING and node.installed == node.written_by:
             yield "The restart count includes earlier crashes. Before you stop a node, check that it keeps rising."
+        yield from _iter_version_notes(_list_members(node, nodes, scope))
+        for keystore in node.traces.keystores if node.state is ServiceState.RUNNING else ():
+            if keystore.is_larger:
+                yield (
+                    f"{node.name} may lack secure settings: its keystore is smaller than the one that was set aside as "
+                    f"*.keystore.{keystore.stamp}. To restore them, stop the node and repeat the diagnosis."
+                )
         is_replaced = node.written_by and node.installed and node.installed != node.written_by
         if node.state is ServiceState.RUNNING and is_replaced and not node.is_upper_bound:
             problems = "; ".join(cause.description for cause in find_causes(node))
             outcome = f"Do not restart it: {problems}" if problems else "A restart would upgrade it"
             yield f"{node.name} is running {node.written_by}, but {node.installed} is installed. {outcome}."
+
+
+def _iter_version_notes(members: Sequence[NodeEvidence]) -> Iterator[str]:
+    releases = sorted({node.written_by for node in members if node.written_by})
+    if len({release.version.major for release in releases}) > 1:
+        yield (
+            f"The nodes have mixed major versions: {', '.join(map(str, releases))}. Check that GET _cat/nodes lists "
+            "every node, and finish the upgrade. Once the last old node stops, it cannot rejoin with its version."
+        )

@@ -6,16 +6,15 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from shardlift.diagnosis.causes import CauseKind, find_causes
-from shardlift.diagnosis.compatibility import has_unreadable_keystore
+from shardlift.diagnosis.backups import DATA_HAS_CHANGED
+from shardlift.diagnosis.causes import CauseKind, affects_every_version, find_causes
+from shardlift.diagnosis.compatibility import has_unreadable_keystore, needs_legacy_layout
 from shardlift.diagnosis.decisions import RecoveryDecision, WayOut
-from shardlift.diagnosis.evidence import DataPath, NodeEvidence, NodeRelease
+from shardlift.diagnosis.evidence import RESTORING_DIR, DataPath, NodeEvidence, NodeRelease
 from shardlift.hosts.configuration.translation import EngineRelease
-from shardlift.text.formatting import format_size
 from shardlift.text.quoting import command
+from shardlift.text.scripts import comment
 
-BACKUP_MARKER = "complete"
-DATA_HAS_CHANGED = '{ echo "the data has changed: run shardlift diagnose again"; exit 1; }'
 DOWNGRADE_WARNING = "The vendor does not support downgrades, even before the new version has written to the data."
 LAYOUT_WARNING = "Elastic does not support changes inside a data path."
 _MOVED_ENTRIES = ("_state", "indices", "snapshot_cache")  # see NodeEnvironment.upgradeLegacyNodeFolders
@@ -27,6 +26,8 @@ _MANUAL_FIXES = {
     CauseKind.PERMISSIONS: "Give the engine's user access to the logged file",
     CauseKind.LOCKED_DATA: "Make the data path writable, and stop any other engine on it. Never delete node.lock",
     CauseKind.UNIT: "Correct the unit. After a timeout, increase TimeoutStartSec",
+    CauseKind.EXPIRED_CERTIFICATE: "Renew the expired certificate with the same CA and subject, or correct the clock",
+    CauseKind.HOST_RESOURCE: "Make the logged address or disk available. Delete nothing inside a data path",
 }
 
 
@@ -75,58 +76,51 @@ def needs_only_restart(node: NodeEvidence, decision: RecoveryDecision) -> bool:
     return decision.way_out is WayOut.REPAIR and not find_causes(node)
 
 
-def can_back_up(node: NodeEvidence) -> bool:
-    """Return whether the data can be read completely, and no other process is changing it."""
-    paths = node.data_paths
-    is_in_use = not node.may_have_process and any(path.is_locked for path in paths)
-    is_readable = all(path.size_kib is not None and not path.foreign_owners for path in paths)
-    return is_readable and not is_in_use and any(path.entries for path in paths)
-
-
-def describe_backup(node: NodeEvidence) -> str:
-    return f"Save the configuration and the data ({format_size(_measure_data_kib(node) * 1024)}) of {node.service}"
-
-
-def iter_backup_preparation(node: NodeEvidence, directory: str) -> Iterator[str]:
-    """Yield the commands that create and enter the backup directory, and check its free space.
-
-    `directory` must already be shell-quoted. The backup must leave 10% of the disk free. The node's data may be on the
-    same disk, which would otherwise exceed the high watermark.
-    """
-    yield f"umask 077; mkdir -p {directory}; cd {directory}"
-    yield f"test ! -e {BACKUP_MARKER} || exit 0"  # a second run must not overwrite the original state
-    yield "read size free < <(df -k --output=size,avail . | tail -n 1)"
-    problem = "not enough free space: replace $PWD with a link to a directory on a larger disk"
-    yield f'test $((free - size / 10)) -gt {_measure_data_kib(node)} || {{ echo "{problem}"; exit 1; }}'
-
-
 def iter_layout_commands(path: DataPath) -> Iterator[str]:
     """Yield the commands that move the data back to nodes/0. They are safe to rerun after an interruption.
 
     Elasticsearch 8 leaves a marker file named `nodes`, which prevents Elasticsearch 7 from starting as a new, empty
-    node. The marker is therefore renamed only after all data has been moved.
+    node. The marker is therefore renamed only after all data has been moved. The script must define `as_engine`.
     """
-    metadata = path.metadata_file
-    yield command("cd {}", path.path)
-    yield "test ! -d nodes/0 || exit 0"
-    yield command("test -e {} || ls {}", f"nodes.restoring/0/{metadata}", metadata)
-    yield "mkdir -p nodes.restoring/0"
-    yield f"for name in {' '.join(_MOVED_ENTRIES)}; do test ! -e $name || mv -T $name nodes.restoring/0/$name; done"
-    yield "test ! -f nodes || mv nodes nodes.marker"
-    yield "mv -T nodes.restoring nodes"
+    commit = command("{}", path.commit_file)
+    yield command("data={}", path.path)
+    yield f"new=$data/{RESTORING_DIR}"
+    yield '! as_engine test -d "$data/nodes/0" || exit 0'
+    yield f'as_engine test -e "$data"/{commit} -o -e "$new"/0/{commit} || {DATA_HAS_CHANGED}'
+    yield 'as_engine mkdir -p "$new/0"'
+    yield f"for name in {' '.join(_MOVED_ENTRIES)}; do"
+    yield 'as_engine test ! -e "$data/$name" || as_engine mv -T "$data/$name" "$new/0/$name"'
+    yield "done"
+    yield comment("Until now, this file has prevented a start without the data.")
+    yield 'as_engine test ! -f "$data/nodes" || as_engine mv "$data/nodes" "$data/nodes.marker"'
+    yield 'as_engine mv -T "$new" "$data/nodes"'
 
 
 def iter_keystore_steps(node: NodeEvidence, target: NodeRelease, listing: str, move: str) -> Iterator[RecoveryStep]:
-    """Yield the steps for a keystore that a newer release has converted. Only that release can read its secrets."""
+    """Yield the steps that set aside a keystore that a newer release has converted. Only that release can read it."""
     if node.installed is not None and not has_unreadable_keystore(node, node.installed):
-        text = f"List the secure settings of {node.service}. Read each value except keystore.seed with `show NAME`"
-        yield RecoveryStep(StepKind.KEYSTORE, node.host, text, (listing,))
+        yield RecoveryStep(StepKind.KEYSTORE, node.host, f"List the secure settings of {node.service}", (listing,))
+        text = "Note each value except keystore.seed: repeat that command with `show NAME` instead of `list`"
+        yield RecoveryStep(StepKind.KEYSTORE, node.host, text)
     password = ", and the keystore's password" if node.keystore and node.keystore.has_password else ""
     warning = f"The node loses its secure settings, such as TLS passwords and repository credentials{password}."
     text = f"Set the keystore of {node.service} aside, because {target} cannot read it"
     yield RecoveryStep(StepKind.KEYSTORE, node.host, text, (move,), warning)
-    text = f"Add the secure settings of {node.service} again, with the {target.engine}-keystore of {target}"
-    yield RecoveryStep(StepKind.CONFIGURE, node.host, text)
+
+
+def make_manual_secrets_step(node: NodeEvidence, target: NodeRelease, stamp: str) -> RecoveryStep:
+    text = (
+        f"Add the secure settings of {node.service} again, with the {target.engine}-keystore of {target}, and set "
+        f"the password if it had one. Then append .restored to the name of {target.engine}.keystore.{stamp}"
+    )
+    return RecoveryStep(StepKind.CONFIGURE, node.host, text)
+
+
+def iter_metadata_files(node: NodeEvidence, target: NodeRelease) -> Iterator[str]:
+    """Yield the files that prove that the target release will find the node's data."""
+    for path in node.data_paths:
+        directory = f"{path.path}/nodes/0" if path.has_flat_layout and needs_legacy_layout(node, target) else path.path
+        yield f"{directory}/{path.commit_file}"
 
 
 def describe_start_risk(node: NodeEvidence, target: NodeRelease) -> str:
@@ -144,15 +138,17 @@ def get_source_and_target_releases(node: NodeEvidence, target: NodeRelease) -> t
 def iter_manual_fixes(node: NodeEvidence, target: NodeRelease) -> Iterator[RecoveryStep]:
     """Yield a manual step for each startup problem that Shardlift has no command to fix.
 
-    Yield nothing if the recovery installs a different release.
+    If the recovery installs a different release, this includes only the problems that would remain.
     """
-    if target != node.installed:
-        return
+    is_replaced = target != node.installed
     for cause in find_causes(node):
-        if not cause.is_in_files:
+        remains = not is_replaced or affects_every_version(node, cause) or cause.kind is CauseKind.UNIT
+        if cause.kind is CauseKind.MISSING_ROLE:
+            yield from _iter_role_steps(node)
+        elif remains and not cause.is_in_files and not node.is_refused:
             fix = _MANUAL_FIXES.get(cause.kind, "Fix the logged error")
             yield RecoveryStep(StepKind.CONFIGURE, node.host, f"{fix} ({node.service})")
-    for plugin in node.plugins:
+    for plugin in () if is_replaced else node.plugins:
         if plugin.is_bundled and plugin.built_for != target.version:
             yield make_manual_plugin_step(node, plugin.name, target)
 
@@ -162,5 +158,14 @@ def make_manual_plugin_step(node: NodeEvidence, plugin: str, target: NodeRelease
     return RecoveryStep(StepKind.PLUGINS, node.host, text)
 
 
-def _measure_data_kib(node: NodeEvidence) -> int:
-    return sum(path.size_kib or 0 for path in node.data_paths)
+def _iter_role_steps(node: NodeEvidence) -> Iterator[RecoveryStep]:
+    """Yield the step that restores the data role, unless the settings already have it."""
+    if not node.lacks_data_role and "$" not in "".join(node.roles):
+        return
+    fix = f"Set `node.roles: [{', '.join((*node.roles, 'data'))}]`, or add its previous data tiers"
+    if node.settings.get("node.data") == "false":
+        fix = "Remove `node.data: false`"
+    warning = "Do not run the repurpose tool that the log suggests. It deletes all shards of this node."
+    yield RecoveryStep(
+        StepKind.CONFIGURE, node.host, f"Restore the data role of {node.service}. {fix}", warning=warning
+    )

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import PurePosixPath
 
-from shardlift.diagnosis.data_paths import add_data_evidence
+from shardlift.diagnosis.data_paths import add_data_evidence, decode_text
 from shardlift.diagnosis.evidence import NodeEvidence, ServiceState
 from shardlift.diagnosis.installations import add_installation_evidence, classify_live_process
 from shardlift.errors import DriverError, UsageError
@@ -14,8 +14,14 @@ from shardlift.hosts.agent.node import AgentResponse, UnitState, parse_decimal
 from shardlift.hosts.agent.systemd import HostAgent
 from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.model import EngineKind
+from shardlift.planning.advice.host_commands import EngineService
+from shardlift.text.log_entries import select_recent_lines
 
 _TIMEOUT_S = 660.0  # measuring a large data path takes minutes
+_UNKNOWN_PROGRESS = (
+    "the host agent is too old to report what earlier steps have done. If you ran any, update the agent and repeat the "
+    "diagnosis: they may have set the keystore aside, removed a plugin or moved the data"
+)
 _STATES = {
     UnitState.FAILED: ServiceState.FAILED,
     UnitState.STOPPED: ServiceState.STOPPED,
@@ -28,7 +34,8 @@ class UnitEvidence(NodeEvidence):
     """The evidence about a node that runs as a systemd unit.
 
     `config_writer` is the user to edit configuration files as. It is root only if no other user can write to the
-    `config` directory.
+    `config` directory. If `home` is a link, `linked_home` is its target, and `other_jars` lists the engine JAR files of
+    the installations beside that.
     """
 
     package: str = ""
@@ -37,6 +44,23 @@ class UnitEvidence(NodeEvidence):
     config: str = ""
     config_writer: str = ""
     is_enabled: bool = True
+    may_engine_own_home: bool = True
+    may_lack_bundled_plugins: bool = True
+    linked_home: str = ""
+    can_root_relink: bool = False
+    other_jars: tuple[str, ...] = ()
+
+    @property
+    def engine_service(self) -> EngineService:
+        return EngineService(self.service, self.user, self.home, self.config)
+
+    @property
+    def is_vendor_package(self) -> bool:
+        return self.kind in {"deb", "rpm"} and self.package.removesuffix("-oss") in list(EngineKind)
+
+    @property
+    def backup_prefix(self) -> str:
+        return f"/var/backups/{self.service.removesuffix('.service')}"
 
 
 async def examine_host(agent: HostAgent, host: str) -> list[UnitEvidence]:
@@ -81,13 +105,29 @@ async def examine_unit(agent: HostAgent, host: str, unit: str) -> UnitEvidence:
     return node
 
 
+async def read_unit_log(agent: HostAgent, unit: str) -> list[str]:
+    """Return the end of the engine's log since the unit's last start."""
+    response = await agent.run_verb("last-start", unit)
+    modified_s, started_s = (
+        parse_decimal(response.get_value(name)) or 0 for name in ("log_modified_s", "started_at_s")
+    )
+    return select_recent_lines(["\t".join(row) for row in response.get_rows("log")], modified_s - started_s)
+
+
 async def _read_files(agent: HostAgent, node: UnitEvidence, response: AgentResponse) -> UnitEvidence:
     load_state, file_state = response.get_row("unit_file", 2)
     started_at_s = response.parse_process().started_at_s
+    reports_progress = bool(response.get_value("reports_progress"))
     installed_at_s = parse_decimal(response.get_value("installed_at_s"))
     node = replace(
         node,
         is_untried=bool(started_at_s and installed_at_s and installed_at_s > started_at_s),
+        started_at_s=started_at_s,
+        may_engine_own_home=not response.get_value("read_only_home"),
+        may_lack_bundled_plugins=not reports_progress or bool(response.get_values("removed_plugin")),
+        linked_home=decode_text(response.get_value("linked_home")),
+        can_root_relink=bool(response.get_value("root_owns_link")),
+        other_jars=tuple(map(decode_text, response.get_values("other_jar"))),
         kind=response.get_value("kind"),
         package=response.get_value("package"),
         user=response.get_value("account"),
@@ -110,6 +150,8 @@ async def _read_files(agent: HostAgent, node: UnitEvidence, response: AgentRespo
         is_bundled={plugin.name for plugin in response.parse_plugins("packaged")}.__contains__,
     )
     node = replace(node, state=_classify_unit(node, response))
+    if node.state.is_down and not reports_progress:
+        node = replace(node, gaps=(*node.gaps, _UNKNOWN_PROGRESS))
     paths = response.get_values("data_path")
     if node.state is not ServiceState.RUNNING and not _matches_settings(paths, node):
         gap = f"Shardlift cannot resolve path.data: {node.settings['path.data']}"

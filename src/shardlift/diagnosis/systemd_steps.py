@@ -1,42 +1,34 @@
-"""The recovery commands for a node that runs as a systemd unit. Performs no I/O.
-
-Files in the engine's directories are read and moved as the engine's user instead of root. This prevents symlink
-attacks, since that user can replace the files with links.
-"""
+"""The recovery steps for a node that runs as a systemd unit. Performs no I/O."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
 from shardlift.diagnosis import steps
+from shardlift.diagnosis.backups import DATA_HAS_CHANGED, BackupPlan
 from shardlift.diagnosis.compatibility import (
-    has_unreadable_keystore,
     list_plugins_to_replace,
     list_removed_settings,
-    needs_java_agent,
     needs_legacy_layout,
     needs_other_jvm_options,
 )
 from shardlift.diagnosis.decisions import RecoveryDecision, WayOut
 from shardlift.diagnosis.edit_commands import build_edit_commands
 from shardlift.diagnosis.evidence import NodeRelease
+from shardlift.diagnosis.keystore_steps import KeystoreTransfer
+from shardlift.diagnosis.progress import find_interrupted_installation, has_unfinished_installation, list_lost_plugins
 from shardlift.diagnosis.steps import RecoveryStep, StepKind
 from shardlift.diagnosis.systemd_nodes import UnitEvidence
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.settings_edits import parse_settings
 from shardlift.hosts.configuration.change import decode_config
 from shardlift.hosts.configuration.translation import translate_settings
-from shardlift.model import EngineKind
-from shardlift.planning.advice import manual_upgrade
-from shardlift.releases.built_in_plugins import is_built_in_plugin
+from shardlift.planning.advice.host_commands import Installation, is_official_plugin
 from shardlift.text.formatting import format_names
 from shardlift.text.quoting import command
+from shardlift.text.scripts import comment
 
 _SECURITY = ("plugins.security.", "opendistro_security.")
-_DEMO_GUARD = "plugins.security.shardlift"
-# The option that a major version of OpenSearch needs, and a pattern for the lines that it replaces.
-_AGENT_EDIT = "21-:-javaagent:agent/opensearch-agent.jar", "opensearch-agent|java.security.manager|SecuredForkJoin"
-_SECURITY_MANAGER_EDIT = "18-:-Djava.security.manager=allow", "opensearch-agent|java.security.manager"
 
 
 class UnitRunbook:
@@ -49,8 +41,7 @@ class UnitRunbook:
         self._node = node
         self._decision = decision
         self._stamp = stamp
-        self._backup = f"/var/backups/{node.service.removesuffix('.service')}-{stamp}"
-        self._backup_check = command("sudo ls {} && ", f"{self._backup}/{steps.BACKUP_MARKER}")
+        self._backup = BackupPlan(node, decision, command("{}", node.backup_prefix), stamp)
 
     def iter_steps(self) -> Iterator[RecoveryStep]:
         node = self._node
@@ -62,46 +53,76 @@ class UnitRunbook:
         yield RecoveryStep(
             StepKind.STOP, node.host, f"Stop {node.service}, so that systemd does not restart it", (stop,)
         )
-        if steps.can_back_up(node):
-            backup = _format_sudo_script("root", self._iter_backup_commands())
-            yield RecoveryStep(StepKind.BACKUP, node.host, steps.describe_backup(node), (backup,))
+        if self._backup.is_possible:
+            yield self._make_step(StepKind.BACKUP, self._backup.describe(), self._iter_backup_commands())
+        yield from self._iter_permission_steps()
         if target is None:
             yield from self._iter_access_steps()
             return
-        yield from self._iter_conversion_steps(target)
-        if target != node.installed or node.is_package_broken:
+        yield from KeystoreTransfer(node, target, self._stamp, self._backup.build_check()).iter_steps()
+        for path in node.data_paths if needs_legacy_layout(node, target) else ():
+            text = f"Move the data in {path.path} back to nodes/0, where {target} expects it"
+            yield self._make_guarded_step(StepKind.LAYOUT, text, steps.iter_layout_commands(path), steps.LAYOUT_WARNING)
+        if target != node.installed or has_unfinished_installation(node):
             yield from self._iter_install_steps(target)
         yield from self._iter_plugin_steps(target)
-        yield from self._iter_jvm_steps(target)
+        if needs_other_jvm_options(node, target):
+            edit = self._plan_installation(target).iter_jvm_options_edit()
+            yield self._make_guarded_step(StepKind.CONFIGURE, f"Adapt jvm.options to {target}", edit)
         yield from self._iter_settings_steps(target)
         yield from steps.iter_manual_fixes(node, target)
         yield self._make_start_step(target)
 
-    @property
-    def _is_vendor_package(self) -> bool:
-        return self._node.kind in {"deb", "rpm"} and self._node.package.removesuffix("-oss") in list(EngineKind)
+    def _make_step(self, kind: StepKind, text: str, commands: Iterable[str], warning: str = "") -> RecoveryStep:
+        return RecoveryStep(kind, self._node.host, text, (self._node.engine_service.build_script(commands),), warning)
 
-    def _make_backup_guarded_step(
-        self, kind: StepKind, text: str, commands: Iterable[str], *, user: str = "root", warning: str = ""
-    ) -> RecoveryStep:
+    def _make_guarded_step(self, kind: StepKind, text: str, commands: Iterable[str], warning: str = "") -> RecoveryStep:
         """Return a step that runs only if the backup is complete."""
-        return RecoveryStep(
-            kind, self._node.host, text, (self._backup_check + _format_sudo_script(user, commands),), warning
+        return self._make_step(kind, text, (self._backup.build_check(), *commands), warning)
+
+    def _plan_installation(self, target: NodeRelease) -> Installation:
+        node = self._node
+        has_security_setting = b"\nplugins.security." in b"\n" + node.settings_file
+        resumed = find_interrupted_installation(node)
+        return Installation(
+            node.engine_service,
+            node.kind,
+            node.package,
+            target.image,
+            # After an interruption, the package database can still have the newer version.
+            is_downgrade=node.is_package_broken or (node.installed is not None and target < node.installed),
+            may_lack_security_settings=node.traces.has_demo_guard or not has_security_setting,
+            may_lack_bundled_plugins=node.may_lack_bundled_plugins or bool(resumed),
+            resumed=resumed,
+            may_engine_own_home=node.may_engine_own_home or target != node.installed,
         )
 
     def _iter_backup_commands(self) -> Iterator[str]:
         node = self._node
-        yield from steps.iter_backup_preparation(node, command("{}", self._backup))
-        as_engine = command("runuser -u {} -- ", node.user)
+        yield command('test $(systemctl show -p MainPID --value {}) = 0 || fail "stop the node first"', node.service)
         for path in node.data_paths if self._decision.way_out is WayOut.BACK else ():
-            yield as_engine + command("test -e {} || ", f"{path.path}/{path.metadata_file}") + steps.DATA_HAS_CHANGED
-        yield as_engine + command("tar -ch --ignore-failed-read -C {} . >config.tar", node.config)
-        if (target := self._decision.target) and list_plugins_to_replace(node, target):
-            yield as_engine + command("tar -c -C {} plugins >plugins.tar", node.home)
-        for number, path in enumerate(node.data_paths, 1):
-            if path.entries:
-                yield as_engine + command("tar -ch -C {}", path.path) + f" {' '.join(path.entries)} >data-{number}.tar"
-        yield f"sync *.tar; touch {steps.BACKUP_MARKER}"
+            yield command("as_engine test -e {} || ", f"{path.path}/{path.metadata_file}") + DATA_HAS_CHANGED
+        archives = {}
+        if (target := self._decision.target) and self._list_outdated_plugins(target):
+            archives["plugins.tar"] = command("as_engine tar -c -C {} plugins", node.home)
+        archives[self._backup.config_archive] = command("as_engine tar -ch --ignore-failed-read -C {} .", node.config)
+        data = {
+            f"data-{number}.tar": command("as_engine tar -ch -C {} ", path.path) + " ".join(path.entries)
+            for number, path in enumerate(node.data_paths, 1)
+            if path.entries
+        }
+        yield from self._backup.iter_commands(archives, data)
+
+    def _iter_permission_steps(self) -> Iterator[RecoveryStep]:
+        node = self._node
+        for name in node.unreadable_files:
+            path = f"{node.config}/{name}"
+            text = f"Let the user {node.user} read {path}"
+            if node.config_writer != "root":  # that user could replace the file with a link
+                yield RecoveryStep(StepKind.CONFIGURE, node.host, text)
+                continue
+            commands = (command("chgrp $(id -g {}) {}", node.user, path), command("chmod g+r {}", path))
+            yield self._make_step(StepKind.CONFIGURE, text, commands)
 
     def _iter_access_steps(self) -> Iterator[RecoveryStep]:
         """Yield steps for investigating data paths that are locked or have the wrong owner.
@@ -111,141 +132,79 @@ class UnitRunbook:
         node = self._node
         for path in node.data_paths:
             if path.foreign_owners:
-                text = f"If {path.path} is the data path of {node.service}, make {node.user} the owner of these files"
+                text = f"List the files in {path.path} that have a different owner"
                 listing = command("sudo find {} ! -user {} ! -name lost+found -ls", f"{path.path}/", node.user)
-                yield RecoveryStep(StepKind.CONFIGURE, node.host, text, (listing,))
+                fix = f"If this is the data path of {node.service}, make {node.user} the owner of these files"
             elif path.is_locked and not node.may_have_process:
+                text = f"Find the process that uses {path.path}"
                 listing = "sudo lslocks --notruncate --output PID,COMMAND,PATH | grep node.lock"
-                text = f"Find the process that uses {path.path}, and stop it with SIGTERM"
-                yield RecoveryStep(StepKind.CONFIGURE, node.host, text, (listing,))
-
-    def _iter_conversion_steps(self, target: NodeRelease) -> Iterator[RecoveryStep]:
-        """Yield the steps that revert a newer release's changes to the keystore and the data layout.
-
-        The older package's installation scripts fail if the keystore is in the newer format.
-        """
-        node = self._node
-        if has_unreadable_keystore(node, target):
-            yield from self._iter_keystore_steps(target)
-        for path in node.data_paths if needs_legacy_layout(node, target) else ():
-            text = f"Move the data in {path.path} back to nodes/0, where {target} expects it"
-            yield self._make_backup_guarded_step(
-                StepKind.LAYOUT, text, steps.iter_layout_commands(path), user=node.user, warning=steps.LAYOUT_WARNING
-            )
-
-    def _iter_keystore_steps(self, target: NodeRelease) -> Iterator[RecoveryStep]:
-        """Yield the steps that move the secure settings to a keystore that the target release can read.
-
-        This is scripted only for the vendor package's standard keystore. Otherwise, the operator must add the settings
-        again manually.
-        """
-        node = self._node
-        keystore = f"{node.config}/{target.engine}.keystore"
-        tool = f"{node.home}/bin/{target.engine}-keystore"
-        move = command("mv -nT {} {}", keystore, f"{keystore}.{self._stamp}")
-        is_standard = self._is_vendor_package and (node.config, node.config_writer) == ("/etc/elasticsearch", "root")
-        is_readable = node.installed is not None and not has_unreadable_keystore(node, node.installed)
-        if not (is_standard and is_readable) or (node.keystore and node.keystore.has_password):
-            listing = command("sudo -u {} env -C / ES_PATH_CONF={} {} list", node.user, node.config, tool)
-            guarded_move = self._backup_check + _format_sudo_script(node.config_writer, [move])
-            yield from steps.iter_keystore_steps(node, target, listing, guarded_move)
-            return
-        secrets = f"{self._backup}/secrets"
-        export = (
-            command("test ! -e {} || exit 0; mkdir -p {}", f"{keystore}.{self._stamp}", secrets),
-            command("names=$({0} list); for name in $names; do {0} show $name >{1}/$name; done", tool, secrets),
-            move,
-        )
-        text = f"Export the secure settings and set the keystore aside, because {target} cannot read it"
-        warning = f"The secrets stay unencrypted in {secrets}. The node lacks them until a later step adds them again."
-        yield self._make_backup_guarded_step(StepKind.KEYSTORE, text, export, warning=warning)
-        add = command('cd {}; for name in *; do {} add-file --force $name "$PWD/$name"; done', secrets, tool)
-        yield self._make_backup_guarded_step(StepKind.CONFIGURE, "Add the secure settings to the new keystore", [add])
+                fix = "Stop that process with SIGTERM"
+            else:
+                continue
+            yield RecoveryStep(StepKind.CONFIGURE, node.host, text, (listing,))
+            yield RecoveryStep(StepKind.CONFIGURE, node.host, fix)
 
     def _iter_install_steps(self, target: NodeRelease) -> Iterator[RecoveryStep]:
         node = self._node
-        is_downgrade = self._decision.way_out is WayOut.BACK
-        warning = steps.DOWNGRADE_WARNING if is_downgrade else ""
-        if not self._is_vendor_package:
+        warning = steps.DOWNGRADE_WARNING if node.installed and target < node.installed else ""
+        if node.kind == "archive":
+            yield self._make_archive_step(target, warning)
+        elif not node.is_vendor_package:
             text = f"Install the release of {node.package} that contains exactly {target}, without starting it"
-            if node.kind == "archive":
-                text = f"Replace bin, jdk, lib and modules in {node.home} with those of {target}. Keep all other files"
             yield RecoveryStep(StepKind.INSTALL, node.host, text, warning=warning)
-            return
-        download, install = manual_upgrade.build_package_commands(
-            node.kind, node.package, str(target.version), back=is_downgrade
-        )
-        text = f"Download {target}. The host needs the vendor's {target.version.major}.x package repository"
-        yield RecoveryStep(StepKind.DOWNLOAD, node.host, text, (_format_sudo_script("root", download),))
-        yield self._make_backup_guarded_step(
-            StepKind.INSTALL, f"Install {target}", self._wrap_install_command(install), warning=warning
-        )
-        if node.package == EngineKind.OPENSEARCH and not any(name.startswith(_SECURITY) for name in node.settings):
-            text = (
-                "The package includes the security plugin, for which opensearch.yml has no settings. Restore them, "
-                "or add `plugins.security.disabled: true` if the node ran without security"
-            )
-            yield RecoveryStep(StepKind.CONFIGURE, node.host, text)
+        else:
+            installation = self._plan_installation(target)
+            text = f"Download {target}. The host needs the vendor's {target.version.major}.x package repository"
+            yield self._make_step(StepKind.DOWNLOAD, text, installation.iter_download())
+            yield self._make_guarded_step(StepKind.INSTALL, f"Install {target}", installation.iter_install(), warning)
 
-    def _wrap_install_command(self, install: str) -> list[str]:
-        """Wrap a package installation command in commands that prevent its side effects.
-
-        The installation must not start the engine, remove a package hold, or add OpenSearch's demo security
-        configuration.
-        """
+    def _make_archive_step(self, target: NodeRelease, warning: str) -> RecoveryStep:
         node = self._node
-        cleanup = [command("systemctl unmask --runtime {}", node.service)]
-        commands = [command("systemctl mask --runtime {}", node.service)]
-        # Most releases ignore DISABLE_INSTALL_DEMO_CONFIG, but skip a file that has a line with a security setting.
-        if node.package == EngineKind.OPENSEARCH and b"\nplugins.security." not in b"\n" + node.settings_file:
-            edit = command(
-                "runuser -u {} -- sed -i --follow-symlinks {}", node.config_writer, f"{node.config}/opensearch.yml"
+        if not node.linked_home:
+            text = f"Replace bin, jdk, lib and modules in {node.home} with those of {target}. Keep all other files"
+            return RecoveryStep(StepKind.INSTALL, node.host, text, warning=warning)
+        other = self._find_other_home(target)
+        text = f"Point the link {node.home} to {other or 'a new directory'}, with {target}"
+        paths = (node.config, *(path.path for path in node.data_paths))
+        if inside := [path for path in paths if path.startswith((f"{node.home}/", f"{node.linked_home}/"))]:
+            text += f". That directory must have the current {' and '.join(inside)}"
+        elif other and node.can_root_relink:
+            return self._make_guarded_step(
+                StepKind.INSTALL, text, [command("ln -sfnT {} {}", other, node.home)], warning
             )
-            cleanup.append(f"{edit} -e /^{_DEMO_GUARD}:/d")
-            commands.append(f'{edit} -e "1i {_DEMO_GUARD}: true"')
-        trap = f"cleanup() {{ {'; '.join(cleanup)}; }}; trap cleanup EXIT"
-        commands = ["cd /", trap, *commands, f"DISABLE_INSTALL_DEMO_CONFIG=true {install}"]
-        if node.kind != "deb":
-            return commands
-        remember, restore = manual_upgrade.REMEMBER_HOLD, manual_upgrade.RESTORE_HOLD
-        return [command(remember, node.package), *commands, command(restore, node.package)]
+        return RecoveryStep(StepKind.INSTALL, node.host, text, warning=warning)
+
+    def _find_other_home(self, target: NodeRelease) -> str:
+        """Return the directory beside a linked archive that has the target release, if there is exactly one."""
+        node = self._node
+        jar = f"/lib/{target.engine}-{target.version}.jar"
+        homes = [path.removesuffix(jar) for path in node.other_jars if path.endswith(jar)]
+        return homes[0] if len(homes) == 1 and node.kind == "archive" and target != node.installed else ""
+
+    def _list_outdated_plugins(self, target: NodeRelease) -> list[str]:
+        if self._find_other_home(target):  # it has its own plugins
+            return []
+        outdated = [plugin.name for plugin in list_plugins_to_replace(self._node, target)]
+        return outdated + list_lost_plugins(self._node, target)
 
     def _iter_plugin_steps(self, target: NodeRelease) -> Iterator[RecoveryStep]:
         node = self._node
-        tool = f"{node.home}/bin/{target.engine}-plugin"
-        for plugin in list_plugins_to_replace(node, target):
-            if not self._is_vendor_package:
-                yield steps.make_manual_plugin_step(node, plugin.name, target)
-                continue
-            remove = command("test ! -e {} || {} remove -- {}", f"{node.home}/plugins/{plugin.name}", tool, plugin.name)
-            if is_built_in_plugin(plugin.name, target.image):
-                yield self._make_backup_guarded_step(
-                    StepKind.PLUGINS, f"Remove {plugin.name}, which {target} includes", [remove]
-                )
-                continue
-            file = manual_upgrade.get_plugin_download_path(plugin.name, target.image)
-            download = _format_sudo_script("root", [manual_upgrade.build_plugin_download(plugin.name, target.image)])
-            text = f"Download the plugin {plugin.name} for {target} to {file}"
-            is_official = manual_upgrade.is_official_plugin(plugin.name)
-            yield RecoveryStep(StepKind.DOWNLOAD, node.host, text, (download,) if is_official else ())
-            commands = (command("ls {}", file), remove, command("{} install --batch {}", tool, f"file://{file}"))
-            yield self._make_backup_guarded_step(StepKind.PLUGINS, f"Replace the plugin {plugin.name}", commands)
-
-    def _iter_jvm_steps(self, target: NodeRelease) -> Iterator[RecoveryStep]:
-        """Yield a step that adapts jvm.options to the target release, if necessary.
-
-        The edit works whether or not the package installation has replaced the file. An existing .dpkg-dist file is not
-        used, because it could be outdated.
-        """
-        node = self._node
-        if not needs_other_jvm_options(node, target):
+        names = self._list_outdated_plugins(target)
+        if not node.is_vendor_package or not names:
+            yield from (steps.make_manual_plugin_step(node, name, target) for name in names)
             return
-        option, obsolete = _AGENT_EDIT if needs_java_agent(target) else _SECURITY_MANAGER_EDIT
-        path = f"{node.config}/jvm.options"
-        edit = rf'sed -i --follow-symlinks -E -e "\$a {option}" -e "/{obsolete}/d" ' + command("{}", path)
-        yield self._make_backup_guarded_step(
-            StepKind.CONFIGURE, f"Adapt {path} to {target}", [edit], user=node.config_writer
-        )
+        installation = self._plan_installation(target)
+        checks = []
+        for name in installation.list_downloaded_plugins(names):
+            file = installation.get_plugin_file(name)
+            text = f"Download the plugin {name} for {target} to {file}"
+            if is_official_plugin(name):
+                yield self._make_step(StepKind.DOWNLOAD, text, [installation.build_plugin_download(name)])
+            else:
+                yield RecoveryStep(StepKind.DOWNLOAD, node.host, text)
+            checks.append(command('test -e {} || fail "download the plugin first"', file))
+        commands = (*checks, *installation.iter_plugin_replacement(names))
+        yield self._make_guarded_step(StepKind.PLUGINS, f"Replace these plugins: {format_names(names)}", commands)
 
     def _iter_settings_steps(self, target: NodeRelease) -> Iterator[RecoveryStep]:
         node = self._node
@@ -253,39 +212,38 @@ class UnitRunbook:
         removed = list_removed_settings(node, target)
         try:
             change = translate_settings(node.settings_file, *steps.get_source_and_target_releases(node, target))
-            commands = build_edit_commands(path, decode_config(node.settings_file), decode_config(change.content))
+            before, after = decode_config(node.settings_file), decode_config(change.content)
+            commands = build_edit_commands(path, before, after, "as_editor ")
         except DriverError as error:
             yield RecoveryStep(StepKind.CONFIGURE, node.host, f"Edit {path}: {error.explanation}")
         else:
             if change.content != node.settings_file:
                 text = f"Remove or rename {format_names(removed)} in {path}"
-                yield self._make_backup_guarded_step(StepKind.CONFIGURE, text, commands, user=node.config_writer)
+                yield self._make_guarded_step(StepKind.CONFIGURE, text, commands)
         if in_unit := [name for name in removed if name not in parse_settings(node.settings_file, path)]:
             text = f"Remove {format_names(in_unit)} from ExecStart= of {node.service}"
             yield RecoveryStep(StepKind.CONFIGURE, node.host, text)
+        if "opensearch-security" in node.plugin_names and not any(name.startswith(_SECURITY) for name in node.settings):
+            text = (
+                "The security plugin is installed, but opensearch.yml has no settings for it. Restore them, "
+                "or add `plugins.security.disabled: true` if the node ran without security"
+            )
+            yield RecoveryStep(StepKind.CONFIGURE, node.host, text)
 
     def _make_start_step(self, target: NodeRelease) -> RecoveryStep:
-        """Return the step that starts the unit.
-
-        The step first verifies that the target version and the replaced plugins are installed.
-        """
+        """Return the step that starts the unit, after it has verified the results of the earlier steps."""
         node = self._node
-        commands = [command("ls {}[.-]*", f"{node.home}/lib/{target.engine}-{target.version}")]
-        commands += (
-            command("ls -d {}", f"{node.home}/plugins/{plugin.name}")
-            for plugin in list_plugins_to_replace(node, target)
-            if not is_built_in_plugin(plugin.name, target.image)
-        )
+        plugins = self._plan_installation(target).list_downloaded_plugins(self._list_outdated_plugins(target))
+        commands = [
+            comment("Check that the expected files are in place."),
+            command("ls {}[.-]*", f"{node.home}/lib/{target.engine}-{target.version}"),
+            *(command("ls -d {}", f"{node.home}/plugins/{name}") for name in plugins),
+        ]
+        if node.linked_home and not node.is_refused:  # the data may be behind the link
+            commands += (command("as_engine ls {}", file) for file in steps.iter_metadata_files(node, target))
         if node.is_masked:
-            commands.append(command("systemctl unmask {0}; systemctl unmask --runtime {0}", node.service))
-        commands += ["systemctl daemon-reload", command("systemctl start {}", node.service)]
-        text = f"Start {node.service} with {target}"
-        if warning := steps.describe_start_risk(node, target):
-            return self._make_backup_guarded_step(StepKind.START, text, commands, warning=warning)
-        return RecoveryStep(StepKind.START, node.host, text, (_format_sudo_script("root", commands),))
-
-
-def _format_sudo_script(user: str, commands: Iterable[str]) -> str:
-    """Return a shell command that runs the commands as the given user, stopping at the first failure."""
-    sudo = "sudo" if user == "root" else command("sudo -u {}", user)
-    return f"{sudo} {command('bash -ec {}', '; '.join(commands))}"
+            commands += (command(f"systemctl unmask {option}{{}}", node.service) for option in ("", "--runtime "))
+        commands += node.engine_service.iter_start()
+        warning = steps.describe_start_risk(node, target)
+        make_step = self._make_guarded_step if warning else self._make_step
+        return make_step(StepKind.START, f"Start {node.service} with {target}", commands, warning)

@@ -9,14 +9,16 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from shardlift.diagnosis.evidence import NodeEvidence, NodeRelease
+from shardlift.diagnosis.membership import has_unexamined_members
 from shardlift.diagnosis.steps import RecoveryStep, StepKind
 from shardlift.model import EngineKind, Image, PlannedHop
 from shardlift.model.security_default import SECURITY
-from shardlift.planning.advice.manual_upgrade import is_official_plugin
+from shardlift.planning.advice.host_commands import is_official_plugin
 from shardlift.planning.paths.upgrade_path import find_upgrade_path, plan_hops
 from shardlift.text.formatting import format_names, format_release
 from shardlift.text.quoting import command
 from shardlift.text.remedy import quote_shell_argument
+from shardlift.text.scripts import build_script
 
 _VALID_NAME = re.compile(r"[A-Za-z][A-Za-z0-9._-]{0,31}")
 _TLS_SETTINGS = ("plugins.security.ssl.http.enabled", "xpack.security.http.ssl.enabled")
@@ -88,6 +90,27 @@ def iter_upgrade_steps(
         upgrade = command("shardlift upgrade {} --to {}", name, hop.image.version) + " --downtime" * needs_downtime
         text = f"Upgrade to {format_release(hop.image.reference)}. Shardlift first checks and rehearses the upgrade"
         yield RecoveryStep(StepKind.UPGRADE, "", text, (f"{upgrade} --watch",))
+
+
+def make_node_count_step(members: Sequence[NodeEvidence]) -> RecoveryStep:
+    """Return a step that verifies the node count, because an adoption sees only the nodes that have joined."""
+    node = members[0]
+    is_complete = not has_unexamined_members(members)
+    expected = f"all {len(members)} nodes" if is_complete else "all nodes"
+    if not is_complete or node.kind == "compose" or _may_need_credentials(node):
+        return RecoveryStep(StepKind.ADOPT, "", f"Check that GET _cat/nodes lists {expected} before you continue")
+    commands = (
+        command("url={}", _build_url(node)),
+        f'curl --fail --silent --show-error "$url/_cluster/health?wait_for_nodes=ge({len(members)})&timeout=2m&pretty"',
+    )
+    return RecoveryStep(StepKind.ADOPT, "", f"Verify that {expected} have joined", (build_script(commands),))
+
+
+def _may_need_credentials(node: NodeEvidence) -> bool:
+    if node.has_x_pack:
+        return node.settings.get(SECURITY) != "false"
+    has_plugin = any("security" in name for name in node.plugin_names)
+    return has_plugin and node.settings.get("plugins.security.disabled") != "true"
 
 
 def _enables_security(hop: PlannedHop, members: Sequence[NodeEvidence]) -> bool:

@@ -7,6 +7,7 @@ import pytest
 
 from shardlift.diagnosis.edit_commands import build_edit_commands
 from shardlift.errors import DriverError
+from shardlift.text.scripts import build_script
 
 LINES = (
     "",
@@ -22,7 +23,7 @@ LINES = (
 
 
 def run_edit(path, before, after):
-    script = "; ".join(build_edit_commands(str(path), before, after))
+    script = build_script(build_edit_commands(str(path), before, after))
     return subprocess.run(["bash", "-ec", script], check=False).returncode
 
 

@@ -8,12 +8,15 @@ import subprocess
 import pytest
 
 from shardlift.cli.display.diagnosis import print_diagnosis
+from shardlift.diagnosis.backups import BackupPlan
+from shardlift.diagnosis.decisions import RecoveryDecision, WayOut
 from shardlift.diagnosis.report import NodeDiagnosis, build_diagnosis, decide_recovery_for_all_nodes
-from shardlift.diagnosis.steps import iter_backup_preparation, iter_layout_commands
+from shardlift.diagnosis.steps import iter_layout_commands
 from shardlift.diagnosis.systemd_steps import UnitRunbook
 from shardlift.diagnosis.upgrade_steps import DiagnosisScope
 from shardlift.releases.references import parse_release_reference
 from shardlift.server.native.diagnoses import DiagnosisDocument
+from shardlift.text.scripts import build_script
 from tests.support.diagnosis.operator import summarize_node
 from tests.support.diagnosis.recordings import HISTORIES, RecordedHost, load_history
 
@@ -48,7 +51,9 @@ def list_kinds(diagnosis):
 
 
 def run_script(commands, **options):
-    return subprocess.run(["bash", "-ec", "; ".join(commands)], check=False, **options).returncode
+    return subprocess.run(
+        ["bash", "-c", build_script(['as_engine() { "$@"; }', *commands])], check=False, **options
+    ).returncode
 
 
 @pytest.mark.parametrize(("history", "number"), SUCCESSFUL_STARTS)
@@ -144,7 +149,7 @@ async def test_diagnosis_recommends_no_version_if_evidence_is_incomplete(tmp_pat
         ("java.lang.NoSuchMethodError: 'void org.example.Request.run()'", "outdated_plugin"),
         ("java.lang.IllegalStateException: jar hell!", "outdated_plugin"),
         ("unexpected folder encountered during data folder upgrade: /data/nodes/0/notes", "foreign_file"),
-        ("java.nio.file.AccessDeniedException: /etc/opensearch/node.key", "permissions"),
+        ("java.nio.file.AccessDeniedException: /etc/opensearch/opensearch.keystore.tmp", "permissions"),
         ("Unrecognized VM option 'UseConcMarkSweepGC'", "jvm_options"),
         ("Invalid -Xlog option '-Xlog:gc*:file=logs/gc.log', see error log for details.", "jvm_options"),
         ("java.lang.ExceptionInInitializerError: null", "unrecognized"),
@@ -182,7 +187,7 @@ async def test_recovery_steps_do_not_modify_data_locked_by_another_process(tmp_p
         fcntl.lockf(lock, fcntl.LOCK_EX)
         diagnosis = await diagnose(host)
     assert summarize_node(diagnosis["nodes"][0]) == ("unknown", None, {"old_index", "locked_data"})
-    assert list_kinds(diagnosis) == ["stop", "configure", "verify"]
+    assert list_kinds(diagnosis) == ["stop", "configure", "configure", "verify"]
 
 
 @pytest.mark.slow
@@ -246,7 +251,7 @@ async def test_setting_of_missing_plugin_is_not_removed_and_no_password_is_shown
     assert "Hidden-horse-3" not in str(diagnosis)
 
 
-@pytest.mark.parametrize("interrupted_after", range(3, 8))
+@pytest.mark.parametrize("interrupted_after", [5, 8, 10, 11])
 async def test_data_layout_revert_can_be_rerun_after_interruption(tmp_path, interrupted_after):
     host = RecordedHost(tmp_path / "after", "elasticsearch-mapping", 1)
     commands = list(iter_layout_commands((await host.examine()).data_paths[0]))
@@ -267,5 +272,6 @@ async def test_data_layout_revert_fails_if_data_changed_after_diagnosis(tmp_path
 @pytest.mark.parametrize(("free_kib", "code"), [(100_001, 1), (200_000, 0)])
 async def test_backup_must_leave_10_percent_of_disk_free(tmp_path, free_kib, code):
     node = await RecordedHost(tmp_path, "opensearch", 3).examine()
+    backup = BackupPlan(node, RecoveryDecision(WayOut.UNKNOWN), "backup", "20260101-020000")
     fake_df = f"df() {{ echo 1K-blocks Avail; echo ' 1000000 {free_kib}'; }}"
-    assert run_script([fake_df, *iter_backup_preparation(node, "backup")], cwd=tmp_path) == code
+    assert run_script([fake_df, *backup.iter_commands({}, {"data-1.tar": "true"})], cwd=tmp_path) == code

@@ -99,7 +99,7 @@ class RecoveryStepDocument(Document):
 class DiagnosisDocument(Document):
     """The result of a diagnosis. Nothing was changed or stored."""
 
-    ok: bool = Field(description="Whether every node is running")
+    ok: bool = Field(description="Whether every node is running, and none was refused by its cluster")
     nodes: list[NodeDiagnosisDocument] = Field(description="The nodes that were found")
     notes: list[str] = Field(description="What to consider before running the steps")
     steps: list[RecoveryStepDocument] = Field(description="The steps for all nodes, in order")

@@ -52,6 +52,9 @@ diagnose() {
     list_command_line_settings | label_lines option
     list_diagnosed_data_paths | label_lines data_path
     plugins
+    removed_plugins | label_lines removed_plugin
+    ! root_only "$(above "$home")" || put root_owns_link yes
+    sh -c "$READ_EVIDENCE" sh backups "/var/backups/${unit%.service}"
     if ! read_evidence installation "$home" "$conf" "$product" || ! read_data_evidence data; then
         fail "cannot read the files of $unit as the user $user" "check that this user exists, and that the disks respond"
     fi

@@ -1,0 +1,53 @@
+"""Detection of running nodes whose cluster refuses their version."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+
+from shardlift.diagnosis.evidence import Evidence, ServiceState
+from shardlift.errors import DriverError
+from shardlift.hosts.concurrency import map_concurrently
+from shardlift.text.log_cause import sanitize_log_text
+
+_JOINED = re.compile(r"(?:master|cluster-manager) node changed \{previous \[\], current \[\{")
+# From the engines' JoinTaskExecutor and NodeJoinExecutor.
+_REFUSAL = re.compile(
+    r"node (?:with )?version \[[^\]]{1,40}\] (?:is not supported|may not join)[^\"\\]{0,200}"
+    r"|index \[[^ ]{1,300}\] version not supported[^\"\\]{0,200}"
+)
+
+
+def find_join_refusal(log: Sequence[str]) -> str:
+    """Return why the cluster refused the node's version, or an empty string if it did not or has accepted it since.
+
+    A master also logs its refusals of other nodes, but not as its own failure to join.
+    """
+    refusal = ""
+    has_failed = False
+    for line in log:
+        if _JOINED.search(line):
+            refusal, has_failed = "", False
+        has_failed = has_failed or "failed to join" in line or "last failed join attempt" in line
+        if has_failed and (match := _REFUSAL.search(line)):
+            refusal = match[0]
+    return sanitize_log_text(refusal)
+
+
+async def add_join_refusals(
+    nodes: Sequence[Evidence], read_log: Callable[[Evidence], Awaitable[Sequence[str]]]
+) -> list[Evidence]:
+    """Check each running node that is older than another one. `read_log` returns the log of its current process."""
+    newest = max((node.written_by for node in nodes if node.written_by), default=None)
+
+    async def check(node: Evidence) -> Evidence:
+        if node.state is not ServiceState.RUNNING or node.written_by in {None, newest}:
+            return node
+        try:
+            refusal = find_join_refusal(await read_log(node))
+        except DriverError as error:
+            return replace(node, gaps=(*node.gaps, error.explanation))
+        return replace(node, log_cause=refusal, is_refused=bool(refusal))
+
+    return list(await map_concurrently(nodes, check))
