@@ -115,7 +115,8 @@ def test_diagnosis_suggests_newer_version_if_old_version_finds_newer_data(projec
     assert_recovered(project, EIGHT)
 
 
-def test_revert_after_rejected_mapping_recovers_moved_data_and_unflushed_writes(project):
+def test_revert_after_rejected_mapping_recovers_moved_data_and_unflushed_writes(project, monkeypatch):
+    monkeypatch.setenv("HOME", str(project.directory.parent))  # for the backups
     start_elasticsearch(project, SEVEN, {"sent": {"type": "date", "format": "week_year"}})
     # Version 8 would otherwise fail earlier, on the relative log path in the old file.
     project.run_compose("exec", "-T", "search", "sed", "-i", "/Xlog/d", "config/jvm.options")
@@ -127,8 +128,15 @@ def test_revert_after_rejected_mapping_recovers_moved_data_and_unflushed_writes(
 
     assert summarize_node(diagnosis["nodes"][0]) == ("back", f"elasticsearch:{SEVEN}", {"rejected_metadata"})
     *recovery, upgrade = diagnosis["steps"]
-    assert {"keystore", "layout"} <= {step["kind"] for step in recovery}
-    make_project_operator(project).follow(recovery, [lambda: None])  # it has no secure settings to add again
+    operator = make_project_operator(project)
+    for kind in ("backup", "keystore", "layout", "install"):  # each diagnosis is abandoned after one more step
+        last = max(number for number, step in enumerate(recovery) if step["kind"] == kind)
+        operator.follow([step for step in recovery[: last + 1] if step["commands"]])
+        *recovery, upgrade = operator.diagnose()["steps"]
+        assert kind == "backup" or kind not in [step["kind"] for step in recovery]
+        assert sum("Add the secure settings" in step["text"] for step in recovery) == 1
+    operator.follow(recovery, [lambda: None])  # it has no secure settings to add again
+    assert len(list(project.directory.parent.glob("backup-*/data-1-indices.tar"))) == 1
     assert "week_year" in project.run(*upgrade["commands"][0].split()[1:], code=3)
     assert_recovered(project, SEVEN)
 
@@ -156,6 +164,7 @@ def test_diagnosis_suggests_upgrading_last_node_if_others_are_upgraded(project):
         "three": ("forward", f"opensearch:{THREE}", {"removed_setting"}),
     }
     others = [project.inspect(name)["State"]["StartedAt"] for name in ("one", "two")]
-    operator.follow(diagnosis["steps"])
+    operator.follow(diagnosis["steps"][:-2])  # the project is edited, but the container is not yet recreated
+    operator.follow(operator.diagnose(NAME)["steps"])
     assert_recovered(project, THREE)
     assert [project.inspect(name)["State"]["StartedAt"] for name in ("one", "two")] == others

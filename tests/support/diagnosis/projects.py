@@ -5,13 +5,15 @@ import os
 import subprocess
 from pathlib import Path
 
+from shardlift.text.scripts import format_script
 from tests.support.diagnosis.operator import TIMEOUT_S, DiagnosisOperator
 
 
 def make_project_operator(project):
     def run_in_shell(_host, line):
         environment = {**os.environ, "HOME": str(project.directory.parent)}
-        result = subprocess.run(["bash", "-c", line], env=environment, capture_output=True, text=True, check=False)
+        shown = "\n".join(format_script(line, 76))
+        result = subprocess.run(["bash", "-c", shown], env=environment, capture_output=True, text=True, check=False)
         assert result.returncode == 0, result.stdout + result.stderr
         return result.stdout
 

@@ -7,12 +7,19 @@ from base64 import b64decode
 from functools import cache
 from pathlib import Path
 
+from shardlift.diagnosis.report import NodeDiagnosis, build_diagnosis, decide_recovery_for_all_nodes
 from shardlift.diagnosis.systemd_nodes import examine_unit
+from shardlift.diagnosis.systemd_steps import UnitRunbook
+from shardlift.diagnosis.upgrade_steps import DiagnosisScope
 from shardlift.hosts.agent.node import AgentResponse, assemble_script
+from shardlift.releases.references import parse_release_reference
+from shardlift.server.native.diagnoses import DiagnosisDocument
 from shardlift.text.log_cause import find_cause
 
 RECORDINGS = Path(__file__).parents[2] / "data/data_paths"
 HISTORIES = sorted(path.name.partition(".")[0] for path in RECORDINGS.iterdir())
+SCOPE = DiagnosisScope(["--ssh", "ops@h1"], ["--ssh", "ops@"])
+IMAGES = [parse_release_reference(name) for name in ("elasticsearch:7.17.29", "opensearch:2.19.4")]
 
 
 @cache
@@ -89,3 +96,15 @@ class RecordedHost:
     def _read_evidence(self, *arguments):
         script = assemble_script("evidence") + b'\neval "$READ_EVIDENCE"'
         return subprocess.check_output(["sh", "-c", script, "sh", *arguments])
+
+
+async def diagnose(host):
+    node = await host.examine()
+    (decision,) = decide_recovery_for_all_nodes([node], SCOPE)
+    steps = list(UnitRunbook(node, decision, "20260101-020000").iter_steps()) if node.state.is_down else []
+    diagnosis = build_diagnosis(SCOPE, [NodeDiagnosis(node, decision)], steps, IMAGES)
+    return DiagnosisDocument.from_diagnosis(diagnosis).model_dump(mode="json")
+
+
+def list_kinds(diagnosis):
+    return [step["kind"] for step in diagnosis["steps"]]

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from shardlift.diagnosis.compatibility import can_open_data
 from shardlift.diagnosis.evidence import DataPath, Keystore, NodeEvidence, NodeRelease, ServiceState
 from shardlift.diagnosis.report import NodeDiagnosis, build_diagnosis, decide_recovery_for_all_nodes
 from shardlift.diagnosis.upgrade_steps import DiagnosisScope
@@ -38,6 +39,8 @@ UPGRADED = make_node(NEW, NEW, ServiceState.RUNNING)
 UNTOUCHED = make_node(OLD, OLD, ServiceState.RUNNING)
 UNREACHABLE = NodeEvidence("h3", "")
 UNEXPLAINED = make_node(OLD, NEW, log_cause="java.lang.NullPointerException")
+SEEDS = {"discovery.seed_hosts": "h1"}
+BEHIND = make_node(OLD, OLD, settings=SEEDS)
 CLUSTERS = {
     "first node": ([STUCK, UNTOUCHED, UNTOUCHED], ["back", "none", "none"]),
     "last node": ([STUCK, UPGRADED, UPGRADED], ["forward", "none", "none"]),
@@ -54,7 +57,15 @@ CLUSTERS = {
         ["back"] * 2,
     ),
     "shared package": ([replace(node, shared_home="/opt/es") for node in (UNEXPLAINED, UPGRADED)], ["unknown", "none"]),
-    "downgrade by hand": ([make_node(NEW, OLD), make_node(OLD, OLD)], ["forward", "repair"]),
+    "downgrade by hand": ([make_node(NEW, OLD), BEHIND], ["forward", "forward"]),
+    "left behind": ([BEHIND, UPGRADED, UPGRADED], ["forward", "none", "none"]),
+    "one old node is running": ([BEHIND, UPGRADED, UNTOUCHED], ["repair", "none", "none"]),
+    "left behind with old index": (
+        [make_node(OLD, OLD, oldest_index="6.8.0", settings=SEEDS), UPGRADED],
+        ["unknown", "none"],
+    ),
+    "only the name is shared": ([make_node(OLD, OLD), UPGRADED], ["unknown", "none"]),
+    "refused join": ([replace(UNTOUCHED, is_refused=True, settings=SEEDS), UPGRADED], ["forward", "none"]),
     "other cluster": ([STUCK, replace(UPGRADED, settings={"cluster.name": "logs"})], ["back", "none"]),
 }
 
@@ -83,7 +94,7 @@ NODES = st.builds(
     VERSIONS,
     st.sampled_from(ServiceState),
     keystore=st.builds(Keystore, st.integers(3, 8), st.booleans()),
-    settings=st.sampled_from([{}, REMOVED]),
+    settings=st.sampled_from([{}, REMOVED, SEEDS]),
     log_cause=st.sampled_from(["", "failed to parse mapping", "cannot downgrade a node from version [8.19.0]"]),
 )
 
@@ -91,9 +102,12 @@ NODES = st.builds(
 @pytest.mark.slow
 @settings(max_examples=300)
 @given(st.lists(NODES, min_size=1, max_size=3))
-def test_recovery_target_is_data_version_or_newer_installed_version(nodes):
+def test_recovery_target_opens_data_and_is_not_left_by_all_other_nodes(nodes):
     for node, decision in zip(nodes, decide_recovery_for_all_nodes(nodes, SCOPE), strict=True):
         if decision.target is not None:
             assert node.state.is_down
             assert decision.target >= node.written_by
-            assert decision.target in {node.written_by, node.installed}
+            assert decision.target in {node.installed, *(other.written_by for other in nodes)}
+            assert can_open_data(node, decision.target)
+            majors = [other.written_by.version.major for other in nodes if other is not node]
+            assert decision.target.version.major >= min(majors, default=0)

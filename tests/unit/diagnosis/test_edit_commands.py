@@ -51,3 +51,13 @@ def test_passwords_are_never_printed():
         assert "horse" not in str(build_edit_commands("file", "old.password: horse\n", after))
     with pytest.raises(DriverError):
         build_edit_commands("file", "a: 1\n", "a: 1\npassword: horse\n")
+
+
+def test_edit_replaces_target_of_link_atomically(tmp_path):
+    target, link = tmp_path / "compose.yaml", tmp_path / "link"
+    target.write_text("a: 1\n")
+    target.chmod(0o640)
+    link.symlink_to(target)
+    with target.open() as original:
+        assert run_edit(link, "a: 1\n", "a: 2\n") == 0
+        assert (original.read(), target.read_text(), target.stat().st_mode & 0o777) == ("a: 1\n", "a: 2\n", 0o640)

@@ -1,6 +1,7 @@
 """Tests for the diagnosis of single nodes, on the files that real engines have left."""
 
 import fcntl
+import json
 import os
 import shutil
 import subprocess
@@ -10,18 +11,11 @@ import pytest
 from shardlift.cli.display.diagnosis import print_diagnosis
 from shardlift.diagnosis.backups import BackupPlan
 from shardlift.diagnosis.decisions import RecoveryDecision, WayOut
-from shardlift.diagnosis.report import NodeDiagnosis, build_diagnosis, decide_recovery_for_all_nodes
 from shardlift.diagnosis.steps import iter_layout_commands
-from shardlift.diagnosis.systemd_steps import UnitRunbook
-from shardlift.diagnosis.upgrade_steps import DiagnosisScope
-from shardlift.releases.references import parse_release_reference
-from shardlift.server.native.diagnoses import DiagnosisDocument
 from shardlift.text.scripts import build_script
 from tests.support.diagnosis.operator import summarize_node
-from tests.support.diagnosis.recordings import HISTORIES, RecordedHost, load_history
+from tests.support.diagnosis.recordings import HISTORIES, RecordedHost, diagnose, list_kinds, load_history
 
-SCOPE = DiagnosisScope(["--ssh", "ops@h1"], ["--ssh", "ops@"])
-IMAGES = [parse_release_reference(name) for name in ("elasticsearch:7.17.29", "opensearch:2.19.4")]
 SUCCESSFUL_STARTS = [
     (name, number) for name in HISTORIES for number, entry in enumerate(load_history(name)) if entry["started"]
 ]
@@ -36,18 +30,6 @@ FAILED_STARTS = {
     ("elasticsearch-downgrade", 1): ("forward", "elasticsearch:9.2.4", {"newer_data"}),
     ("elasticsearch-mapping", 1): ("back", "elasticsearch:7.17.29", {"rejected_metadata"}),
 }
-
-
-async def diagnose(host):
-    node = await host.examine()
-    (decision,) = decide_recovery_for_all_nodes([node], SCOPE)
-    steps = list(UnitRunbook(node, decision, "20260101-020000").iter_steps()) if node.state.is_down else []
-    diagnosis = build_diagnosis(SCOPE, [NodeDiagnosis(node, decision)], steps, IMAGES)
-    return DiagnosisDocument.from_diagnosis(diagnosis).model_dump(mode="json")
-
-
-def list_kinds(diagnosis):
-    return [step["kind"] for step in diagnosis["steps"]]
 
 
 def run_script(commands, **options):
@@ -69,7 +51,7 @@ async def test_diagnosis_of_failed_start_recommends_release_that_wrote_data(tmp_
     diagnosis = await diagnose(RecordedHost(tmp_path, history, number))
     assert summarize_node(diagnosis["nodes"][0]) == FAILED_STARTS[history, number]
     assert list_kinds(diagnosis)[:2] == ["stop", "backup"]
-    assert all(step["commands"] for step in diagnosis["steps"] if step["kind"] != "configure")
+    assert all(step["commands"] for step in diagnosis["steps"] if step["kind"] not in {"keystore", "configure"})
 
 
 @pytest.mark.parametrize(("history", "number"), FAILED_STARTS)
@@ -87,7 +69,8 @@ async def test_later_major_version_is_not_listed_as_compatible_for_node_without_
 
 async def test_diagnosis_output_explains_skipped_major_version(tmp_path, capsys, wording):
     diagnosis = await diagnose(RecordedHost(tmp_path, "elasticsearch-skip", 1))
-    del diagnosis["steps"][1]  # the backup's size depends on the file system
+    # Line breaks depend on the length of the paths.
+    diagnosis = json.loads(json.dumps(diagnosis).replace(str(tmp_path), "/node"))
     print_diagnosis(diagnosis)
     assert capsys.readouterr().out == wording
 

@@ -105,7 +105,7 @@ class OutputBuffer:
     def command(self, text: str, *, indent: int = 2) -> Self:
         """Add a command or request on its own line, for the user to copy. A script gets one line for each command."""
         lines = format_script(to_printable(text), min(self.width, _SCRIPT_WIDTH_MAX) - indent)
-        self.lines += (Text(" " * indent + line) for line in lines)
+        self.lines += (Text(line and " " * indent + line) for line in lines)
         return self
 
     def add_fields(self, fields: Mapping[str, object], *, indent: int = 0) -> Self:
