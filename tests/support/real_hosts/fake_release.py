@@ -6,6 +6,7 @@ import zipfile
 from pathlib import Path
 
 PLUGIN = "analysis-extra"
+BUNDLED_PLUGIN = "opensearch-geospatial"
 
 _ENGINE, _DISK = Path(__file__).with_name("fake_engine.py"), Path(__file__).with_name("fake_disk.py")
 SOURCES = (Path(__file__), _ENGINE, _DISK)
@@ -25,6 +26,42 @@ cd /etc/opensearch
 grep -q '^plugins.security' opensearch.yml || echo 'plugins.security.ssl.http.enabled: true' >>opensearch.yml
 ! grep -q 'pemcert_filepath: "*esnode.pem' opensearch.yml || echo demo | tee kirk.pem kirk-key.pem
 """
+# Like the vendor's tool, it unpacks a plugin into a temporary directory, which remains if the tool is killed.
+_PLUGIN_TOOL = """\
+#!/bin/sh -e
+fail() { echo "ERROR: $2" >&2; exit "$1"; }
+cd "$(dirname "$0")/../plugins"
+for last; do :; done
+case $1 in
+list) ls ;;
+remove)
+    test -d "$last" || fail 78 "plugin [$last] not found; run 'opensearch-plugin list' to get list of installed plugins"
+    rm -r "$last"
+    ;;
+install)
+    new=$(mktemp -d .installing-XXXXXX)
+    trap 'rm -rf $new' EXIT
+    python3 -m zipfile -e "${last#file://}" $new
+    name=$(sed -n s/^name=//p $new/plugin-descriptor.properties)
+    built=$(sed -n s/^opensearch.version=//p $new/plugin-descriptor.properties)
+    test $built = VERSION ||
+        fail 1 "Plugin [$name] was built for OpenSearch version $built but version VERSION is running"
+    test ! -e $name || fail 1 "plugin directory [$PWD/$name] already exists"
+    chmod -R u=rwX,go=rX $new
+    mv $new $name
+    ;;
+*) fail 64 "Unknown command [$1]" ;;
+esac
+"""
+# The lines of the vendor's jvm.options that depend on the major version (1.3.20, 2.19.4 and 3.4.0).
+_SECURITY_MANAGER = "18-:-Djava.security.manager=allow\n"
+_JVM_OPTIONS = {
+    "1": _SECURITY_MANAGER,
+    "2": f"{_SECURITY_MANAGER}-Djava.util.concurrent.ForkJoinPool.common.threadFactory="
+    "org.opensearch.secure_sm.SecuredForkJoinWorkerThreadFactory\n",
+    "3": "21-:-javaagent:agent/opensearch-agent.jar\n"
+    "21-:--add-opens=java.base/java.nio=org.apache.arrow.memory.core,ALL-UNNAMED\n",
+}
 
 
 def write_fake_release(reference: str, root: Path) -> Path:
@@ -35,14 +72,16 @@ def write_fake_release(reference: str, root: Path) -> Path:
         "bin/opensearch": _START,
         "bin/opensearch-env": "OPENSEARCH_DISTRIBUTION_TYPE=tar\n",
         "bin/opensearch-keystore": "#!/bin/sh\n",
+        "bin/opensearch-plugin": _PLUGIN_TOOL.replace("VERSION", version),
         f"lib/opensearch-{version}.jar": "",
         f"lib/opensearch-core-{version}.jar": "",
         "plugins/opensearch-security/plugin-descriptor.properties": _format_plugin_descriptor(
             "opensearch-security", version
         ),
         "plugins/opensearch-security/tools/install_demo_configuration.sh": _DEMO_INSTALLER,
+        f"plugins/{BUNDLED_PLUGIN}/plugin-descriptor.properties": _format_plugin_descriptor(BUNDLED_PLUGIN, version),
         "config/opensearch.yml": f"# the settings of {version}\n",
-        "config/jvm.options": f"# the options of {version}\n-Xms1g\n-Xmx1g\n",
+        "config/jvm.options": f"# the options of {version}\n-Xms1g\n-Xmx1g\n{_JVM_OPTIONS[version[0]]}",
         "config/log4j2.properties": f"# the logs of {version}\n",
         "lib/jvm/bin/java": "#!/usr/bin/python3 -B\n" + _ENGINE.read_text(),
         f"lib/jvm/bin/tests/support/real_hosts/{_DISK.name}": _DISK.read_text(),
