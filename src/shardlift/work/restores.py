@@ -177,7 +177,7 @@ class RestoreService:
         options, indices = options or RestoreOptions(), ",".join(parse_comma_list(indices))
         if options.replace or options.global_state or options.feature_states:
             require_permission(Permission.OVERWRITE)
-        validate_index_patterns(indices)
+        validate_index_patterns(indices, limit_names=False)  # the command that undoes a restore names every index
         target = await self._store.load_cluster(into, source.project_id) if into else source
         set_audit_action("snapshot.restore", cluster_id=target.id)
         repository, snapshot = await self._fetch_source_snapshot(source, target, ref)

@@ -715,14 +715,25 @@ def _validate_settings(settings: SnapshotSettings) -> None:
         ) from None
 
 
-def validate_index_patterns(indices: str) -> None:
-    """Raise UsageError unless `indices` is a valid comma-separated list of index names and patterns."""
-    if indices and not (len(indices) <= _INDICES_MAX and indices.isprintable() and _INDICES.fullmatch(indices)):
+def validate_index_patterns(indices: str, *, limit_names: bool = True) -> None:
+    """Raise UsageError unless `indices` is a valid comma-separated list of index names and patterns.
+
+    Without `limit_names`, only wildcard patterns count toward the length limit. Each is matched against every index.
+    """
+    limited = ",".join(item for item in indices.split(",") if limit_names or "*" in item)
+    if len(limited) > _INDICES_MAX:
+        raise UsageError(
+            f"the {'index list exceeds' if limit_names else 'wildcard patterns exceed'} {_INDICES_MAX} characters",
+            field="indices",
+            value=indices,
+            remedy="use fewer and broader patterns, such as logs-*",
+        )
+    if indices and not (indices.isprintable() and _INDICES.fullmatch(indices)):
         raise UsageError(
             "these are not valid index names",
             field="indices",
             value=indices,
-            remedy="separate names and patterns with commas, such as books,logs-*, up to 1024 characters",
+            remedy="separate names and patterns with commas, such as books,logs-*",
         )
 
 

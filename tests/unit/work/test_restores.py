@@ -166,6 +166,27 @@ async def test_index_missing_from_safety_snapshot_is_reported(tmp_path: Path, wo
         assert (started.unsaved, [name in warning for warning in started.report.warnings]) == ((name,), [True])
 
 
+@pytest.mark.slow
+async def test_restore_can_be_undone_with_long_index_list(tmp_path: Path) -> None:
+    async with open_lab(tmp_path, indices=150, shards=1, replicas=0) as lab:
+        await lab.service.snapshots.create(lab.cluster, "saved")
+        await lab.clock.sleep(3600)
+        started = await replace_index(lab)
+        await lab.clock.sleep(3600)
+        indices = ",".join(started.plan.replaced)
+        assert len(indices) > 1024
+        options = RestoreOptions(replace=True, confirm=lab.cluster.name)
+        undo = await lab.service.restores.start_restore(
+            started.target, started.safety_snapshot, indices=indices, renaming=RenamePattern(), options=options
+        )
+        assert undo.plan.replaced == started.plan.replaced
+
+
+async def test_restore_limits_length_of_wildcard_patterns(lab: SimulationLab) -> None:
+    with pytest.raises(UsageError, match="patterns exceed 1024"):
+        await lab.service.restores.start_restore(lab.cluster, "saved", indices="a*," * 400, renaming=RenamePattern())
+
+
 async def test_nothing_is_replaced_if_safety_snapshot_times_out(lab: SimulationLab, wording) -> None:
     with pytest.raises(BusyError) as raised:
         await replace_index(lab, deadline=RequestDeadline(0))

@@ -48,14 +48,15 @@ def select_snapshot_indices(
     streams = _group_backing_indices(contents, saved_streams)
     backing = {index for members in streams.values() for index in members}
     known = [*(name for name in contents.indices if name not in backing), *streams]
+    top_level, all_names = {*known}, {*known, *backing}
     matched = set[str]()
     explicit = set[str]()
     for pattern in wanted.split(","):
         if pattern.startswith("-"):
-            matched -= {name for name in matched if is_pattern_match(pattern[1:], name)}
+            matched -= _match_names(pattern[1:], matched)
             continue
         names_system = pattern.startswith(SYSTEM_PREFIXES) and not pattern.startswith(".*")
-        matches = {name for name in ([*known, *backing] if names_system else known) if is_pattern_match(pattern, name)}
+        matches = _match_names(pattern, all_names if names_system else top_level)
         if not matches and "*" not in pattern and pattern not in backing:
             raise UsageError(
                 f"the snapshot has no index or data stream {quote_name(pattern)}",
@@ -100,6 +101,11 @@ def select_features(contents: SnapshotContents, options: RestoreOptions) -> set[
             )
     implied = contents.feature_states.keys() - {SECURITY_FEATURE} if options.global_state else set()
     return set(options.feature_states) or implied
+
+
+def _match_names(pattern: str, names: set[str]) -> set[str]:
+    """Return the names that match a pattern. A plain name needs only a lookup, because a request can list thousands."""
+    return {name for name in names if is_pattern_match(pattern, name)} if "*" in pattern else {pattern} & names
 
 
 def _make_empty_selection_error(wanted: str, left_out: Collection[str], contents: SnapshotContents) -> UsageError:
