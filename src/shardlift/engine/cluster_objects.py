@@ -61,12 +61,15 @@ class RestObjects:
 
     async def read(self, engine: EngineKind) -> ClusterObjects:
         unreadable: list[str] = []
+        errors: dict[str, str] = {}
 
         async def fetch_optional(call: Call, read: Callable[[Json], T], what: str) -> T | None:
             try:
                 return await self._fetch(call, read)
-            except EngineError:  # usually 403, but the ISM index itself may be damaged
+            except EngineError as error:
                 unreadable.append(what)
+                if error.status != HTTPStatus.FORBIDDEN:  # for example, the ISM index is unavailable
+                    errors[what] = error.message
                 return None
 
         objects = await self._fetch(STATE, parse_cluster_objects)
@@ -84,7 +87,12 @@ class RestObjects:
             definitions[ObjectKind.ISM_POLICY] = policies
             managed = await fetch_optional(ISM_MANAGED, parse_ism_assignments, "ISM assignments")
         return replace(
-            objects, definitions=definitions, aliases=aliases, ism_policies=managed or {}, unreadable=tuple(unreadable)
+            objects,
+            definitions=definitions,
+            aliases=aliases,
+            ism_policies=managed or {},
+            unreadable=tuple(unreadable),
+            read_errors=errors,
         )
 
     async def create(self, kind: ObjectKind, name: str, body: Body) -> None:

@@ -71,6 +71,7 @@ class ClusterObjects:
     `data_streams`: the backing indices of each data stream, with the write index last.
     `ism_policies`: the policy of each index managed by Index State Management (ISM).
     `unreadable`: the items that could not be read, usually because of a missing permission.
+    `read_errors`: the error for each of these items, unless a missing permission was the cause.
     """
 
     definitions: Mapping[ObjectKind, Mapping[str, Body]] = field(default_factory=dict)
@@ -79,6 +80,7 @@ class ClusterObjects:
     ism_policies: Mapping[str, str] = field(default_factory=dict)
     indices: Mapping[str, IndexLinks] = field(default_factory=dict)
     unreadable: tuple[str, ...] = ()
+    read_errors: Mapping[str, str] = field(default_factory=dict)
 
     def get_definitions(self, kind: ObjectKind) -> Mapping[str, Body]:
         return self.definitions.get(kind, {})

@@ -98,15 +98,15 @@ class RestoreFinisher:
         )
         assignments = [*find_policy_assignments(fresh, saved, current, int(now.timestamp() * 1000))]
         unsafe = {
-            (entry.kind, entry.policy)
+            (entry.kind, entry.policy): error
             for entry in assignments
-            if entry.deletes and not await self._suspend_policy(entry)
+            if entry.deletes and (error := await self._suspend_policy(entry))
         }
         needed = find_missing_dependencies(restored, saved, current)
         absent = list_missing_objects(saved, current)
         known = {dependency.key for dependency in needed if dependency.name in saved.get_definitions(dependency.kind)}
         for key in (wanted := sort_by_creation_order([*known, *(absent if everything else ())])):
-            await self._create_object(key, saved, current, would_delete=key in unsafe)
+            await self._create_object(key, saved, current, suspension_error=unsafe.get(key))
         failed = {(obj.kind, obj.name) for obj in self._missing}
         for assignment in assignments:
             if not (assignment.attached or assignment.deletes or (assignment.kind, assignment.policy) in failed):
@@ -144,8 +144,8 @@ class RestoreFinisher:
         seen = await self.engine.restores.fetch_progress()
         return user_indices, {index.index: index.index for index in seen.restored if index.snapshot == self.snapshot}
 
-    async def _suspend_policy(self, assignment: PolicyAssignment) -> bool:
-        """Detach a lifecycle policy so that it cannot delete the restored index. Returns whether that succeeded."""
+    async def _suspend_policy(self, assignment: PolicyAssignment) -> EngineError | None:
+        """Detach a lifecycle policy so that it cannot delete the restored index. Returns the error, if any."""
 
         async def detach_policy() -> None:
             if assignment.kind is ObjectKind.ILM_POLICY:
@@ -168,18 +168,18 @@ class RestoreFinisher:
                     "immediately send " + assignment.format_suspend_request(),
                 ),
             )
-            return False
+            return error
         self._suspended.append(Suspension(assignment.index, assignment.policy, assignment.format_resume_request()))
-        return True
+        return None
 
     async def _create_object(
-        self, key: Key, saved: ClusterObjects, current: ClusterObjects, *, would_delete: bool
+        self, key: Key, saved: ClusterObjects, current: ClusterObjects, *, suspension_error: EngineError | None
     ) -> None:
         kind, name = key
-        if kind in _POLICIES and (would_delete or current.unreadable):
-            # A policy runs with the permissions of its author, and these are probably too few.
-            reason = "Shardlift's account does not appear to have permission to manage the policy's indices"
-            self._missing.append(MissingDependency(kind, name, reason, self._format_remedy(HTTPStatus.FORBIDDEN)))
+        if kind in _POLICIES and (suspension_error or current.unreadable):
+            self._missing.append(
+                MissingDependency(kind, name, *self._explain_skipped_policy(current, suspension_error))
+            )
             return
         typeless = self.oldest.engine is EngineKind.OPENSEARCH or self.oldest.version >= _FIRST_TYPELESS
         body = build_creation_body(kind, saved.get_definitions(kind)[name], typeless=typeless)
@@ -187,6 +187,18 @@ class RestoreFinisher:
             self._missing.append(MissingDependency(kind, name, error.message, self._format_remedy(error.status)))
         else:
             self._created.append(ObjectName(kind, name))
+
+    def _explain_skipped_policy(self, current: ClusterObjects, suspension_error: EngineError | None) -> tuple[str, str]:
+        """Return why it is unsafe to create a lifecycle policy, and the remedy."""
+        if suspension_error and suspension_error.status != HTTPStatus.FORBIDDEN:
+            reason = f"it would delete a restored index, and could not be suspended: {suspension_error.message}"
+            return reason, self._format_remedy(suspension_error.status)
+        if current.read_errors:
+            what, error = next(iter(current.read_errors.items()))
+            return f"Shardlift could not read the {what}: {error}", self._format_remedy(None)
+        # A policy runs with the permissions of its author, and these are probably too few.
+        reason = "Shardlift's account does not appear to have permission to manage the policy's indices"
+        return reason, self._format_remedy(HTTPStatus.FORBIDDEN)
 
     async def _attach_policy(self, assignment: PolicyAssignment) -> None:
         if error := await self._try_change(self.engine.objects.set_ism_policy(assignment.index, assignment.policy)):
@@ -219,12 +231,14 @@ class RestoreFinisher:
             warnings.append(files)
         # Aliases report their own problems.
         if skipped := [entry for entry in saved.unreadable if "ISM" in entry]:
-            warnings.append(
-                f"Shardlift's account could not read the {' and '.join(skipped)} when it took this snapshot"
-            )
-        if any("ISM" in entry for entry in current.unreadable):
-            remedy = "if ISM's own index is available, " + self._format_remedy(HTTPStatus.FORBIDDEN)
-            warnings.append("cannot check whether ISM will delete the restored indices; " + remedy)
+            warnings.append(f"Shardlift could not read the {' and '.join(skipped)} when it took this snapshot")
+        if unreadable := next((entry for entry in current.unreadable if "ISM" in entry), None):
+            problem = "cannot check whether ISM will delete the restored indices"
+            if error := current.read_errors.get(unreadable):
+                hint = "check that the index .opendistro-ism-config is available"
+                warnings.append(f"{problem}: {error}; {hint}, " + self._format_remedy(None))
+            else:
+                warnings.append(f"{problem}; " + self._format_remedy(HTTPStatus.FORBIDDEN))
         return warnings
 
     def _format_remedy(self, status: int | None) -> str:

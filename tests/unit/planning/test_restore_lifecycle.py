@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -93,7 +94,11 @@ class FakeIsm:
 async def complete_restore(target: FakeIsm) -> RestoreReport:
     source = FakeIsm({"keep": make_ism_policy({"min_index_age": "30d"})}, dict.fromkeys(AGES, "keep"))
     saved = await source.objects.read(EngineKind.OPENSEARCH)
-    engine, lease = SimpleNamespace(objects=target.objects, indices=target), SimpleNamespace(check=lambda: None)
+    return await run_finisher(SimpleNamespace(objects=target.objects, indices=target), saved)
+
+
+async def run_finisher(engine: SimpleNamespace, saved: ClusterObjects) -> RestoreReport:
+    lease = SimpleNamespace(check=lambda: None)
     plan = RestorePlan(tuple(AGES), {name: name for name in AGES}, aliases=True, bytes=None, left_out=())
     completion = RestoreFinisher(engine, lease, CLUSTER, "saved", saved, make_observed_node("data-1-1"))
     return await completion.run(
@@ -123,8 +128,21 @@ async def test_restore_warns_if_ism_cannot_be_queried(status: int, wording) -> N
     assert any("ISM" in warning for warning in report.warnings)
     assert report.warnings == wording
     assert [(dependency.name, "shardlift_restore" in dependency.remedy) for dependency in report.missing] == [
-        ("keep", True)
+        ("keep", status == 403)
     ]
+
+
+@pytest.mark.parametrize("status", [403, 503])
+async def test_failed_suspension_suggests_role_only_if_permission_is_missing(status: int) -> None:
+    policy = {"policy": {"phases": {"delete": {"min_age": "30d", "actions": {"delete": {}}}}}}
+    index = IndexLinks({"index.creation_date": str(DAY_MS), "index.lifecycle.name": "keep"})
+    engine = SimpleNamespace(
+        objects=SimpleNamespace(read=AsyncMock(return_value=ClusterObjects(indices={"logs-old": index}))),
+        indices=SimpleNamespace(put_settings=AsyncMock(side_effect=EngineError("refused", status=status))),
+    )
+    report = await run_finisher(engine, ClusterObjects({ObjectKind.ILM_POLICY: {"keep": policy}}))
+    (skipped,) = (dependency for dependency in report.missing if dependency.name == "keep")
+    assert ("shardlift_restore" in skipped.remedy, "refused" in skipped.reason) == (status == 403, status == 503)
 
 
 def is_deleted_by_policy(

@@ -146,12 +146,12 @@ class ComparisonRun:
                 catalog.names[alias] |= catalog.names[owner]  # the catalog lacks the aliases of data streams
                 unknown.update([alias] * (definition is None))
         if unknown:
+            role = advise("`shardlift cluster role {} --compare` prints the required role", self.target.engine)
             self._notes.append(
                 advise(
-                    "Shardlift could not read the alias definitions of {}, so queries ran without their filters. "
-                    "`shardlift cluster role {} --compare` prints the required role",
+                    "Shardlift could not read the alias definitions of {}, so queries ran without their filters. {}",
                     format_names(sorted(unknown)),
-                    self.target.engine,
+                    stored.read_errors.get("alias definitions", role),
                 )
             )
         return StoredObjects(stored)
