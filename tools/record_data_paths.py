@@ -71,7 +71,7 @@ def _start_and_stop(root: Path, reference: str, mapping: object) -> bool:
     """Run a node until it has created an index that is named after its version. Return False if it fails to start."""
     engine, _, version = reference.partition(":")
     home = unpack_unsecured_engine(reference, root)
-    port = _configure_node(root, home, engine)
+    port = configure_node(root, home, engine)
     prefix = "ES" if engine == "elasticsearch" else "OPENSEARCH"
     environment = {
         "PATH": "/usr/bin:/bin",
@@ -94,7 +94,7 @@ def _start_and_stop(root: Path, reference: str, mapping: object) -> bool:
     return has_started
 
 
-def _configure_node(root: Path, home: Path, engine: str) -> int:
+def configure_node(root: Path, home: Path, engine: str) -> int:
     """Write the node's configuration, and return its HTTP port."""
     with socket.create_server(("127.0.0.1", 0)) as unused:
         port = int(unused.getsockname()[1])
