@@ -6,102 +6,100 @@ Add it where the engine's text enters Shardlift. Code that shortens such text pa
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable
+from collections.abc import Iterator
 
 _REPURPOSE = "the repurpose tool deletes all shards on this node"
 _REPURPOSE_METADATA = "the repurpose tool deletes all shards and index metadata on this node"
 # Each group describes one action, and its first match wins. The engines list all shard paths before they suggest
-# `repurpose`, so these patterns match the start of the message, which remains if a host has truncated the line.
-_ACTIONS = (
+# `repurpose`, so these phrases come from the start of the message, which remains if a host has truncated the line.
+_ACTIONS: tuple[dict[tuple[str, ...], str], ...] = (
     {
-        r"the data role but has shard data": f"{_REPURPOSE}. To keep them, add the data role back to node.roles",
-        r"the data and master roles but has index metadata": (
+        ("the data role but has shard data",): f"{_REPURPOSE}. To keep them, add the data role back to node.roles",
+        ("the data and master roles but has index metadata",): (
             f"{_REPURPOSE_METADATA}. To keep them, add the node's previous roles (data, master) back to node.roles"
         ),
-        r"the data and cluster_manager roles but has index metadata": (
+        ("the data and cluster_manager roles but has index metadata",): (
             f"{_REPURPOSE_METADATA}. To keep them, add the node's previous roles (data, cluster_manager) back to "
             "node.roles"
         ),
-        r"role but has data within node (?:search|warm) cache": (
+        ("role but has data within node search cache", "role but has data within node warm cache"): (
             "the repurpose tool deletes this node's file cache, and all its shards if it has no data role. To keep "
             "them, add the missing role back to node.roles"
         ),
-        r"-node repurpose|=false, but has (?:shard data|index metadata)": (
+        ("-node repurpose", "=false, but has shard data", "=false, but has index metadata"): (
             f"{_REPURPOSE}. To keep them, restore the node's previous roles"
         ),
     },
     {
-        r"-node unsafe-bootstrap": (
+        ("-node unsafe-bootstrap",): (
             "unsafe-bootstrap forms a new cluster from this node's possibly stale metadata, which can lose any data. "
             "Start the missing master-eligible nodes instead, or restore a snapshot"
         )
     },
     {
-        r"-node detach-cluster": (
+        ("-node detach-cluster",): (
             "detach-cluster discards this node's cluster membership, which can lose any of its data. Check the "
             "discovery settings, and start the original master-eligible nodes instead"
         )
     },
     {
-        r"-node override-version": (
+        ("-node override-version",): (
             "override-version lets an incompatible version open this node's data, which can corrupt or lose it. "
             "Start the version that last wrote the data instead"
         )
     },
     {
-        r"-node remove-customs": (
+        ("-node remove-customs",): (
             "remove-customs permanently deletes cluster metadata, such as ingest pipelines or data stream "
             "definitions. Back up the data path first"
         )
     },
     {
-        r"-node remove-(?:index-)?settings": (
+        ("-node remove-settings", "-node remove-index-settings"): (
             "this tool permanently deletes the matching settings from the cluster metadata. Use the settings API if "
             "the cluster can still start, or back up the data path first"
         )
     },
     {
-        r"-shard remove-corrupted-data": (
+        ("-shard remove-corrupted-data",): (
             "remove-corrupted-data deletes the documents in the corrupt part of the shard. Recover the shard from a "
             "replica or a snapshot instead"
         )
     },
     {
-        r"allocation of an empty primary": (
+        ("allocation of an empty primary",): (
             "deleting the index or allocating an empty primary discards its documents. Fix the cause, close the "
             "index, and restore it again instead"
         ),
-        r"accept_data_loss(?: |=true)": (
+        ("accept_data_loss ", "accept_data_loss=true"): (
             "accept_data_loss can permanently discard some or all documents of the index. Start the node that has "
             "the latest copy instead, or restore a snapshot"
         ),
     },
     {
-        r"is a fully-formed single-node cluster": (
+        ("is a fully-formed single-node cluster",): (
             "clearing the data path deletes all shards and cluster metadata on this node. If the node is meant to "
             "run alone, remove the discovery settings instead"
         ),
-        r"previously joined a cluster with UUID|deleting the contents of the node's data": (
+        ("previously joined a cluster with UUID", "deleting the contents of the node's data"): (
             "clearing the data path deletes all shards and cluster metadata on this node. Check "
             "discovery.seed_hosts, cluster.initial_master_nodes and path.data on all nodes instead"
         ),
     },
     {
-        r"and delete any indices ": (
+        ("and delete any indices ",): (
             "deleting these indices deletes their documents. To keep them, reindex them on the previous version"
         )
     },
     {
-        r"close or delete the existing index": (
+        ("close or delete the existing index",): (
             "deleting the index, or restoring over it, discards its current documents. To keep them, restore under "
             "a different name"
         )
     },
 )
 _WARNINGS = tuple(
-    {re.compile(pattern): f" [Shardlift warning: {warning}]" for pattern, warning in action.items()}
-    for action in _ACTIONS
+    {phrases: f" [Shardlift warning: {warning}]" for phrases, warning in action.items()} for action in _ACTIONS
 )
 
 
@@ -122,8 +120,11 @@ def strip_warnings(text: str) -> str:
     return text
 
 
-def _find_warnings(text: str) -> Iterable[str]:
+def _find_warnings(text: str) -> Iterator[str]:
     """Yield the warnings that the text needs or already has."""
     words = strip_warnings(text)
     for action in _WARNINGS:
-        yield from [warning for pattern, warning in action.items() if warning in text or pattern.search(words)][:1]
+        for phrases, warning in action.items():
+            if warning in text or any(phrase in words for phrase in phrases):
+                yield warning
+                break

@@ -1,7 +1,7 @@
 """Pure functions that find why a process failed to start, from its exit status and output.
 
 The cause is chosen by line position and output structure, so unknown messages are found too. Patterns that match
-specific wording only remove noise.
+specific wording only remove noise, or separate a cause from its later symptoms.
 """
 
 from __future__ import annotations
@@ -10,7 +10,9 @@ import re
 import signal
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 
+from shardlift.text.destructive_advice import add_warnings, strip_warnings
 from shardlift.text.log_entries import CAUSED_BY, LogEntry, split_entries
 from shardlift.text.log_secrets import mask_passwords
 from shardlift.text.quoting import to_printable
@@ -40,6 +42,18 @@ _BOOTSTRAP_PREAMBLE = re.compile(
     r" You must address the points described in the following \[\d{1,3}\] lines before starting Elasticsearch\."
     r"(?: For more information see \[[^\] ]{1,200}\];?)?"
 )
+# The first path of a list is enough. A node can have thousands of shards, and the line may be truncated.
+_SHARD_PATHS = re.compile(r"(but has (?:shard data|index metadata): \[[^,\]]{1,300}), [^\]]*\]?")
+_BOOTSTRAP_FAILURE = re.compile(r"ERROR: \[\d{1,3}\] bootstrap checks failed")  # printed without a level or a trace
+# The engines introduce the error that ends the process with one of these lines.
+_FATAL = re.compile(
+    r"uncaught exception in thread \[main\]|fatal error in thread|fatal exception while booting"
+    rf"|node validation exception|{_BOOTSTRAP_FAILURE.pattern}"
+)
+# A node logs these when it is starting, and when it has started. No error before them has caused its exit.
+_MILESTONE = re.compile(r"version\[\d[^\]]{0,64}\], pid\[|started(?:$| \{)")
+_JNA_ERROR = re.compile(r"java\.lang\.UnsatisfiedLinkError: .{0,300}jna.*")
+_JNA_SYMPTOM = re.compile(r"initialize class com\.sun\.jna|system call filters failed to install|memory is not locked")
 _OPTION = re.compile(r"Unrecognized VM option '([\w+-]+)")
 
 
@@ -76,40 +90,80 @@ def explain_exit(ended: ProcessExit, *outputs: Sequence[str]) -> str:
     # If a launcher points to a log file, an error in that file takes precedence over the launcher's own output.
     first = (find_cause(output, has_exited=not any(line.endswith(".log") for line in output)) for output in outputs)
     if cause := next(filter(None, (*first, *map(find_cause, outputs))), ""):
-        return cause
+        return _prepend_jna_error(cause, [entry for output in outputs for entry in split_entries(output)])
     return "" if ended.status is None else f"the process exited with code {ended.status}, and logged no error"
 
 
 def find_cause(log: Sequence[str], *, has_exited: bool = True) -> str:
-    """Return the last error in a log, or an empty string.
+    """Return the error in a log that made the process fail, or an empty string.
 
+    This is the error that the engine reports as fatal, or else the last one, because a healthy start logs errors too.
     Lines without a log level are treated as an error only if they are the last output before the process exited.
     """
     if crash := _find_crash(log):
         return sanitize_log_text(crash)
-    is_last = has_exited
-    plain = ""
-    for entry in reversed(split_entries(log)):
-        if entry.level and not entry.is_error:
-            if plain:  # the process has made progress since any earlier error
-                break
-            is_last = False
-        elif lines := _remove_noise(entry.lines):
-            if entry.is_error or entry.has_trace:
-                return sanitize_log_text(_describe_entry(entry, lines))
-            plain = plain or (sanitize_log_text(_describe_entry(entry, lines)) if is_last else "")
-    return plain
+    entries = split_entries([*map(strip_warnings, log)])
+    entry = _find_error_entry(_drop_shutdown_records(entries), has_exited=has_exited)
+    if entry is None:
+        return ""
+    cause = sanitize_log_text(_describe_entry(entry, _remove_noise(entry.lines)))
+    return add_warnings(_prepend_jna_error(cause, entries), full_text="\n".join(entry.lines))
 
 
 def sanitize_log_text(cause: str) -> str:
-    """Reduce log text to one short, printable line with passwords masked."""
-    line = " ".join(mask_passwords(cause[:_LINE_MAX]).split())
-    return to_printable(_BOOTSTRAP_PREAMBLE.sub("", line))[:_LENGTH_MAX]
+    """Reduce log text to one short, printable line with passwords masked, and warn about destructive advice."""
+    line = " ".join(mask_passwords(strip_warnings(cause)[:_LINE_MAX]).split())
+    return add_warnings(to_printable(_BOOTSTRAP_PREAMBLE.sub("", line))[:_LENGTH_MAX], full_text=cause)
+
+
+def extract_logged_prefix(cause: str) -> str:
+    """Return the start of a cause as it appears in a single log line. The rest can be abridged, or span lines."""
+    return strip_warnings(cause).partition("; ")[0].partition(" (")[0].partition(", ...]")[0]
 
 
 def find_rejected_jvm_option(line: str) -> str:
     """Return the JVM option that a log line reports as unrecognized, or an empty string."""
     return match[1] if (match := _OPTION.search(line)) else ""
+
+
+def _find_error_entry(entries: Sequence[LogEntry], *, has_exited: bool) -> LogEntry | None:
+    is_last = has_exited
+    plain = None
+    for entry in reversed(entries):
+        if entry.level and not entry.is_error:
+            if plain or _has_line(entry, _MILESTONE):  # the process has made progress since any earlier error
+                break
+            is_last = False
+        elif _remove_noise(entry.lines):
+            if entry.is_error or entry.has_trace or _has_line(entry, _BOOTSTRAP_FAILURE):
+                return entry
+            plain = plain or (entry if is_last else None)
+    return plain
+
+
+def _drop_shutdown_records(entries: Sequence[LogEntry]) -> Sequence[LogEntry]:
+    """Remove the records after a fatal error, because they describe only its consequences.
+
+    Plain lines remain. They repeat the error on the console, or come from the launcher of a later start.
+    """
+    for at in reversed(range(len(entries))):
+        if _has_line(entries[at], _FATAL):
+            return [*entries[: at + 1], *(entry for entry in entries[at + 1 :] if not entry.level)]
+        if _has_line(entries[at], _MILESTONE):
+            break
+    return entries
+
+
+def _has_line(entry: LogEntry, pattern: re.Pattern[str]) -> bool:
+    return any(map(pattern.match, entry.lines))
+
+
+def _prepend_jna_error(cause: str, entries: Sequence[LogEntry]) -> str:
+    """Add why JNA could not be loaded, if that explains the cause. The engines log it earlier, as a mere warning."""
+    if not _JNA_SYMPTOM.search(cause) or _JNA_ERROR.search(cause):
+        return cause
+    errors = [match[0] for entry in entries for line in entry.lines if (match := _JNA_ERROR.search(line))]
+    return sanitize_log_text(f"{errors[-1]}; followed by: {cause}") if errors else cause
 
 
 def _find_crash(log: Sequence[str]) -> str:
@@ -127,11 +181,18 @@ def _remove_noise(lines: Sequence[str]) -> list[str]:
 
     The line above a caret is also removed, because parsers quote file content there, which may include a password.
     """
-    stripped = [line[:_LINE_MAX].strip() for line in lines]
+    stripped = [_SHARD_PATHS.sub(r"\1, ...]", line)[:_LINE_MAX].strip() for line in lines]
     if "output:" in stripped:  # a launcher is quoting the output of the JVM that it tried to start
         stripped = stripped[stripped.index("output:") :]
+    # After an OutOfMemoryError, a failed heap dump would look like a permission problem.
+    stripped = [line for above, line in pairwise(["", *stripped]) if not _is_heap_dump_line(line, above)]
     pairs = zip(stripped, [*stripped[1:], ""], strict=False)
     return [mask_passwords(line) for line, below in pairs if "^" not in {line, below} and not _NOISE.match(line)]
+
+
+def _is_heap_dump_line(line: str, above: str) -> bool:
+    is_result = above.startswith("Dumping heap to ") and line.startswith(("Unable to create ", "Heap dump file "))
+    return is_result or line.startswith("Dumping heap to ")
 
 
 def _describe_entry(entry: LogEntry, lines: Sequence[str]) -> str:
@@ -145,7 +206,7 @@ def _describe_entry(entry: LogEntry, lines: Sequence[str]) -> str:
         elif chain:
             chain[-1].append(line)
     if not chain:
-        return _join_lines(lines if entry.level else _select_last_lines(lines))
+        return _join_lines(lines if entry.level else _select_plain_lines(lines))
     *outer, inner = map(_join_lines, chain)
     repeated = chain[-1][0] or inner  # an outer exception often quotes the inner one
     messages = dict.fromkeys(_strip_class_names(message.partition(repeated)[0]).rstrip(": ") for message in outer)
@@ -153,11 +214,16 @@ def _describe_entry(entry: LogEntry, lines: Sequence[str]) -> str:
     return f"{inner} ({': '.join(context)})" if context else inner
 
 
-def _select_last_lines(lines: Sequence[str]) -> Sequence[str]:
-    """Return the last few lines of unstructured output.
+def _select_plain_lines(lines: Sequence[str]) -> Sequence[str]:
+    """Return the lines of unstructured output that state the cause.
 
-    If one of them looks like an error, the progress messages before it are omitted.
+    By default, these are the last few. If one of them looks like an error, the progress messages before it are omitted.
     """
+    for at, line in enumerate(lines):
+        if "] Error opening log file " in line:  # the JVM then reports a valid -Xlog option as invalid
+            return [line]
+        if _BOOTSTRAP_FAILURE.match(line):
+            return lines[at:]
     last = lines[-_PLAIN_LINES:]
     return last[next((at for at, line in enumerate(last) if _PROBLEM.search(line)), 0) :]
 

@@ -11,6 +11,7 @@ import pytest
 
 from shardlift.text.log_cause import ProcessExit, explain_exit, find_cause
 from shardlift.text.log_secrets import mask_passwords
+from tests.support.engine.start_logs import load_start_log
 
 JVM_FATAL_ERROR = (
     "Error: Could not create the Java Virtual Machine.\nError: A fatal exception has occurred. Program will exit."
@@ -139,3 +140,58 @@ def test_preamble_does_not_displace_failed_bootstrap_check() -> None:
         check,
     ]
     assert check in find_cause(log)
+
+
+@pytest.mark.parametrize(
+    ("case", "cause", "misleading"),
+    [
+        ("elasticsearch-gc-log", "'/srv/gc.log': Permission denied", "Invalid -Xlog"),
+        ("opensearch-gc-log", "'/srv/gc.log': Permission denied", "Invalid -Xlog"),
+        ("opensearch-gc-log-directory", "gc.log': No such file or directory", "Invalid -Xlog"),
+        ("elasticsearch-metaspace", "OutOfMemoryError: Metaspace", "Permission denied"),
+        ("opensearch-jna", "JNA temporary directory '/srv' is not writable", "did not exit normally"),
+        ("opensearch-systemd-jna", "JNA temporary directory '/srv' is not writable", "NoClassDefFoundError"),
+        ("opensearch-jna-and-setting", "unknown setting [path.dta]", "JNA"),
+        ("opensearch-read-only-tmp", "AccessDeniedException: /srv/", "NoClassDefFoundError"),
+        ("opensearch-secured-bootstrap", "bootstrap checks failed; [1]: initial heap size", "auditlog"),
+        ("opensearch-same-ports", "Address already in use", "auditlog"),
+        ("opensearch-expired-certificate", "CertificateExpiredException: NotAfter", "InvocationTargetException"),
+        ("opensearch-3-expired-certificate", "CertificateExpiredException: NotAfter", "InvocationTargetException"),
+    ],
+)
+def test_cause_is_neither_later_symptom_nor_harmless_error(case: str, cause: str, misleading: str) -> None:
+    log = load_start_log(case)
+    assert misleading in "\n".join(log)
+    for found in (find_cause(log), explain_exit(ProcessExit(1), log)):
+        assert cause in found
+        assert misleading not in found
+
+
+@pytest.mark.parametrize("engine", ["elasticsearch", "opensearch"])
+def test_missing_temporary_directory_is_reported(engine: str) -> None:
+    assert "[/srv/missing] does not exist" in find_cause(load_start_log(f"{engine}-missing-tmp"))
+
+
+def test_error_before_successful_start_is_not_a_cause() -> None:
+    log = load_start_log("opensearch-secured-healthy")
+    started = next(at for at, line in enumerate(log) if line.endswith("] started"))
+    assert "[ERROR]" in "\n".join(log[:started])
+    assert find_cause(log[: started + 1]) == ""
+
+
+@pytest.mark.parametrize("case", ["opensearch-same-ports", "opensearch-secured-bootstrap", "elasticsearch-no-roles"])
+def test_error_after_fatal_error_is_ignored(case: str) -> None:
+    log = load_start_log(case)
+    assert find_cause([*log, HARMLESS_ERROR.replace("no audit endpoint", "already closed")]) == find_cause(log)
+
+
+@pytest.mark.parametrize("case", ["opensearch-gc-log", "opensearch-no-roles", "opensearch-secured-healthy"])
+def test_fatal_error_of_earlier_start_is_ignored(case: str) -> None:
+    log = load_start_log(case)
+    assert find_cause([*load_start_log("opensearch-same-ports"), *log]) == find_cause(log)
+
+
+def test_jna_error_is_taken_from_log_file_if_console_is_quiet() -> None:
+    log = load_start_log("opensearch-jna")
+    console = [line for line in log if line.startswith(("ERROR: ", "[1]", "[2]", "[3]"))]
+    assert explain_exit(ProcessExit(78), console, log).startswith("java.lang.UnsatisfiedLinkError")
