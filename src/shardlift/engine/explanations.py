@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 
 from shardlift.engine.parsers import Json
 from shardlift.model import Decision, Explanation, Move, MoveVerdict, ShardCopy
+from shardlift.text.destructive_advice import add_warnings
 
 _SETTING = re.compile(r"\[((?:cluster|index)\.routing\.allocation\.[\w.]{1,200})")
 _FILTER = re.compile(r'filters \[([\w.-]{1,200}):"[^"]{0,10000}"\]')
@@ -63,7 +64,7 @@ def _parse_decisions(body: Json) -> Iterator[Decision]:
 
 
 def _parse_decision(entry: Json, node: str | None) -> Decision:
-    return Decision(entry["decider"], entry["decision"].upper(), entry["explanation"], node)
+    return Decision(entry["decider"], entry["decision"].upper(), add_warnings(entry["explanation"]), node)
 
 
 def extract_blocking_setting(decision: Decision) -> str:

@@ -38,6 +38,7 @@ from shardlift.engine.node_names import NodeNames
 from shardlift.engine.relay import RELAY_SETUP_S, Relay, RelayConnector
 from shardlift.errors import ConnectionProblem, EngineError, is_retryable
 from shardlift.system.deadlines import Stopwatch, active_timeout
+from shardlift.text.destructive_advice import add_warnings
 from shardlift.text.quoting import to_printable
 from shardlift.text.remedy import advise
 
@@ -435,7 +436,10 @@ def _format_millis(seconds: float) -> str:
 
 
 def format_engine_error(info: object, fallback: object) -> str:
-    """Format an error response as `type: reason`, plus its root cause if different, in at most 500 characters."""
+    """Format an error response as `type: reason`, plus its root cause if different.
+
+    The engine's text is limited to 500 characters. A warning follows if it suggests a destructive action.
+    """
     error = info.get("error") if isinstance(info, Mapping) else None
     if isinstance(error, Mapping):
         text = _format_cause(error)
@@ -446,7 +450,7 @@ def format_engine_error(info: object, fallback: object) -> str:
     before, marker, quoted = " ".join(text.split()).partition(" for uri [")
     uri, bracket, after = quoted.partition("]")
     text = before + marker + uri.partition("?")[0] + bracket + after  # the query string can fill several lines
-    return text if len(text) <= _LENGTH_MAX else text[: _LENGTH_MAX - 3] + "..."
+    return add_warnings(text if len(text) <= _LENGTH_MAX else text[: _LENGTH_MAX - 3] + "...", full_text=text)
 
 
 def _format_cause(error: Mapping[str, object]) -> str:

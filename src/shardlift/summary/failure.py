@@ -5,6 +5,7 @@ from __future__ import annotations
 from shardlift.model import StepRow, StepStatus, SubStep, Task
 from shardlift.model.task import get_failure_cause
 from shardlift.summary.wording import truncate_cause
+from shardlift.text.log_cause import extract_logged_prefix
 
 _LOG_LINES = 12
 
@@ -36,9 +37,6 @@ def get_failure_log(row: StepRow) -> tuple[str, ...]:
 
 def get_log_excerpt(row: StepRow) -> tuple[str, ...]:
     """Return the engine log lines around the failure cause, or the last lines if the cause is not found."""
-    log, first = (
-        get_failure_log(row),
-        get_full_failure_cause(row).partition("; ")[0].partition(" (")[0],
-    )  # a cause can span several lines
+    log, first = get_failure_log(row), extract_logged_prefix(get_full_failure_cause(row))
     hit = next((at for at in reversed(range(len(log))) if first in log[at]), len(log))
     return log[max(min(hit, len(log) - _LOG_LINES + 2) - 2, 0) :][:_LOG_LINES]

@@ -11,6 +11,7 @@ from typing import Self
 
 from shardlift.model import EngineKind, TaskKind
 from shardlift.text import formatting
+from shardlift.text.destructive_advice import add_warnings, strip_warnings
 from shardlift.text.quoting import to_printable
 
 ENGINES = {EngineKind.OPENSEARCH: "OpenSearch", EngineKind.ELASTICSEARCH: "Elasticsearch"}
@@ -110,13 +111,12 @@ def to_sentence(words: str) -> str:
 
 
 def truncate_cause(cause: str) -> str:
-    """Truncate a long failure cause, preferably at a word boundary. The log has the full text."""
-    truncated = cause[: _CAUSE_MAX + 1].rpartition(" ")[0]
-    return (
-        cause
-        if len(cause) <= _CAUSE_MAX
-        else f"{truncated if len(truncated) > _CAUSE_MAX / 2 else cause[:_CAUSE_MAX]} [...]"
-    )
+    """Truncate a long failure cause, preferably at a word boundary, and keep its warnings."""
+    words = strip_warnings(cause)
+    if len(words) > _CAUSE_MAX:
+        truncated = words[: _CAUSE_MAX + 1].rpartition(" ")[0]
+        words = f"{truncated if len(truncated) > _CAUSE_MAX / 2 else words[:_CAUSE_MAX]} [...]"
+    return add_warnings(words, full_text=cause)
 
 
 def format_engine_version(engine: EngineKind, version: object) -> str:

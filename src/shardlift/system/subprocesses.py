@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO
 
+from shardlift.text.destructive_advice import add_warnings
 from shardlift.text.quoting import to_printable
 
 _TAIL_BYTES = 2000
@@ -44,7 +45,9 @@ class ProgramResult:
 
 def format_output_suffix(output: str) -> str:
     """Format the end of a program's output as a suffix for an error message."""
-    return f"; its last output was: {flatten_output(output)[-_MAX_SHOWN_CHARS:]}" if output.strip() else ""
+    # A script that fails to start a node often prints the engine's log.
+    tail = add_warnings(flatten_output(output)[-_MAX_SHOWN_CHARS:], full_text=output)
+    return f"; its last output was: {tail}" if output.strip() else ""
 
 
 async def run_program(

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from itertools import dropwhile, takewhile
 
 from shardlift.hosts.agent.node import AgentResponse, parse_decimal
+from shardlift.text.destructive_advice import add_warnings
 from shardlift.text.log_cause import ProcessExit, explain_exit, sanitize_log_text
 from shardlift.text.log_entries import select_recent_lines
 from shardlift.text.log_secrets import mask_passwords
@@ -100,7 +101,7 @@ def explain_sandbox_failure(response: AgentResponse) -> str:
     status = response.get_value("status")
     console = _read_lines(response, "console")
     cause = explain_exit(ProcessExit(int(status) if status.isdecimal() else None), console) if console else ""
-    return cause or mask_passwords(response.get_value("cause"))
+    return cause or add_warnings(mask_passwords(response.get_value("cause")))
 
 
 def explain_log_tail(unit: str, result: str, log: Sequence[str]) -> str:

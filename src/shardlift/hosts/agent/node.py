@@ -20,6 +20,7 @@ from shardlift.hosts.protocol import Backup, CompletedCommand, EngineProcess, Ho
 from shardlift.model import ObservedPlugin
 from shardlift.releases.data_entries import DATA_ENTRIES
 from shardlift.system.deadlines import Stopwatch
+from shardlift.text.destructive_advice import add_warnings
 from shardlift.text.log_secrets import mask_passwords
 
 CAUSE_PREFIX = "shardlift-host: "
@@ -130,7 +131,7 @@ class NodeAgent(ABC):
     async def read_log_tail(self, unit: str, lines: int) -> tuple[str, ...]:
         """Return the tail of the engine log followed by the tail of the journal, with passwords masked."""
         output = await self._call("log", unit, str(lines))
-        return tuple(map(mask_passwords, output.decode(errors="replace").splitlines()))
+        return tuple(add_warnings(mask_passwords(line)) for line in output.decode(errors="replace").splitlines())
 
     async def run_verb(self, *words: str, timeout_s: float = _CALL_TIMEOUT_S) -> AgentResponse:
         """Run an agent subcommand that has no dedicated method, and parse its output."""

@@ -43,6 +43,7 @@ from shardlift.images.catalog import ImageCatalog
 from shardlift.model import Image, Node, ObservedPlugin, Severity, Version
 from shardlift.model.system_indices import StartupSettings
 from shardlift.system.subprocesses import ProgramResult
+from shardlift.text.destructive_advice import add_warnings
 
 _REVERT_STOP_S = 60.0
 
@@ -70,7 +71,7 @@ class ComposeDriver(ComposeInspection, RevertDriver):
 
     async def read_log_tail(self, node: Node, lines: int = 40) -> tuple[str, ...]:
         container = await self._services.find_container(self._get_compose_node(node).service)
-        return () if container is None else await self._services.read_log(container, lines)
+        return () if container is None else tuple(map(add_warnings, await self._services.read_log(container, lines)))
 
     async def explain_exit(self, node: Node) -> str:
         container = await self._services.find_container(self._get_compose_node(node).service)

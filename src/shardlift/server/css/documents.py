@@ -12,6 +12,7 @@ from pydantic import AliasGenerator, AliasPath, BaseModel, BeforeValidator, Conf
 from pydantic.alias_generators import to_camel
 
 from shardlift.model import Image, NodePlan, StepRow, StepStatus, SubStep, Task, TaskKind, TaskStatus, Wait
+from shardlift.text.destructive_advice import add_warnings, strip_warnings
 
 _EVIDENCE_MAX_CHARS = 1500
 _TAIL_LINES = 5
@@ -209,7 +210,10 @@ def format_evidence_line(evidence: Mapping[str, object], description: str = "") 
         if text and part not in description and (len(text) < _DISTINCT_CHARS or text not in description):
             parts.append(part)
     line = "; ".join(parts)
-    return line if len(line) <= _EVIDENCE_MAX_CHARS else line[:_EVIDENCE_MAX_CHARS] + "..."
+    words = strip_warnings(line)
+    return add_warnings(
+        words if len(words) <= _EVIDENCE_MAX_CHARS else words[:_EVIDENCE_MAX_CHARS] + "...", full_text=line
+    )
 
 
 def _flatten_value(value: object) -> str:

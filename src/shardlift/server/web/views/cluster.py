@@ -11,6 +11,7 @@ from shardlift.monitoring.canary import CanaryComparison
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.state_loader import ClusterDetails
 from shardlift.summary.wording import as_quantity, format_ms, join_text
+from shardlift.text.log_cause import extract_logged_prefix
 
 _WATERMARKS = ("low", "high", "flood_stage")
 _FULL_PERCENT = 80
@@ -154,4 +155,5 @@ def select_log_excerpt(lines: Sequence[str]) -> tuple[tuple[str, str], ...]:
 
 def highlight_cause(lines: Sequence[str], cause: str) -> tuple[tuple[str, str], ...]:
     """Pair each log line with an HTML class that highlights only the lines containing the failure's cause."""
-    return tuple((line, "hit" if cause in line else "") for line in lines)
+    prefix = extract_logged_prefix(cause)
+    return tuple((line, "hit" if prefix in line else "") for line in lines)
