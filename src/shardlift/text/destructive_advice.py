@@ -31,25 +31,25 @@ _ACTIONS: tuple[dict[tuple[str, ...], str], ...] = (
         ),
     },
     {
-        ("-node unsafe-bootstrap",): (
+        ("unsafe-bootstrap",): (
             "unsafe-bootstrap forms a new cluster from this node's possibly stale metadata, which can lose any data. "
             "Start the missing master-eligible nodes instead, or restore a snapshot"
         )
     },
     {
-        ("-node detach-cluster",): (
+        ("detach-cluster",): (
             "detach-cluster discards this node's cluster membership, which can lose any of its data. Check the "
             "discovery settings, and start the original master-eligible nodes instead"
         )
     },
     {
-        ("-node override-version",): (
+        ("override-version",): (
             "override-version lets an incompatible version open this node's data, which can corrupt or lose it. "
             "Start the version that last wrote the data instead"
         )
     },
     {
-        ("-node remove-customs",): (
+        ("remove-customs",): (
             "remove-customs permanently deletes cluster metadata, such as ingest pipelines or data stream "
             "definitions. Back up the data path first"
         )
@@ -61,7 +61,7 @@ _ACTIONS: tuple[dict[tuple[str, ...], str], ...] = (
         )
     },
     {
-        ("-shard remove-corrupted-data",): (
+        ("remove-corrupted-data",): (
             "remove-corrupted-data deletes the documents in the corrupt part of the shard. Recover the shard from a "
             "replica or a snapshot instead"
         )
