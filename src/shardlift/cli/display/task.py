@@ -163,7 +163,7 @@ def _build_step_row(sheet: OutputBuffer, task: Document, row: Document, *, verbo
     label = row["desc"]
     if not verbose and row["status"] != StepStatus.RUNNING:
         label = row["evidence"].get("error", label) if row["status"] == StepStatus.FAILED else ""
-    if not verbose and progress.get("kind") == WaitKind.HOST:
+    if progress.get("kind") == WaitKind.HOST and (not verbose or progress.get("commands")):
         label = "waiting for work on the host"  # the next steps show the command
     elif row["status"] == StepStatus.RUNNING:
         bytes_left = progress.get("bytes_left")

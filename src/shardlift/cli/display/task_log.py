@@ -58,6 +58,8 @@ class TaskLog:
     def _log_sub_step(self, row: Document) -> None:
         name = f"{row['order']} {row['name']}"
         reason = row["progress"].get("waiting_for")
+        if row["progress"].get("kind") == WaitKind.HOST and row["progress"].get("commands"):
+            reason = "work on the host"  # the task's state shows the commands
         if row["status"] == StepStatus.SUCCESS:
             self._log_once(row, "ends", f"{name}: done in {format_elapsed_time(row['begin'], row['end'])}")
         elif row["status"] == StepStatus.RUNNING:
