@@ -7,7 +7,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from jinja2 import Template
 from ruamel.yaml import YAML
 
 from shardlift.model import EngineKind, ObservedNode, ObservedPlugin
@@ -16,14 +15,18 @@ from shardlift.text.quoting import command, to_printable
 from tests.support.clusters.observations import make_observed_node
 from tests.support.clusters.samples import make_image
 from tests.support.fake_hosts.fake_host import (
+    GUARD,
     NEW_OPTIONS,
     NEW_PACKAGED_OPTIONS,
     OLD_OPTIONS,
     OLD_PACKAGED_OPTIONS,
+    PLUGINS,
     FakePackageHost,
 )
+from tests.support.playbook import build_playbook_command
 
-PLAYBOOK = Path(__file__).parents[3] / "docs" / "examples" / "upgrade.yml"
+pytestmark = pytest.mark.slow
+
 NEW = make_image("3.4.0")
 ICU = "https://artifacts.opensearch.org/releases/plugins/analysis-icu/3.4.0/analysis-icu-3.4.0.zip"
 
@@ -40,16 +43,10 @@ def build_command_line(*plugins: str, installed_as: str = "deb") -> str:
     return line
 
 
-def build_playbook_command(action: str) -> str:
-    variables = YAML(typ="safe").load(PLAYBOOK.read_text())[0]["vars"]
-    values = {"engine": "opensearch", "version": "3.4.0", "get": variables["get"]}
-    return command("bash -ec {}", Template(variables["usual"][action]).render(values))
-
-
 @pytest.fixture
 def host(tmp_path: Path) -> FakePackageHost:
     host = FakePackageHost(tmp_path, "opensearch=3.4.0", "opensearch-3.4.0", ICU)
-    (tmp_path / "plugins" / "analysis-icu").touch()
+    (tmp_path / PLUGINS / "analysis-icu").mkdir()
     return host
 
 
@@ -63,7 +60,7 @@ def test_engine_starts_once_with_new_plugins_and_jvm_options(
         assert host.run(line) == 0, host.read("log")
         assert host.read("runs").split() == [package, "analysis-icu-3.4.0.zip"]
         assert not host.has_file("started-halfway")
-        assert not host.has_file("masked")
+        assert not host.has_file(GUARD)
         assert host.has_file("held") == (installed_as == "deb")
         assert host.read("etc/opensearch/jvm.options") == NEW_OPTIONS
         assert host.read("etc/opensearch/jvm.options.before-3.4.0") == OLD_OPTIONS
@@ -91,11 +88,47 @@ def test_engine_keeps_running_if_download_fails(host: FakePackageHost, missing: 
 def test_old_version_can_start_after_failed_installation(host: FakePackageHost) -> None:
     (host.directory / "breaks").touch()
     assert host.run(build_command_line()) != 0
-    assert not host.has_file("masked")
+    assert not host.has_file(GUARD)
     assert host.read("etc/opensearch/jvm.options") == OLD_OPTIONS
+    assert host.read("etc/opensearch/opensearch.yml") == "# old\n"
 
 
-@pytest.mark.slow
+@pytest.mark.parametrize("settings", ["", "a: b", "---\na: b\n"], ids=["empty", "no-newline", "document-marker"])
+def test_temporary_security_setting_keeps_yaml_valid(host: FakePackageHost, settings: str) -> None:
+    (host.directory / "etc/opensearch/opensearch.yml").write_text(settings)
+    assert host.run(build_command_line()) == 0
+    assert YAML(typ="safe").load(host.read("settings-at-installation"))["plugins.security.shardlift"]
+    assert host.read("etc/opensearch/opensearch.yml").rstrip() == settings.rstrip()
+
+
+def test_engine_keeps_running_if_settings_cannot_be_edited(host: FakePackageHost) -> None:
+    settings = host.directory / "etc/opensearch/opensearch.yml"
+    settings.unlink()
+    settings.symlink_to("unmounted/opensearch.yml")
+    assert host.run(build_command_line()) != 0
+    assert (host.read("runs"), host.has_file(GUARD)) == ("old\n", False)
+
+
+@pytest.mark.parametrize("name", ["etc/opensearch/jvm.options", f"{PLUGINS}/analysis-icu"])
+def test_link_is_replaced_without_changing_its_target(host: FakePackageHost, name: str) -> None:
+    link = host.directory / name
+    target = link.rename(host.directory / "managed")
+    link.symlink_to(target)
+    file = target / "file" if target.is_dir() else target
+    file.write_text(OLD_OPTIONS)
+    assert host.run(build_command_line("analysis-icu")) == 0
+    assert (link.is_symlink(), file.read_text()) == (False, OLD_OPTIONS)
+
+
+def test_dnf5_version_lock_moves_only_for_engine(host: FakePackageHost) -> None:
+    lock = '[[packages]]\nname = "{}"\n[[packages.conditions]]\nkey = "evr"\ncomparator = "="\nvalue = "{}-1"\n'
+    file, other = host.directory / "etc/dnf/versionlock.toml", lock.format("opensearch-dashboards", "2.19.4")
+    file.parent.mkdir()
+    file.write_text(other + lock.format("opensearch", "2.19.4") + other)
+    assert host.run(build_command_line(installed_as="rpm")) == 0
+    assert file.read_text() == other + lock.format("opensearch", "3.4.0") + other
+
+
 def test_example_playbook_upgrades_host_idempotently(host: FakePackageHost) -> None:
     """Shardlift may run each action twice."""
 
@@ -110,7 +143,7 @@ def test_example_playbook_upgrades_host_idempotently(host: FakePackageHost) -> N
     (host.directory / "held").touch()
     assert [run_action(name) for name in ("stop", "stop", "install", "install", "start")] == [0] * 5, host.read("log")
     assert host.read("runs").startswith("opensearch=3.4.0")
-    assert (host.has_file("held"), host.has_file("masked"), host.has_file("started-halfway")) == (True, False, False)
+    assert (host.has_file("held"), host.has_file(GUARD), host.has_file("started-halfway")) == (True, False, False)
     assert host.read("etc/opensearch/jvm.options") == NEW_OPTIONS
     assert host.read("etc/opensearch/jvm.options.before-3.4.0") == OLD_OPTIONS
 
@@ -126,7 +159,7 @@ def test_plugin_now_bundled_with_elasticsearch_is_not_reinstalled() -> None:
     elastic = replace(make_image("8.19.0"), engine=EngineKind.ELASTICSEARCH)
     line = build_upgrade_command(replace(node("repository-s3"), engine=EngineKind.ELASTICSEARCH), elastic)
     assert line is not None
-    assert "remove repository-s3" in line
+    assert "for name in repository-s3; do" in line
     assert "curl" not in line
 
 

@@ -27,7 +27,7 @@ from tests.support.real_hosts.upgrades import (
 )
 
 # Matches the instructions in the terminal output.
-_PRINTED = re.compile(r"on (\w+), .*?run `(.+?)`(?:;|\.|$)", re.MULTILINE)
+_PRINTED = re.compile(r"\b[Oo]n (h\d), [^\n]*\n( *sudo bash -ec '$.*?^ *')$", re.MULTILINE | re.DOTALL)
 
 
 async def run_printed_commands(books: BooksCluster, target: str, home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -55,11 +55,13 @@ async def run_printed_commands(books: BooksCluster, target: str, home: Path, mon
                 assert time.monotonic() < deadline_s, task and task["blocked_by"]
                 if task is not None and (task["waits"] or {"kind": ""})["kind"] == "host":
                     text = await asyncio.to_thread(run_cli_command, home, "task", "show", task_id, "--verbose")
-                    for name, line in _PRINTED.findall(text):
+                    scripts = _PRINTED.findall(text)
+                    assert scripts or "bash -ec" not in text, text
+                    for name, script in scripts:
                         if name not in done:
-                            print(name, line)
+                            print(name, script)
                             # dnf prompts for confirmation.
-                            await asyncio.to_thread(books.rack.run, name, line, b"y\n" * 9)
+                            await asyncio.to_thread(books.rack.run, name, script, b"y\n" * 9)
                             done.add(name)
                 await asyncio.sleep(0.5)
             assert task["status"] == "SUCCESS", task["fail_message"]

@@ -12,7 +12,9 @@ from shardlift.planning.advice.manual_rejection import describe_manual_rejection
 from shardlift.planning.advice.manual_upgrade import build_download_and_stop_commands, build_upgrade_command
 from tests.support.clusters.observations import make_observed_node
 from tests.support.clusters.samples import make_image
+from tests.support.real_hosts.awkward_hosts import AwkwardHost, PackageFault
 from tests.support.real_hosts.fake_cluster import create_fake_cluster
+from tests.support.real_hosts.fake_release import PLUGIN
 from tests.support.real_hosts.packages import build_fake_releases
 from tests.support.real_hosts.rack import Rack
 
@@ -60,7 +62,8 @@ def test_printed_command_takes_jvm_options_only_from_new_package(
     file = "/etc/opensearch/jvm.options"
     obsolete = "18-:-Djava.security.manager=allow"
     create_fake_cluster(rack, tmp_path, kind, count=1)
-    rack.run("h1", f"sudo sed -i /^-Xmx/q {file}")  # removes the lines that the package's script has appended
+    # Remove the lines that the package's script has appended.
+    rack.run("h1", f"sudo sed -i /SecuredForkJoin/q {file}")
     rack.run("h1", f"echo {obsolete} | sudo tee {file}.{suffix}")
     if is_edited:
         rack.run("h1", f"echo {obsolete} | sudo tee -a {file}")
@@ -109,3 +112,21 @@ def test_printed_command_reverts_canary_only_if_initial_master_nodes_is_unset(ra
     rack.run("h1", "sudo test -d /var/lib/opensearch/backups")
     assert "No such file" in rack.run("h1", f"{line} 2>&1 || true"), "a second run does not change the node"
     assert rack.run("h1", STARTS).split() == ["3", "active"]
+
+
+@pytest.mark.parametrize("kind", ["deb", "rpm"])
+def test_printed_rejection_completes_after_package_manager_is_killed(rack: Rack, kind: str) -> None:
+    host = AwkwardHost(rack, "h1", kind, "2.19.4")
+    host.create()
+    package = "dpkg -l opensearch" if kind == "deb" else "rpm -q opensearch; cat /etc/dnf/plugins/versionlock.list"
+    state = f"{FILES}; {package}; cat /etc/opensearch/opensearch.yml; ls -AR /usr/share/opensearch"
+    before = host.run(state)
+    node = make_observed_node("data-1", installed_as=kind, plugins=(ObservedPlugin(PLUGIN, "2.19.4"),))
+    assert host.paste(str(build_upgrade_command(node, make_image("3.4.0"), canary=True)))
+    canary = replace(node, version=Version(3, 4, 0))
+    rejection = describe_manual_rejection(canary, make_image("2.19.4"), "/var/lib/opensearch").split("`")[1]
+    host.inject(PackageFault.KILLED_AFTER_UNPACKING)
+    assert not host.paste(rejection)
+    assert host.paste(rejection)
+    assert host.run(state) == before
+    assert host.run("wc -l </srv/starts; systemctl is-active opensearch").split() == ["2", "active"]

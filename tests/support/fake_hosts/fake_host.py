@@ -1,56 +1,84 @@
 """A directory with stub programs, in which the commands that Shardlift prints can run safely.
 
-The stub package behaves like the vendors' packages: it starts the engine during installation unless the unit is masked,
-removes a hold, and preserves edited files. It replaces an unedited file, and then leaves any old .dpkg-dist or .rpmnew
-file in place.
+The stub package behaves like the vendors' packages: it starts the engine during installation unless a drop-in prevents
+that, removes a hold, and preserves edited files. It replaces an unedited file, and then leaves any old .dpkg-dist or
+.rpmnew file in place.
 """
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 from pathlib import Path
 
 # An edited file without a trailing newline.
 OLD_OPTIONS = "-Xms31g\n-Xmx31g\n-Dmine=1\n18-:-Djava.security.manager=allow"
-NEW_OPTIONS = "-Xms31g\n-Xmx31g\n-Dmine=1\n21-:-javaagent:agent/opensearch-agent.jar\n"
+_AGENT_OPTIONS = (
+    "21-:-javaagent:agent/opensearch-agent.jar\n"
+    "21-:--add-opens=java.base/java.nio=org.apache.arrow.memory.core,ALL-UNNAMED\n"
+)
+NEW_OPTIONS = f"-Xms31g\n-Xmx31g\n-Dmine=1\n{_AGENT_OPTIONS}"
 OLD_PACKAGED_OPTIONS = "-Xms1g\n-Xmx1g\n18-:-Djava.security.manager=allow\n"
-NEW_PACKAGED_OPTIONS = "-Xms1g\n-Xmx1g\n21-:-javaagent:agent/opensearch-agent.jar\n"
-_STUBS = ("sudo", "apt-get", "apt-mark", "dnf", "dpkg-query", "rpm", "systemctl", "curl", "shardlift")
-_REAL = ("bash", "cat", "cp", "cut", "grep", "ls", "md5sum", "mkdir", "mv", "rm", "sed", "sha256sum", "touch")
+NEW_PACKAGED_OPTIONS = f"-Xms1g\n-Xmx1g\n{_AGENT_OPTIONS}"
+GUARD = "run/systemd/system/opensearch.service.d/installing.conf"
+PLUGINS = "usr/share/opensearch/plugins"
+_STUBS = (
+    "sudo",
+    "runuser",
+    "apt-get",
+    "apt-mark",
+    "dnf",
+    "dpkg",
+    "dpkg-query",
+    "rpm",
+    "systemctl",
+    "curl",
+    "shardlift",
+)
+_REAL = (
+    *("bash", "cat", "chmod", "cp", "env", "find", "grep", "ls", "mkdir", "mv", "realpath", "rm", "sed", "tar", "tee"),
+    *("test", "touch", "wc"),
+)
+_SYSTEM_PATH = re.compile(r"(?<![\w.-])/(?:etc|run|usr/share|var/cache|var/run)/|(?<=\bcd )/(?=[;\n])")
 # $HOST is the directory that holds the host's state. The file `log` records each call, and the file `sources` lists
 # what can be downloaded. `packaged` is the installed package's original jvm.options, and `next` is the new package's.
 _STUB_SCRIPT = r"""#!/bin/bash
+shopt -s nullglob
 name=${0##*/}
 test "$name" != sudo || exec "$@"
+test "$name" != runuser || exec "${@:4}"
 echo "$name $*" >>"$HOST/log"
 last=${!#}
 options=/etc/opensearch/jvm.options
+guard=$HOST/run/systemd/system/opensearch.service.d/installing.conf plugins=$HOST/usr/share/opensearch/plugins
 case "$name $*" in
-"dpkg-query --status "*) printf 'Conffiles:\n %s %s\n' $options "$(md5sum <"$HOST/packaged" | cut -c-32)" ;;
-"rpm -q --dump "*) echo "$options 56 1700000000 $(sha256sum <"$HOST/packaged" | cut -c-64) 0100660 root root 1 0 0 X" ;;
-"dpkg-query "*) sed 's/.*=//' "$HOST/version" ;;
+"rpm -q opensearch") cat "$HOST/version" ;;
 "apt-mark showhold"*) test ! -e "$HOST/held" || echo opensearch ;;
 "apt-mark hold"*) touch "$HOST/held" ;;
-"systemctl mask"*) touch "$HOST/masked" ;;
-"systemctl unmask"*) rm -f "$HOST/masked" ;;
 "systemctl stop"*) rm -f "$HOST/runs" ;;
-"systemctl "*start*) test ! -e "$HOST/masked" && cat "$HOST/version" "$HOST/plugins/"* >"$HOST/runs" ;;
-*"--download-only"* | *"--downloadonly"* | "curl "*) grep -qxF -- "$last" "$HOST/sources" ;;
+"systemctl "*start*) test ! -e "$guard" && cat "$HOST/version" "$plugins"/*/* >"$HOST/runs" ;;
+*"--download-only"* | *"--downloadonly"*) grep -qxF -- "$last" "$HOST/sources" ;;
+"curl "*) grep -qxF -- "$last" "$HOST/sources" && touch "$4" ;;
 "apt-get install"* | "dnf install"*)
     test ! -e "$HOST/breaks" || exit 100
+    cp "$HOST/etc/opensearch/opensearch.yml" "$HOST/settings-at-installation"
     echo "$last" >"$HOST/version"
     rm -f "$HOST/held"
     suffix=.dpkg-dist && test $name = apt-get || suffix=.rpmnew
     test "$(cat "$HOST$options")" != "$(cat "$HOST/packaged")" || suffix=
     cp "$HOST/next" "$HOST$options$suffix"
     cp "$HOST/next" "$HOST/packaged"
-    test -e "$HOST/masked" || touch "$HOST/started-halfway"
+    test -e "$guard" || touch "$HOST/started-halfway"
     ;;
-*"-plugin remove"*) rm "$HOST/plugins/$last" ;;
-*"-plugin install"*) file=${last##*/} && echo "$file" >"$HOST/plugins/${file%-*}" ;;
+*"-plugin install"*) file=${last##*/} && mkdir "$plugins/${file%-*}" && echo "$file" >"$plugins/${file%-*}/source" ;;
 esac
 """
+
+
+def redirect_system_paths(line: str, root: Path) -> str:
+    """Rewrite a printed command so that it changes only files below `root`."""
+    return _SYSTEM_PATH.sub(lambda path: f"{root}{path[0]}", line)
 
 
 class FakePackageHost:
@@ -58,7 +86,7 @@ class FakePackageHost:
 
     def __init__(self, directory: Path, *sources: str) -> None:
         self.directory, self._programs = directory, directory / "bin"
-        for part in ("bin", "plugins", "etc/opensearch/jvm.options.d", "usr/share/opensearch/bin"):
+        for part in ("bin", PLUGINS, "etc/opensearch/jvm.options.d", "usr/share/opensearch/lib", "var/cache"):
             (directory / part).mkdir(parents=True)
         for name in _STUBS:
             self._write_stub(self._programs / name)
@@ -70,6 +98,8 @@ class FakePackageHost:
         (directory / "runs").write_text("old\n")
         (directory / "version").write_text("opensearch=2.19.4\n")
         (directory / "etc/opensearch/jvm.options").write_text(OLD_OPTIONS)
+        for name in ("opensearch.yml", "log4j2.properties", "opensearch.keystore"):
+            (directory / "etc/opensearch" / name).write_text("# old\n")
         (directory / "packaged").write_text(OLD_PACKAGED_OPTIONS)
         (directory / "next").write_text(NEW_PACKAGED_OPTIONS)
 
@@ -83,8 +113,7 @@ class FakePackageHost:
 
         The command sees only this host's directory and programs.
         """
-        for part in ("/etc/", "/usr/share/", "/var/cache/"):
-            line = line.replace(part, f"{self.directory}{part}")
+        line = redirect_system_paths(line, self.directory)
         environment = {"PATH": str(self._programs), "HOST": str(self.directory)}
         return subprocess.run(["/bin/bash", "-c", line], env=environment, cwd=self.directory, check=False).returncode
 

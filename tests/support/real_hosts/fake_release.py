@@ -53,13 +53,12 @@ install)
 *) fail 64 "Unknown command [$1]" ;;
 esac
 """
-# The lines of the vendor's jvm.options that depend on the major version (1.3.20, 2.19.4 and 3.4.0).
-_SECURITY_MANAGER = "18-:-Djava.security.manager=allow\n"
+# The lines of the vendor's jvm.options that depend on the version, by version prefix.
 _JVM_OPTIONS = {
-    "1": _SECURITY_MANAGER,
-    "2": f"{_SECURITY_MANAGER}-Djava.util.concurrent.ForkJoinPool.common.threadFactory="
+    ("1.", "2."): "18-:-Djava.security.manager=allow\n",
+    ("2.19.",): "-Djava.util.concurrent.ForkJoinPool.common.threadFactory="
     "org.opensearch.secure_sm.SecuredForkJoinWorkerThreadFactory\n",
-    "3": "21-:-javaagent:agent/opensearch-agent.jar\n"
+    ("3.",): "21-:-javaagent:agent/opensearch-agent.jar\n"
     "21-:--add-opens=java.base/java.nio=org.apache.arrow.memory.core,ALL-UNNAMED\n",
 }
 
@@ -68,6 +67,7 @@ def write_fake_release(reference: str, root: Path) -> Path:
     """Write the release to a new directory below `root`, in the layout of an archive, and return that directory."""
     version = reference.partition(":")[2]
     engine = root / version
+    options = "".join(lines for prefixes, lines in _JVM_OPTIONS.items() if version.startswith(prefixes))
     files = {
         "bin/opensearch": _START,
         "bin/opensearch-env": "OPENSEARCH_DISTRIBUTION_TYPE=tar\n",
@@ -81,7 +81,7 @@ def write_fake_release(reference: str, root: Path) -> Path:
         "plugins/opensearch-security/tools/install_demo_configuration.sh": _DEMO_INSTALLER,
         f"plugins/{BUNDLED_PLUGIN}/plugin-descriptor.properties": _format_plugin_descriptor(BUNDLED_PLUGIN, version),
         "config/opensearch.yml": f"# the settings of {version}\n",
-        "config/jvm.options": f"# the options of {version}\n-Xms1g\n-Xmx1g\n{_JVM_OPTIONS[version[0]]}",
+        "config/jvm.options": f"# the options of {version}\n-Xms1g\n-Xmx1g\n{options}",
         "config/log4j2.properties": f"# the logs of {version}\n",
         "lib/jvm/bin/java": "#!/usr/bin/python3 -B\n" + _ENGINE.read_text(),
         f"lib/jvm/bin/tests/support/real_hosts/{_DISK.name}": _DISK.read_text(),

@@ -13,6 +13,7 @@ from shardlift.planning.advice.manual_rejection import describe_manual_rejection
 from shardlift.planning.advice.manual_upgrade import build_upgrade_command
 from shardlift.releases.data_entries import DATA_ENTRIES
 from tests.support import needs
+from tests.support.fake_hosts.fake_host import redirect_system_paths
 from tests.support.planning.canary_node import CANARY, NEW, OLD
 
 pytestmark = pytest.mark.slow
@@ -22,9 +23,12 @@ STUBS = {
     "runuser": 'shift 3; exec "$@"',
     "systemctl": 'echo "systemctl $*"',
     "apt-mark": "",
+    "dpkg": "",
+    "dpkg-query": "",
     "apt-get": 'case "$*" in *confold*) test -z "$APT_FAILS" ;; esac',
 }
 CONFIGURATION = ("jvm.options", "log4j2.properties", "opensearch.keystore")
+NEW_CONTENT = "21-:-javaagent:agent/opensearch-agent.jar"  # a repeated upgrade has nothing to add
 UNRELATED_FILES = ("backups/index-0", "nodes-backup/index-0", "java_pid1.hprof", ".hidden")
 UPGRADE = str(build_upgrade_command(replace(CANARY, version=OLD.version), NEW, canary=True))
 
@@ -42,8 +46,7 @@ class SandboxHost:
         return {str(path.relative_to(top)) for path in top.rglob("*") if path.is_file()}
 
     def run(self, line: str) -> subprocess.CompletedProcess[str]:
-        for directory in ("/etc/opensearch", "/var/cache"):
-            line = line.replace(directory, f"{self.root}{directory}")
+        line = redirect_system_paths(line, self.root)
         environment = {"PATH": f"{self.root}/bin:{os.environ['PATH']}"}
         argv = (*needs.require_mount_namespace(), "bash", "-ec", line)
         return subprocess.run(
@@ -66,6 +69,8 @@ def host(tmp_path: Path) -> SandboxHost:
     for name in (*UNRELATED_FILES, *(f"{entry}/0/file" for entry in DATA_ENTRIES)):
         host.write(f"data/{name}")
         host.write(f"data disk/{name}")
+    for name in ("bin", "lib", "plugins"):
+        (tmp_path / "usr/share/opensearch" / name).mkdir(parents=True)
     host.write("repository/index-1")
     (tmp_path / "link").symlink_to("data disk")
     return host
@@ -92,7 +97,7 @@ def test_mount_inside_data_path_aborts_canary_rejection_before_node_stops(
     before = host.list_files(".")
     result = host.reject_canary(path, prefix=f'mount --bind repository "{path}/{mount}";')
     assert (result.returncode, "systemctl" in result.stdout, host.list_files(".")) == (1, False, before)
-    assert f"/{mount}/\nunmount this" in result.stdout
+    assert f"/{mount}/\nunmount this" in result.stdout + result.stderr
 
 
 def test_missing_data_path_aborts_canary_rejection_before_node_stops(host: SandboxHost) -> None:
@@ -108,10 +113,10 @@ def test_config_backup_survives_repeated_commands(host: SandboxHost) -> None:
     host.run(UPGRADE).check_returncode()
     for name in CONFIGURATION:
         (directory / name).unlink()
-        (directory / name).write_text("new")
+        (directory / name).write_text(NEW_CONTENT)
     host.run(UPGRADE).check_returncode()
     assert host.reject_canary("data", prefix="APT_FAILS=yes").returncode == 1
     host.reject_canary("data").check_returncode()
     for name in CONFIGURATION:
-        assert [(directory / filename).read_text() for filename in (name, f"{name}.~1~")] == ["old", "new"]
+        assert [(directory / filename).read_text() for filename in (name, f"{name}.~1~")] == ["old", NEW_CONTENT]
     assert "systemctl" not in host.reject_canary("data").stdout, "a finished rejection cannot empty the node again"

@@ -92,7 +92,7 @@ def test_elasticsearch_oss_package_is_used_up_to_7_10(wording) -> None:
     last, later = (replace(NEW, engine=es, version=Version.parse(version)) for version in ("7.10.2", "7.17.29"))
     line = str(build_upgrade_command(node, last))
     assert set(re.findall(r"(?:hold|packages|only|confold) (elastic[\w-]*)", line)) == {"elasticsearch-oss"}
-    assert line.endswith("systemctl restart elasticsearch'")
+    assert line.endswith("systemctl start elasticsearch.service'")
     assert build_upgrade_command(node, later) is None
     instructions = describe_manual_upgrade(node, later)
     assert "elasticsearch-oss" in instructions

@@ -101,6 +101,7 @@ class Installation:
     may_lack_security_settings: bool = True
     may_lack_bundled_plugins: bool = True
     may_engine_own_home: bool = True
+    may_use_demo_file_names: bool = True
     resumed: str = ""
 
     def get_plugin_file(self, name: str) -> str:
@@ -131,9 +132,10 @@ class Installation:
         is_opensearch = self.image.engine is EngineKind.OPENSEARCH
         guards_settings = is_opensearch and self.may_lack_security_settings
         removes_bundled = is_opensearch and self.may_lack_bundled_plugins
+        removes_demo_admin = is_opensearch and self.may_use_demo_file_names
         yield from self.service.iter_start_guard()
-        yield command("systemctl stop {}", self.service.unit)
-        yield from after_stop
+        if guards_settings:
+            yield from self._iter_demo_guard()
         yield comment("Record what the package resets, in case this is interrupted.")
         yield command("progress=/var/cache/{}", self.resumed or f"{self.image.engine}-{self.image.version}.installing")
         yield "mkdir -p $progress"
@@ -141,9 +143,16 @@ class Installation:
             yield command("apt-mark showhold {} >>$progress/held", self.package)
         if removes_bundled:
             yield from self._iter_removed_plugin_listing()
-        if guards_settings:
-            yield from self._iter_demo_guard()
+        if removes_demo_admin:
+            yield command("kirk={}", f"{self.service.config}/kirk")
+            yield 'as_editor test -e "$kirk.pem" -o -e "$kirk-key.pem" || touch $progress/no-kirk'
+        yield comment("Stop the node.")
+        yield command("systemctl stop {}", self.service.unit)
+        yield from after_stop
         yield from self._iter_apt_install() if self.kind == "deb" else self._iter_dnf_install()
+        if removes_demo_admin:
+            yield comment("The package can add a demo certificate, which prevents the start.")
+            yield 'test ! -e $progress/no-kirk || as_editor rm -f "$kirk.pem" "$kirk-key.pem"'
         if plugins or removes_bundled:
             yield from self.iter_plugin_replacement(plugins, removes_bundled=removes_bundled)
         if guards_settings:
@@ -152,33 +161,39 @@ class Installation:
 
     def iter_plugin_replacement(self, names: Sequence[str], *, removes_bundled: bool = False) -> Iterator[str]:
         """Yield the commands that replace plugins. All are removed first, because the tool checks the other ones."""
-        user = self.service.user
-        as_owner = 'runuser -u "$owner" -- ' * self.may_engine_own_home
-        yield comment("Remove the old plugins" + ", and those that you had removed" * removes_bundled + ".")
-        yield command("home={}", self.service.home)
-        outdated = [command("{}", name) for name in names] + ["$(cat $progress/removed)"] * removes_bundled
+        as_owner = "$as_owner " * self.may_engine_own_home
         if self.may_engine_own_home:
             yield comment("Root must not run or delete files that the engine can replace.")
-            yield "owner=root"
-            yield command('as_engine test ! -w "$home" -a ! -w "$home/lib" -a ! -w "$home/plugins" || owner={}', user)
-        yield f"for name in {' '.join(outdated)}; do"
+        yield command("home={}", self.service.home)
         if self.may_engine_own_home:
-            yield from _iter_plugin_handover()
-        yield as_owner + 'rm -rf --one-file-system "$home/plugins/$name"'
-        if not all(map(is_official_plugin, names)):
-            yield f'test ! -d "$home/bin/$name" || {as_owner}rm -r "$home/bin/$name"'
+            yield 'writable=$(as_engine find "$home"/{,bin,lib,plugins} -prune -writable)'
+            yield "as_owner=${writable:+as_engine}"
+        yield comment("Remove the old plugins" + ", and those that you had removed" * removes_bundled + ".")
+        outdated = [command("{}", name) for name in names] + ["$(cat $progress/removed)"] * removes_bundled
+        yield f"for name in {' '.join(outdated)}; do"
+        if all(map(is_official_plugin, names)):
+            yield 'dir="$home/plugins/$name"'
+            yield from self._iter_directory_removal()
+        else:
+            yield 'for dir in "$home"/{bin,plugins}/"$name"; do'
+            yield 'test -d "$dir" || continue'
+            yield from self._iter_directory_removal()
+            yield "done"
         yield "done"
         if downloaded := self.list_downloaded_plugins(names):
             yield comment("An interrupted plugin installation leaves this directory.")
             yield as_owner + 'rm -rf "$home"/plugins/.installing-*'
         for name in downloaded:
+            if self.may_engine_own_home:
+                yield command("chmod a+r {}", self.get_plugin_file(name))
             tool = f'{as_owner}"$home/bin/{self.image.engine}-plugin"'
             yield tool + command(" install --batch {}", f"file://{self.get_plugin_file(name)}")
 
     def iter_jvm_options_edit(self) -> Iterator[str]:
         """Yield commands that adapt a jvm.options file from a different major version of OpenSearch.
 
-        They ignore .dpkg-dist and .rpmnew files, which can be missing or left from an earlier upgrade.
+        They ignore .dpkg-dist and .rpmnew files, which can be missing or left from an earlier upgrade. Like the
+        agent, they replace a link instead of editing its target, which the backup of a canary does not contain.
         """
         agent, manager = "opensearch-agent|arrow.memory", "security.manager=allow|SecuredForkJoin"
         has_agent = self.image.version.major >= FIRST_MAJOR_WITH_JAVA_AGENT
@@ -192,8 +207,21 @@ class Installation:
         is_missing = f'! as_editor grep -q "^[^#]*{required.partition("|")[0]}" "$file"'
         yield f'if as_editor grep -qE "$old" "$file" || {is_missing}; then'
         additions = " ".join(f'-e "\\$a {option}"' for option in options)
-        yield f'as_editor sed -E -i.before-{self.image.version} --follow-symlinks {additions} -e "/$old|$new/d" "$file"'
+        yield f'as_editor sed -E -i.before-{self.image.version} {additions} -e "/$old|$new/d" "$file"'
         yield "fi"
+
+    def _iter_directory_removal(self) -> Iterator[str]:
+        """Yield commands that delete `$dir`.
+
+        OpenSearch's packages before 2.13 give the home directory to the engine's user, who cannot empty a directory
+        that root has added. Root does that from inside, after it has verified that no link has led it elsewhere.
+        """
+        if self.may_engine_own_home:
+            yield 'if test -O "$dir" && cd "$dir" && test "$(realpath .)" = "$dir"; then'
+            yield "find . -xdev -delete"
+            yield "fi"
+            yield "cd /"
+        yield "$as_owner " * self.may_engine_own_home + 'rm -rf --one-file-system "$dir"'
 
     def _iter_removed_plugin_listing(self) -> Iterator[str]:
         list_files = command("dpkg-query -L {}" if self.kind == "deb" else "rpm -ql {}", self.package)
@@ -210,7 +238,8 @@ class Installation:
         yield 'edit_yml() { as_editor sed -i --follow-symlinks "$1" "$yml"; }'
         yield 'restore_yml() { ! has_line "$line" || edit_yml "/^$line/d"; }'
         yield 'trap "unguard; restore_yml" EXIT'
-        yield 'has_line "plugins[.]security[.]" || edit_yml "1i $line"'
+        yield 'has_line "" || echo | as_editor tee -a "$yml"'  # sed cannot append to an empty file
+        yield r'has_line "plugins[.]security[.]" || edit_yml "\$a $line"'
 
     def _iter_apt_install(self) -> Iterator[str]:
         if self.image.engine is EngineKind.OPENSEARCH:
@@ -221,6 +250,11 @@ class Installation:
         yield command("test ! -s $progress/held || apt-mark hold {}", self.package)
 
     def _iter_dnf_install(self) -> Iterator[str]:
+        yield comment("If an interruption has left two versions, dnf would do nothing.")
+        release = f"{self.package}-{self.image.version}"
+        yield command("if test $(rpm -q {} | wc -l) != 1 && rpm -q {}; then", self.package, release)
+        yield command("rpm --erase --justdb --nodeps --noscripts {}", release)
+        yield "fi"
         yield self._demo_variable + self._build_dnf_command("--assumeyes")
         yield comment("Move a version lock to the new version.")
         yield f'move="s/[0-9]+[.][0-9]+[.][0-9]+/{self.image.version}/"'
@@ -236,26 +270,12 @@ class Installation:
 
     def _build_apt_command(self, options: str) -> str:
         options += " --allow-downgrades" * self.is_downgrade
-        package = command("{}", f"{self.package}={self.image.version}")
-        return f"apt-get install --yes --allow-change-held-packages {options} {package}"
+        package = f"{self.package}={self.image.version}"
+        return command("apt-get install --yes --allow-change-held-packages " + options + " {}", package)
 
     def _build_dnf_command(self, options: str) -> str:
         """Build a command that installs exactly the release, even if it is older, excluded or locked."""
         options += ' --disableplugin=versionlock --setopt="disable_excludes=all,*"'
         if self.image.engine is EngineKind.ELASTICSEARCH:  # Elastic's installation guide leaves the repository disabled
             options += ' --setopt="*elastic*.enabled=1"'
-        return f"dnf install {options} " + command("{}", f"{self.package}-{self.image.version}")
-
-
-def _iter_plugin_handover() -> Iterator[str]:
-    """Yield commands that let the owner of the home directory delete a plugin that root has installed there.
-
-    OpenSearch's packages before 2.13 give that directory to the engine's user. Meanwhile, root owns the parent
-    directories, so that user cannot replace the plugin with a link.
-    """
-    yield 'if test "$owner" != root -a -O "$home/plugins/$name"; then'
-    yield 'chown -h root "$home" "$home/plugins"'
-    yield 'test ! -L "$home/plugins" -a -O "$home/plugins/$name"'
-    yield 'chown -hR "$owner" "$home/plugins/$name"'
-    yield 'chown -h "$owner" "$home/plugins" "$home"'
-    yield "fi"
+        return command("dnf install " + options + " {}", f"{self.package}-{self.image.version}")
