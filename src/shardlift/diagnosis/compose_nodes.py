@@ -27,6 +27,7 @@ from shardlift.hosts.compose.settings_edits import list_settings
 from shardlift.hosts.ssh.commands import SshHost
 from shardlift.model import EngineKind
 from shardlift.model.access import ComposeProject
+from shardlift.text.log_cause import ProcessExit, find_cause
 from shardlift.text.remedy import advise
 
 _TIMEOUT_S = 600.0
@@ -108,6 +109,9 @@ async def examine_container(services: Services, container: Container) -> Contain
         node = await _read_files(services.docker, node, engine)
     except DriverError as error:
         node = replace(node, gaps=(error.message,))
+    if _was_stopped_in_restart_loop(node):
+        earlier = await services.read_log(container, _LOG_LINES, f"--until={container.started_at_s:.6f}")
+        log_cause = find_cause(earlier)
     state = _classify_container(node, ports, log_cause)
     has_failed = state in {ServiceState.FAILED, ServiceState.RESTARTING}
     return replace(node, state=state, log_cause=log_cause if has_failed else "")
@@ -116,6 +120,17 @@ async def examine_container(services: Services, container: Container) -> Contain
 async def read_container_log(services: Services, container: Container) -> Sequence[str]:
     """Return the end of the log since the container's last start."""
     return await services.read_log(container, _LOG_LINES, f"--since={container.started_at_s:.6f}")
+
+
+def _was_stopped_in_restart_loop(node: ContainerEvidence) -> bool:
+    """Return whether a signal ended an automatic restart before the node had started.
+
+    The first recovery step does that. Only the previous attempt has then logged the cause.
+    """
+    container = node.container
+    was_signaled = bool(ProcessExit(container.exit_code).signal_name) and not container.oom_killed
+    has_started = any((path.written_at_s or 0) > container.started_at_s for path in node.data_paths)
+    return container.status == "exited" and container.restart_count > 0 and was_signaled and not has_started
 
 
 def _classify_container(node: ContainerEvidence, ports: list[int], log_cause: str) -> ServiceState:

@@ -24,6 +24,12 @@ _SERVICE = f"""\
 """
 
 
+@pytest.fixture(autouse=True)
+def backup_home(project, monkeypatch):
+    """Let the diagnosis find the operator's backups."""
+    monkeypatch.setenv("HOME", str(project.directory.parent))
+
+
 def start_opensearch(project, version, settings):
     """Start the services in `settings`, which has the additional settings of each."""
     for release in (TWO, THREE):
@@ -115,8 +121,7 @@ def test_diagnosis_suggests_newer_version_if_old_version_finds_newer_data(projec
     assert_recovered(project, EIGHT)
 
 
-def test_revert_after_rejected_mapping_recovers_moved_data_and_unflushed_writes(project, monkeypatch):
-    monkeypatch.setenv("HOME", str(project.directory.parent))  # for the backups
+def test_revert_after_rejected_mapping_recovers_moved_data_and_unflushed_writes(project):
     start_elasticsearch(project, SEVEN, {"sent": {"type": "date", "format": "week_year"}})
     # Version 8 would otherwise fail earlier, on the relative log path in the old file.
     project.run_compose("exec", "-T", "search", "sed", "-i", "/Xlog/d", "config/jvm.options")
@@ -165,6 +170,23 @@ def test_diagnosis_suggests_upgrading_last_node_if_others_are_upgraded(project):
     }
     others = [project.inspect(name)["State"]["StartedAt"] for name in ("one", "two")]
     operator.follow(diagnosis["steps"][:-2])  # the project is edited, but the container is not yet recreated
-    operator.follow(operator.diagnose(NAME)["steps"])
+    repeated = operator.diagnose(NAME)
+    assert [*map(summarize_node, repeated["nodes"])] == [*map(summarize_node, diagnosis["nodes"])], str(
+        repeated["nodes"]
+    )
+    operator.follow(repeated["steps"])
     assert_recovered(project, THREE)
     assert [project.inspect(name)["State"]["StartedAt"] for name in ("one", "two")] == others
+
+
+def test_stop_in_restart_loop_does_not_hide_cause(project):
+    start_opensearch(project, TWO, {"search": ["discovery.type=single-node", "http.compression=true"]})
+    project.replace("compression", "compresion")
+    recreate_until_failure(project)
+    operator = make_project_operator(project)
+    project.wait_for(lambda: project.inspect("search")["State"]["Status"] == "running")
+
+    project.run_compose("stop", "--timeout=0")
+
+    (node,) = operator.diagnose()["nodes"]
+    assert summarize_node(node) == ("repair", f"opensearch:{TWO}", {"rejected_setting"}), node["log_cause"]

@@ -32,7 +32,7 @@ def test_views_show_same_script_which_upgrades_node(rack, tmp_path, fast_home, m
         assert list_script_words(screen) == expected
         for view in (("status", "books"), ("task", "show", "books", "--verbose")):
             assert list_script_words(run_cli_command(fast_home, *view)) == expected
-    with run_in_terminal(("task", "show", "books", "--watch"), fast_home, env={"TERM": "dumb"}) as session:
+    with run_in_terminal(("task", "watch", "books"), fast_home, env={"TERM": "dumb"}) as session:
         assert list_script_words(session.wait_for_screen(SCRIPT)) == expected
         rack.run(re.search(r"run this command on (h\d)", screen)[1], re.search(SCRIPT, screen)[0])
         session.wait_for_screen("done, 1 of 3")
