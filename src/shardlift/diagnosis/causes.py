@@ -88,7 +88,20 @@ _LOG_PATTERNS = (
         re.compile(r"Address already in use|Cannot assign requested address|No space left|Read-only file system"),
         "an address or disk of the host is unavailable",
     ),
+    (
+        CauseKind.HOST_RESOURCE,
+        re.compile(r"(?i)temporary (?:file )?directory|create temporary file|failed to map segment"),
+        "the engine cannot use its temporary directory",
+    ),
+    (
+        CauseKind.HOST_RESOURCE,
+        re.compile(r"max (?:file descriptors|number of threads|file size) \[|vm\.max_map_count \["),
+        "a resource limit of the host is too low",
+    ),
+    # The JVM's working directory depends on the release.
+    (CauseKind.JVM_OPTIONS, re.compile(r"Error opening log file '[^/]"), "the JVM's log file has a relative path"),
     (CauseKind.PERMISSIONS, re.compile(r"AccessDenied|Permission denied"), "the engine cannot access a file"),
+    (CauseKind.HOST_RESOURCE, re.compile(r"Error opening log file"), "the JVM cannot create its log file"),
     (CauseKind.NEWER_KEYSTORE, re.compile(r"TooNew.{0,300}\.keystore"), "a newer version has converted the keystore"),
     (
         CauseKind.NEWER_DATA,
@@ -199,8 +212,10 @@ def classify_log_cause(node: NodeEvidence) -> StartProblem | None:
 
 
 def _match_log_patterns(error: str) -> StartProblem:
+    """Classify the earliest error. Later ones are only its symptoms."""
+    earliest = error.partition("; followed by: ")[0]
     for kind, pattern, description in _LOG_PATTERNS:
-        if pattern.search(error):
+        if pattern.search(earliest):
             return StartProblem(kind, description, is_in_files=False)
     return StartProblem(CauseKind.UNRECOGNIZED, "Shardlift does not recognize the logged error", is_in_files=False)
 

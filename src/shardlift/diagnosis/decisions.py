@@ -182,6 +182,7 @@ def _decide_catch_up(node: NodeEvidence, required: NodeRelease | None) -> Recove
     """Decide for a node that cannot rejoin with its version. `required` is None if its cluster is not fully known."""
     problem = f"The other nodes are upgraded, so {node.written_by} cannot rejoin them."
     if required is None:
+        problem = f"Its cluster refuses {node.written_by}." if node.is_refused else problem
         remedy = "Repeat the diagnosis with all hosts of this cluster, as its seed hosts name them, and no others."
         return RecoveryDecision(WayOut.UNKNOWN, f"{problem} {remedy}")
     installed = node.installed

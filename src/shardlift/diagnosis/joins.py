@@ -7,14 +7,17 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 
 from shardlift.diagnosis.evidence import Evidence, ServiceState
+from shardlift.diagnosis.membership import has_unexamined_members
 from shardlift.errors import DriverError
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.text.log_cause import sanitize_log_text
 
 _JOINED = re.compile(r"(?:master|cluster-manager) node changed \{previous \[\], current \[\{")
-# From the engines' JoinTaskExecutor and NodeJoinExecutor.
+_FAILED = re.compile(r"failed to (?:join|send join request)")
+# From the engines' classes JoinTaskExecutor, NodeJoinExecutor and CompatibilityVersions.
 _REFUSAL = re.compile(
-    r"node (?:with )?version \[[^\]]{1,40}\] (?:is not supported|may not join)[^\"\\]{0,200}"
+    r"node (?:with (?:transport )?)?version \[[^\]]{1,40}\] (?:is not supported|may not join)[^\"\\]{0,200}"
+    r"|may not join a cluster with minimum system index mappings versions"
     r"|index \[[^ ]{1,300}\] version not supported[^\"\\]{0,200}"
 )
 
@@ -28,8 +31,9 @@ def find_join_refusal(log: Sequence[str]) -> str:
     has_failed = False
     for line in log:
         if _JOINED.search(line):
-            refusal, has_failed = "", False
-        has_failed = has_failed or "failed to join" in line or "last failed join attempt" in line
+            refusal = ""
+        if line.startswith(("[", "{")):  # other lines continue a record
+            has_failed = bool(_FAILED.search(line))
         if has_failed and (match := _REFUSAL.search(line)):
             refusal = match[0]
     return sanitize_log_text(refusal)
@@ -38,11 +42,16 @@ def find_join_refusal(log: Sequence[str]) -> str:
 async def add_join_refusals(
     nodes: Sequence[Evidence], read_log: Callable[[Evidence], Awaitable[Sequence[str]]]
 ) -> list[Evidence]:
-    """Check each running node that is older than another one. `read_log` returns the log of its current process."""
+    """Check each running node that may be older than another. `read_log` returns its current process's log."""
     newest = max((node.written_by for node in nodes if node.written_by), default=None)
+    is_complete = not has_unexamined_members(nodes) and all(node.written_by for node in nodes)
 
     async def check(node: Evidence) -> Evidence:
-        if node.state is not ServiceState.RUNNING or node.written_by in {None, newest}:
+        if (
+            node.state is not ServiceState.RUNNING
+            or node.written_by is None
+            or (is_complete and node.written_by == newest)
+        ):
             return node
         try:
             refusal = find_join_refusal(await read_log(node))

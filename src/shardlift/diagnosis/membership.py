@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from shardlift.diagnosis.evidence import NodeEvidence, NodeRelease
-from shardlift.model import EngineKind
+from shardlift.model import EngineKind, Version
 
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")
-_FIRST_MAJOR_WITH_VERSION_BARRIER = 8
+_FIRST_WITH_VERSION_BARRIER = Version(7, 14, 0)  # elastic/elasticsearch#73582
 
 
 def list_cluster_members(node: NodeEvidence, nodes: Sequence[NodeEvidence]) -> list[NodeEvidence]:
@@ -57,9 +57,7 @@ def _excludes(cluster: NodeRelease | None, joining: NodeRelease | None) -> bool:
     """Return whether a cluster in which all nodes run one release refuses a node with the other."""
     if cluster is None or joining is None or cluster <= joining:
         return False
-    is_strict = (
-        cluster.engine is EngineKind.ELASTICSEARCH and cluster.version.major >= _FIRST_MAJOR_WITH_VERSION_BARRIER
-    )
+    is_strict = cluster.engine is EngineKind.ELASTICSEARCH and cluster.version >= _FIRST_WITH_VERSION_BARRIER
     return is_strict or cluster.version.major != joining.version.major
 
 

@@ -41,11 +41,11 @@ class NodeDiagnosis:
         """The releases that can open the node's data.
 
         The next major version must also support the indices on other nodes. It is omitted if no indices were found on
-        this node, or if the log reports an old index that the node's files do not show.
+        this node, or if the log reports an old index or rejected metadata that the node's files do not show.
         """
         releases = list_compatible_releases(self.node)
-        has_unseen_index = any(cause.kind is CauseKind.OLD_INDEX and not cause.is_in_files for cause in self.causes)
-        if self.node.indices and not has_unseen_index:
+        logged = {cause.kind for cause in self.causes if not cause.is_in_files}
+        if self.node.indices and not logged & {CauseKind.OLD_INDEX, CauseKind.REJECTED_METADATA}:
             return releases
         return [release for release in releases if release.version.major == releases[0].version.major]
 
@@ -75,7 +75,7 @@ def build_diagnosis(
 
     Follow-up steps that use Shardlift commands, such as repeating the diagnosis, are appended.
     """
-    steps = sort_steps(host_steps)
+    steps = sort_steps(_order_by_target(host_steps, results))
     if any(result.decision.way_out is WayOut.SNAPSHOT for result in results):
         steps.append(RecoveryStep(StepKind.RESTORE, "", _RESTORE, ("shardlift docs restore",)))
     elif steps:
@@ -83,6 +83,14 @@ def build_diagnosis(
         steps.append(RecoveryStep(StepKind.VERIFY, "", text, (format_diagnose_command(scope.arguments),)))
         steps += _iter_final_steps(scope, results, images)
     return Diagnosis(tuple(results), tuple(steps), tuple(dict.fromkeys(_iter_notes(scope, results))))
+
+
+def _order_by_target(steps: Sequence[RecoveryStep], results: Sequence[NodeDiagnosis]) -> list[RecoveryStep]:
+    """Put the hosts with older releases first. If the newer nodes formed a cluster alone, it would refuse them."""
+    targets = [(result.node.host, result.decision.target) for result in results if result.decision.target]
+    newest = max((target for _, target in targets), default=None)
+    older_hosts = {host for host, target in targets if target != newest}
+    return sorted(steps, key=lambda step: step.host not in older_hosts)
 
 
 def _list_members(node: NodeEvidence, nodes: Sequence[NodeEvidence], scope: DiagnosisScope) -> Sequence[NodeEvidence]:

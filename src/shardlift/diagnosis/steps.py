@@ -12,7 +12,7 @@ from shardlift.diagnosis.compatibility import has_unreadable_keystore, needs_leg
 from shardlift.diagnosis.decisions import RecoveryDecision, WayOut
 from shardlift.diagnosis.evidence import RESTORING_DIR, DataPath, NodeEvidence, NodeRelease
 from shardlift.hosts.configuration.translation import EngineRelease
-from shardlift.text.quoting import command
+from shardlift.text.quoting import command, quote_name
 from shardlift.text.scripts import comment
 
 DOWNGRADE_WARNING = "The vendor does not support downgrades, even before the new version has written to the data."
@@ -27,7 +27,7 @@ _MANUAL_FIXES = {
     CauseKind.LOCKED_DATA: "Make the data path writable, and stop any other engine on it. Never delete node.lock",
     CauseKind.UNIT: "Correct the unit. After a timeout, increase TimeoutStartSec",
     CauseKind.EXPIRED_CERTIFICATE: "Renew the expired certificate with the same CA and subject, or correct the clock",
-    CauseKind.HOST_RESOURCE: "Make the logged address or disk available. Delete nothing inside a data path",
+    CauseKind.HOST_RESOURCE: "Correct the logged address, disk, directory or limit. Delete nothing in a data path",
 }
 
 
@@ -162,7 +162,8 @@ def _iter_role_steps(node: NodeEvidence) -> Iterator[RecoveryStep]:
     """Yield the step that restores the data role, unless the settings already have it."""
     if not node.lacks_data_role and "$" not in "".join(node.roles):
         return
-    fix = f"Set `node.roles: [{', '.join((*node.roles, 'data'))}]`, or add its previous data tiers"
+    line = f"node.roles: [{', '.join(map(quote_name, (*node.roles, 'data')))}]"
+    fix = f"Set `{line}`, or add its previous data tiers"
     if node.settings.get("node.data") == "false":
         fix = "Remove `node.data: false`"
     warning = "Do not run the repurpose tool that the log suggests. It deletes all shards of this node."

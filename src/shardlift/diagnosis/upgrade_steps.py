@@ -101,7 +101,8 @@ def make_node_count_step(members: Sequence[NodeEvidence]) -> RecoveryStep:
         return RecoveryStep(StepKind.ADOPT, "", f"Check that GET _cat/nodes lists {expected} before you continue")
     commands = (
         command("url={}", _build_url(node)),
-        f'curl --fail --silent --show-error "$url/_cluster/health?wait_for_nodes=ge({len(members)})&timeout=2m&pretty"',
+        f'query="wait_for_nodes=ge({len(members)})&timeout=2m&pretty"',
+        'curl -fsS "$url/_cluster/health?$query" || fail "a node may be missing: run shardlift diagnose again"',
     )
     return RecoveryStep(StepKind.ADOPT, "", f"Verify that {expected} have joined", (build_script(commands),))
 

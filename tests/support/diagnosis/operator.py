@@ -40,6 +40,14 @@ class DiagnosisOperator:
         assert code == (0 if diagnosis.get("ok") else 3), output + errors
         return diagnosis
 
+    def read_screen(self, exit_code=3):
+        """Return the diagnosis as a terminal with 80 columns displays it."""
+        line = shlex.join(("shardlift", "diagnose", *self.target))
+        return self._run_in_terminal(line, 80, exit_code)
+
+    def wait_until_running(self):
+        self._repeat_until_running("shardlift diagnose")
+
     def assert_healthy(self):
         diagnosis = self.diagnose()
         assert (diagnosis["ok"], diagnosis["steps"], diagnosis["notes"]) == (True, [], []), diagnosis
@@ -68,7 +76,9 @@ class DiagnosisOperator:
                 if step["kind"] == "verify":
                     self._repeat_until_running(line)
                 elif line.startswith("shardlift "):
-                    output = self._run_in_terminal(line)
+                    output = " ".join(self._run_in_terminal(line).split())
+                elif step["kind"] == "adopt":
+                    subprocess.run(["sh", "-c", line], check=True, timeout=TIMEOUT_S)
                 else:
                     print(self.run_on_host(step["host"], line))
         assert not manual
@@ -81,10 +91,12 @@ class DiagnosisOperator:
             assert time.monotonic() < deadline_s, diagnosis
             time.sleep(10)
 
-    def _run_in_terminal(self, line):
+    def _run_in_terminal(self, line, columns=200, exit_code=0):
         """Run a Shardlift command, and confirm each of its prompts."""
         master_fd, slave_fd = pty.openpty()
-        environment = {**os.environ, "SHARDLIFT_HOME": str(self.home), "TERM": "dumb", "COLUMNS": "200", "CI": ""}
+        environment = {**os.environ, "SHARDLIFT_HOME": str(self.home), "TERM": "dumb", "CI": ""}
+        environment["COLUMNS"] = str(columns)
+        print(f"$ {line}")
         argv = (sys.executable, "-m", *shlex.split(line))
         output = b""
         with subprocess.Popen(argv, env=environment, stdin=slave_fd, stdout=slave_fd, stderr=slave_fd) as process:
@@ -95,12 +107,12 @@ class DiagnosisOperator:
                         prompts = output.count(b"[y/N]")
                         output += part
                         os.write(master_fd, b"y\n" * (output.count(b"[y/N]") - prompts))
-                assert process.wait(TIMEOUT_S) == 0
+                assert process.wait(TIMEOUT_S) == exit_code
             finally:
                 process.kill()
                 os.close(master_fd)
                 print(output.decode())
-        return " ".join(output.decode().split())
+        return output.decode().replace("\r\n", "\n")
 
 
 def summarize_node(node):
