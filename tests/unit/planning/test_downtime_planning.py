@@ -258,7 +258,7 @@ def test_runbook_downloads_packages_before_stopping_nodes_and_starts_master_firs
     plan = plan_and_forecast(inputs)[0]
     assert plan is not None
     on_hosts = [
-        (action.where, "systemctl stop" in action.command, "systemctl restart" in action.command)
+        (action.where, "systemctl stop" in action.command, "systemctl start" in action.command)
         for action in build_runbook(inputs, plan)
         if action.where in NAMES
     ]

@@ -41,8 +41,9 @@ def test_canary_upgrade_command_backs_up_files_needed_to_revert_node() -> None:
     node = replace(CANARY, version=OLD.version)
     assert [saved in describe_manual_upgrade(node, NEW, canary=canary) for canary in (True, False)] == [True, False]
     before, _, after = describe_manual_rejection(CANARY, OLD, "/data/a,/data/b").partition("systemctl stop")
-    assert all(fragment in before for fragment in (f"ls {saved}/", "--download-only opensearch=2.19.4", "exit 1"))
-    assert all(fragment in after for fragment in ('"/data/a" "/data/b"', f"--backup=numbered {saved}/"))
+    checks = (f"saved={saved}; ls $saved/", "--download-only --allow-downgrades opensearch=2.19.4", "|| fail ")
+    assert all(fragment in before for fragment in checks)
+    assert all(fragment in after for fragment in ('"/data/a" "/data/b"', "tar -c -C $saved ", "--backup=numbered"))
 
 
 @pytest.mark.parametrize(
