@@ -70,6 +70,7 @@ class StartProblem:
 
 
 _MISSING_ROLE = "the node has index data, but no data role"
+_DENIED_CONFIG = re.compile(r"/(?:(?:elastic|open)search\.(?:keystore|yml)|jvm\.options)(?![\w./])")
 # The first match wins.
 _LOG_PATTERNS = (
     (CauseKind.UNIT, re.compile(r"^systemd|^the unit's"), "systemd cannot start the unit"),
@@ -197,6 +198,17 @@ def affects_every_version(node: NodeEvidence, cause: StartProblem) -> bool:
     return cause.kind in _VERSION_INDEPENDENT
 
 
+def has_corrected_permissions(node: NodeEvidence) -> bool:
+    """Return whether steps have run since the start, and the configuration file that it was denied is now readable.
+
+    Without such steps, the file may be readable only outside the unit's sandbox.
+    """
+    times = (time_s for files in node.traces.backups.values() for time_s in files.values())
+    has_run_steps = max(times, default=0) > (node.started_at_s or 0)
+    was_denied = "AccessDenied" in node.log_cause and bool(_DENIED_CONFIG.search(node.log_cause))
+    return was_denied and has_run_steps and node.is_config_known and not node.unreadable_files
+
+
 def classify_log_cause(node: NodeEvidence) -> StartProblem | None:
     """Classify the startup error in the node's log.
 
@@ -204,7 +216,8 @@ def classify_log_cause(node: NodeEvidence) -> StartProblem | None:
     """
     if node.is_refused:
         return StartProblem(CauseKind.REFUSED_JOIN, "the cluster refuses its version", is_in_files=False)
-    if not node.log_cause:
+    # During an upgrade, a corrected cause still shows that the new release is not at fault.
+    if not node.log_cause or (has_corrected_permissions(node) and node.installed == node.written_by):
         return None
     cause = _match_log_patterns(strip_warnings(node.log_cause))
     is_replaced = node.is_untried and not affects_every_version(node, cause)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from shardlift.diagnosis.backups import DATA_HAS_CHANGED
-from shardlift.diagnosis.causes import CauseKind, affects_every_version, find_causes
+from shardlift.diagnosis.causes import CauseKind, affects_every_version, find_causes, has_corrected_permissions
 from shardlift.diagnosis.compatibility import has_unreadable_keystore, needs_legacy_layout
 from shardlift.diagnosis.decisions import RecoveryDecision, WayOut
 from shardlift.diagnosis.evidence import RESTORING_DIR, DataPath, NodeEvidence, NodeRelease
@@ -145,7 +145,7 @@ def iter_manual_fixes(node: NodeEvidence, target: NodeRelease) -> Iterator[Recov
         remains = not is_replaced or affects_every_version(node, cause) or cause.kind is CauseKind.UNIT
         if cause.kind is CauseKind.MISSING_ROLE:
             yield from _iter_role_steps(node)
-        elif remains and not cause.is_in_files and not node.is_refused:
+        elif remains and not cause.is_in_files and not node.is_refused and not has_corrected_permissions(node):
             fix = _MANUAL_FIXES.get(cause.kind, "Fix the logged error")
             yield RecoveryStep(StepKind.CONFIGURE, node.host, f"{fix} ({node.service})")
     for plugin in () if is_replaced else node.plugins:

@@ -3,7 +3,7 @@
 import pytest
 
 from shardlift.diagnosis.causes import affects_every_version, classify_log_cause
-from shardlift.diagnosis.evidence import NodeEvidence
+from shardlift.diagnosis.evidence import NodeEvidence, RecoveryTraces
 from shardlift.text.log_cause import find_cause
 from tests.support.engine.start_logs import RECORDINGS, load_start_log
 
@@ -50,3 +50,14 @@ def test_relative_log_file_depends_on_version():
 def test_symptom_of_earlier_error_is_not_classified():
     symptom = find_cause(load_start_log("opensearch-secured-bootstrap"))
     assert classify(f"java.lang.UnsatisfiedLinkError: GLIBC_2.14; followed by: {symptom}") == ("unrecognized", False)
+
+
+@pytest.mark.parametrize(
+    ("file", "backup_at_s", "is_corrected"),
+    [("opensearch.keystore", 20, True), ("opensearch.keystore", 5, False), ("opensearch.keystore.tmp", 20, False)],
+)
+def test_readable_file_is_no_longer_cause_after_steps_have_run(file, backup_at_s, is_corrected):
+    error = f"java.nio.file.AccessDeniedException: /etc/opensearch/{file}"
+    traces = RecoveryTraces(backups={"20270102-120000": {"config.tar": backup_at_s}})
+    node = NodeEvidence("h1", "node", log_cause=error, started_at_s=10, is_config_known=True, traces=traces)
+    assert (classify_log_cause(node) is None) == is_corrected
