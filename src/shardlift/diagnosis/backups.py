@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from shardlift.diagnosis.compatibility import needs_legacy_layout
 from shardlift.diagnosis.decisions import RecoveryDecision, WayOut
 from shardlift.diagnosis.evidence import NodeEvidence
-from shardlift.diagnosis.progress import DATA_MARKER, find_reusable_backup, has_data_backup
+from shardlift.diagnosis.progress import DATA_MARKER, find_reusable_backup, fingerprint_data, has_data_backup
 from shardlift.text.formatting import format_size
 from shardlift.text.scripts import comment
 
@@ -68,7 +68,8 @@ class BackupPlan:
         yield f'test $((free-size/10)) -gt {self._size_kib} || fail "no space: make $PWD a link to a larger disk"'
         yield from (f"{source} >{name}" for name, source in data.items())
         yield "sync *.tar"
-        yield f"touch {DATA_MARKER}"
+        yield comment("Record which data this is, so that it is not copied again.")
+        yield f"echo {fingerprint_data(self._node)} >{DATA_MARKER}"
 
 
 def _needs_data_copy(node: NodeEvidence, decision: RecoveryDecision) -> bool:

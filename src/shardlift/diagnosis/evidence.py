@@ -86,6 +86,7 @@ class RecoveryTraces:
 
     `backups`: the modification time of each file in each backup, by the backup's stamp.
     `cached`: the same for the downloaded plugins and unfinished installations in /var/cache.
+    `saved_data`: the fingerprint of the data in each complete backup. Earlier releases stored none.
     `edited_at_s`: the last change to the settings file, the JVM options or the plugins.
     `has_demo_guard`: whether an installation has left its temporary setting.
     """
@@ -93,6 +94,7 @@ class RecoveryTraces:
     backups: Mapping[str, Mapping[str, float]] = field(default_factory=dict)
     keystores: tuple[SetAsideKeystore, ...] = ()
     cached: Mapping[str, float] = field(default_factory=dict)
+    saved_data: Mapping[str, str] = field(default_factory=dict)
     edited_at_s: float = 0
     has_demo_guard: bool = False
 

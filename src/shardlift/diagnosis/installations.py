@@ -22,7 +22,7 @@ _VERSION = r"([0-9]{1,4}\.[0-9]{1,4}\.[0-9]{1,4})"
 _JAR = re.compile(rf"(?:elasticsearch|opensearch)-{_VERSION}")
 _PLUGIN_VERSION = re.compile(rf"(?m)^(?:elasticsearch|opensearch)\.version={_VERSION}")
 _PORTS = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
-_DEMO_GUARD_LINE = f"{DEMO_GUARD}\n".encode()
+_DEMO_GUARD_LINE = re.compile(rf"(?m)^{re.escape(DEMO_GUARD)}$\n?".encode())
 _LOOP_RESTARTS = 2  # after a single crash, the node may just be starting again
 
 
@@ -41,13 +41,16 @@ def add_installation_evidence(
     gaps = []
     jars = (_JAR.match(decode_text(name)) for name in response.get_values("jar"))
     versions = {Version.parse(jar[1]) for jar in jars if jar}
+    traces = parse_traces(response, engine)
+    if node.is_package_broken:  # if a step was unpacking a release, the previous one's files can still exist
+        versions = {version for version in versions if f"{engine}-{version}.installing" in traces.cached} or versions
     if len(versions) != 1:
         gaps.append(f"the engine's lib directory has {len(versions) or 'no'} versions")
     files = {row[0]: decode_content(row[-1]) for row in response.get_rows("config_file")}
     name = f"{engine}.yml"
-    has_demo_guard = files.get(name, b"").startswith(_DEMO_GUARD_LINE)
+    has_demo_guard = bool(_DEMO_GUARD_LINE.search(files.get(name, b"")))
     if has_demo_guard:  # the installation step removes it
-        files[name] = files[name].removeprefix(_DEMO_GUARD_LINE)
+        files[name] = _DEMO_GUARD_LINE.sub(b"", files[name])
     settings = {}
     settings_problem = ""
     try:
@@ -70,7 +73,7 @@ def add_installation_evidence(
         plugin_names=frozenset(_get_plugin_name(row[0]) for row in response.get_rows("descriptor")),
         keystore=keystore,
         unreadable_files=response.get_values("unreadable"),
-        traces=replace(parse_traces(response, engine), has_demo_guard=has_demo_guard),
+        traces=replace(traces, has_demo_guard=has_demo_guard),
         settings={**settings, **overrides},
         settings_file=files.get(name, b""),
         jvm_options=files["jvm.options"].decode(errors="replace") if "jvm.options" in files else None,

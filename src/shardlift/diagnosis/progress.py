@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 import re
+import zlib
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 
@@ -34,6 +35,7 @@ def parse_traces(response: AgentResponse, engine: EngineKind) -> RecoveryTraces:
         backups=backups,
         keystores=tuple(_parse_keystores(response, f"{engine}.keystore")),
         cached=_parse_times(response, "cached"),
+        saved_data={decode_text(row[0]): decode_text(row[-1]).strip() for row in response.get_rows("saved_data")},
         edited_at_s=max((parse_decimal(time_s) or 0 for time_s in response.get_values("edited_at_s")), default=0),
     )
 
@@ -45,7 +47,14 @@ def find_reusable_backup(node: NodeEvidence) -> str | None:
     return max(complete or (stamp for stamp, files in backups.items() if DATA_MARKER not in files), default=None)
 
 
+def fingerprint_data(node: NodeEvidence) -> str:
+    """Return a value that changes if the node gets different data, but not if a step moves its data."""
+    return f"{zlib.crc32(repr([(path.path, path.written_at_s) for path in node.data_paths]).encode()):08x}"
+
+
 def has_data_backup(node: NodeEvidence, stamp: str) -> bool:
+    if node.traces.saved_data.get(stamp) not in {None, fingerprint_data(node)}:
+        return False
     files = _select_current_backups(node).get(stamp, {})
     prefixes = ((f"data-{number}.", f"data-{number}-") for number in range(1, len(node.data_paths) + 1))
     return DATA_MARKER in files and all(any(name.startswith(prefix) for name in files) for prefix in prefixes)
@@ -54,12 +63,13 @@ def has_data_backup(node: NodeEvidence, stamp: str) -> bool:
 def has_untried_repair(node: NodeEvidence) -> bool:
     """Return whether the configuration or plugins have changed since both the backup and the last start."""
     times = (time_s for files in _select_current_backups(node).values() for time_s in files.values())
-    return node.traces.edited_at_s > max(min(times, default=math.inf), node.started_at_s or 0)
+    started_before_s = (node.started_at_s or 0) + 1  # systemd reports whole seconds
+    return node.traces.edited_at_s > max(min(times, default=math.inf), started_before_s)
 
 
 def find_interrupted_installation(node: NodeEvidence) -> str:
     """Return the name of the directory that the printed installation has left in /var/cache, or an empty string."""
-    current = (name for name, time_s in node.traces.cached.items() if time_s > _get_written_at_s(node))
+    current = (name for name, time_s in node.traces.cached.items() if time_s > get_written_at_s(node))
     return next(filter(_PROGRESS_DIR.fullmatch, current), "")
 
 
@@ -87,11 +97,11 @@ def list_unrestored_keystores(node: NodeEvidence, target: NodeRelease) -> list[S
 
 
 def _select_current_backups(node: NodeEvidence) -> dict[str, Mapping[str, float]]:
-    written_at_s = _get_written_at_s(node)
+    written_at_s = get_written_at_s(node)
     return {stamp: files for stamp, files in node.traces.backups.items() if min(files.values()) > written_at_s}
 
 
-def _get_written_at_s(node: NodeEvidence) -> float:
+def get_written_at_s(node: NodeEvidence) -> float:
     return max((path.written_at_s or math.inf for path in node.data_paths), default=math.inf)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import PurePosixPath
@@ -9,6 +10,8 @@ from pathlib import PurePosixPath
 from shardlift.diagnosis.data_paths import add_data_evidence, decode_text
 from shardlift.diagnosis.evidence import NodeEvidence, ServiceState
 from shardlift.diagnosis.installations import add_installation_evidence, classify_live_process
+from shardlift.diagnosis.progress import get_written_at_s
+from shardlift.diagnosis.restart_loops import find_failure_before_stop
 from shardlift.errors import DriverError, UsageError
 from shardlift.hosts.agent.node import AgentResponse, UnitState, parse_decimal
 from shardlift.hosts.agent.systemd import HostAgent
@@ -22,6 +25,8 @@ _UNKNOWN_PROGRESS = (
     "the host agent is too old to report what earlier steps have done. If you ran any, update the agent and repeat the "
     "diagnosis: they may have set the keystore aside, removed a plugin or moved the data"
 )
+# After an interrupted transaction, rpm has several versions, and prints the name once for each.
+_DUPLICATE_PACKAGE = re.compile(r"(opensearch|elasticsearch(?:-oss)?)\1{1,9}")
 _STATES = {
     UnitState.FAILED: ServiceState.FAILED,
     UnitState.STOPPED: ServiceState.STOPPED,
@@ -44,6 +49,7 @@ class UnitEvidence(NodeEvidence):
     config: str = ""
     config_writer: str = ""
     is_enabled: bool = True
+    reports_progress: bool = True
     may_engine_own_home: bool = True
     may_lack_bundled_plugins: bool = True
     linked_home: str = ""
@@ -100,6 +106,10 @@ async def examine_unit(agent: HostAgent, host: str, unit: str) -> UnitEvidence:
         node = replace(node, state=_STATES.get(process.state, ServiceState.UNKNOWN), gaps=(error.explanation,))
     else:
         node = await _read_files(agent, node, response)
+        failure = find_failure_before_stop(await agent.run_verb("last-start", unit)) if node.state.is_down else None
+        if failure and failure.ended_at_s > get_written_at_s(node):  # no start has succeeded since
+            is_untried = (parse_decimal(response.get_value("installed_at_s")) or 0) > failure.ended_at_s
+            return replace(node, log_cause=failure.cause, started_at_s=int(failure.ended_at_s), is_untried=is_untried)
     if node.state in {ServiceState.FAILED, ServiceState.RESTARTING}:
         node = replace(node, log_cause=await agent.explain_exit(unit))
     return node
@@ -119,17 +129,19 @@ async def _read_files(agent: HostAgent, node: UnitEvidence, response: AgentRespo
     started_at_s = response.parse_process().started_at_s
     reports_progress = bool(response.get_value("reports_progress"))
     installed_at_s = parse_decimal(response.get_value("installed_at_s"))
+    duplicate = _DUPLICATE_PACKAGE.fullmatch(response.get_value("package"))
     node = replace(
         node,
         is_untried=bool(started_at_s and installed_at_s and installed_at_s > started_at_s),
         started_at_s=started_at_s,
+        reports_progress=reports_progress,
         may_engine_own_home=not response.get_value("read_only_home"),
         may_lack_bundled_plugins=not reports_progress or bool(response.get_values("removed_plugin")),
         linked_home=decode_text(response.get_value("linked_home")),
         can_root_relink=bool(response.get_value("root_owns_link")),
         other_jars=tuple(map(decode_text, response.get_values("other_jar"))),
         kind=response.get_value("kind"),
-        package=response.get_value("package"),
+        package=duplicate[1] if duplicate else response.get_value("package"),
         user=response.get_value("account"),
         home=response.get_value("home"),
         shared_home=response.get_value("home"),
@@ -139,7 +151,7 @@ async def _read_files(agent: HostAgent, node: UnitEvidence, response: AgentRespo
         restarts=int(response.get_value("restarts") or 0),
         is_enabled=file_state.startswith("enabled"),
         is_masked=load_state == "masked",
-        is_package_broken=response.get_value("package_state") != "installed",
+        is_package_broken=bool(duplicate) or response.get_value("package_state") != "installed",
     )
     options = (option.partition("=") for option in response.get_values("option"))
     node = add_installation_evidence(

@@ -29,6 +29,10 @@ from shardlift.text.quoting import command
 from shardlift.text.scripts import comment
 
 _SECURITY = ("plugins.security.", "opendistro_security.")
+_PROGRESS_CHECK = (
+    "Check whether an earlier step has created {}-*. If so, update the host agent and repeat the diagnosis, because "
+    "the steps below restore no keystore or plugin that was already removed"
+)
 
 
 class UnitRunbook:
@@ -46,6 +50,8 @@ class UnitRunbook:
     def iter_steps(self) -> Iterator[RecoveryStep]:
         node = self._node
         target = self._decision.target
+        if target is not None and not node.reports_progress:
+            yield RecoveryStep(StepKind.STOP, node.host, _PROGRESS_CHECK.format(node.backup_prefix))
         if target is not None and steps.needs_only_restart(node, self._decision):
             yield self._make_start_step(target)
             return
@@ -93,6 +99,7 @@ class UnitRunbook:
             is_downgrade=node.is_package_broken or (node.installed is not None and target < node.installed),
             may_lack_security_settings=node.traces.has_demo_guard or not has_security_setting,
             may_lack_bundled_plugins=node.may_lack_bundled_plugins or bool(resumed),
+            may_use_demo_file_names=b"esnode" in node.settings_file,
             resumed=resumed,
             may_engine_own_home=node.may_engine_own_home or target != node.installed,
         )

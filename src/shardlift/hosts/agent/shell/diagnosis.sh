@@ -34,6 +34,11 @@ END
     read_evidence "$@"
 }
 
+list_installation_times() { # the birth times of a link to the home directory, and of each engine JAR file
+    as_engine sh -c 'test ! -L "$1" || stat -c %W -- "$1"; stat -L -c %W -- "$1/lib/$2"-[0-9]*.jar' \
+        sh "$home" "$product" 2>/dev/null
+}
+
 diagnose() {
     process
     installed | sed 's/^state/package_state/'
@@ -44,7 +49,7 @@ diagnose() {
     put config "$conf"
     put config_writer "$(root_only "$conf" && echo root || echo "$user")"
     put unit_file "$load" "$(show UnitFileState)"
-    put installed_at_s "$(as_engine stat -L -c %W -- "$home/lib/$(engine_mark | tail -n 1)" 2>/dev/null)" # its birth time
+    put installed_at_s "$(list_installation_times | sort -n | tail -n 1)"
     put restarts "$(show NRestarts)"
     test ! -e "$(guard)" || put guarded yes
     { uname -n && hostname -I; } 2>/dev/null | tr " " "\n" | grep . | label_lines alias

@@ -45,6 +45,7 @@ backups() {
         for file in "$directory"/complete "$directory"/secrets "$directory"/*.tar; do
             test ! -e "$file" || row backup "$(encode "${file#"$1"-}")" "$(modified "$file")"
         done
+        test ! -s "$directory/complete" || row saved_data "$(encode "${directory#"$1"-}")" "$(content "$directory/complete" 64)"
     done
 }
 
