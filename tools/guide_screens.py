@@ -14,9 +14,12 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.support.compose.docker_engine import REGISTRY, run_docker_engine
-from tests.support.compose.examples import NEW, OLD, start_opensearch
+from tests.support.compose.examples import start_opensearch
 from tests.support.compose.images import HELPER
 from tests.support.compose.projects import create_temporary_project
+from tests.support.diagnosis.operator import assert_documents_on_version, write_documents
+from tests.support.diagnosis.package_node import PackageNode, build_early_elasticsearch_debs
+from tests.support.diagnosis.terminal import list_host_steps, open_interactive_shell
 from tests.support.engine.secured import ADMIN
 from tests.support.manual_samples import write_sample
 from tests.support.real_hosts.books import HOSTS, BooksCluster
@@ -83,23 +86,36 @@ def record_single_node(state_dir: Path) -> None:
 
 
 def record_compose(state_dir: Path) -> None:
-    """Record the check of a project, and its diagnosis after an upgrade by hand has failed."""
     with run_docker_engine() as docker, create_temporary_project(docker, state_dir) as project:
 
-        def capture(command: str, code: int = 0) -> str:
-            screen = capture_screen(state_dir, command, code=code)
+        def capture(command: str) -> str:
+            screen = capture_screen(state_dir, command)
             return screen.replace(str(project.directory), "/srv/shop").replace(f"{REGISTRY}/", "")
 
         os.environ |= docker.environment | {"SHARDLIFT_HELPER_IMAGE": HELPER}
         start_opensearch(project, "data")
         capture(f"cluster adopt shop --compose {project.directory} --user admin")
         write_sample("compose.md", "check", capture("check shop --to 3.5 --downtime"))
-        project.replace(OLD, NEW, ".env")
-        project.run_compose("up", "-d")
-        project.wait_for(lambda: project.inspect("search")["RestartCount"] > 1)
-        diagnosis = capture(f"diagnose --compose {project.directory}", code=3)
-        # Readers must not copy the later steps, which fit only this project.
-        write_sample("diagnose.md", "diagnosis", diagnosis[: diagnosis.index("\n 2. ")])
+
+
+def record_diagnosis(state_dir: Path) -> None:
+    """Record the diagnosis of a failed package upgrade at 80 columns, and verify its steps by pasting them."""
+    build_all_packages()
+    build_early_elasticsearch_debs()
+    with run_temporary_rack(1) as rack:
+        os.environ["SHARDLIFT_SSH_CONFIG"] = str(rack.home / "ssh_config")
+        node = PackageNode(rack, state_dir, "opensearch")
+        node.create("2.19.4", "plugins.security.disabled: true\n")
+        node.start()
+        with node.open_client() as client:
+            write_documents(client)
+        node.install("3.4.0")
+        screen = node.operator.read_screen()
+        with open_interactive_shell(rack, node.host) as shell:
+            shell.follow(list_host_steps(screen))
+        with node.open_client() as client:
+            assert_documents_on_version(client, "2.19.4")
+        write_sample("diagnose.md", "diagnosis", screen)
 
 
 def select_paragraphs(screen: str, *markers: str) -> str:
@@ -133,6 +149,7 @@ def main() -> None:
         "cluster": record_cluster,
         "single-node": record_single_node,
         "compose": record_compose,
+        "diagnosis": record_diagnosis,
         "elasticsearch": record_elasticsearch,
     }
     parser = argparse.ArgumentParser(description=__doc__)

@@ -103,5 +103,6 @@ def _wrap_command(words: Sequence[str], indent: str, width: int) -> list[str]:
 def _attach_option_values(words: Sequence[str]) -> list[str]:
     joined: list[str] = []
     for word in words:
-        joined.append(f"{joined.pop()} {word}" if joined and joined[-1] in {"-e", "-o", "-C", "-f"} else word)
+        is_value = joined and joined[-1] in {"-e", "-o", "-C", "-f"}
+        joined.append(f"{joined.pop()} {word}" if is_value else word)
     return joined
