@@ -62,7 +62,8 @@ from shardlift.summary.wording import (
     truncate_cause,
 )
 from shardlift.text.quoting import command
-from shardlift.text.remedy import read_remedy
+from shardlift.text.remedy import Remedy, read_remedy
+from shardlift.text.scripts import is_script
 
 _HOSTS_MAX = 3
 _LATE_S = 60
@@ -425,7 +426,7 @@ class _TaskSummarizer:
             headline = text("{}: {}", prefix, as_message(truncate_cause(problem))) if problem else prefix
             detail = as_message(to_sentence(problem or f"Waiting for {waits.reason}"))
             return self._build_summary(headline, detail, phase_fact, act="Yes", reason="Immediately")
-        instruction = todo if len(commands) != 1 else todo.replace(f"`{commands[0]}`", "the command below")
+        instruction = _refer_to_commands(todo)
         came_back = "came_back_as" in waits.evidence
         if get_absent_nodes(self.task).get(node) is not Absence.DUE and not came_back:
             headline = text("{} is waiting for {} to rejoin", self._cluster_name, name)
@@ -663,3 +664,13 @@ _SUMMARIES: Mapping[Phase, Callable[[_TaskSummarizer], Summary]] = {
     Phase.STOPPED: _TaskSummarizer.summarize_aborted_task,
     Phase.DONE: _TaskSummarizer.summarize_successful_task,
 }
+
+
+def _refer_to_commands(todo: Remedy) -> str:
+    """Replace the commands in an instruction with references to the list below it, unless several are all short."""
+    if len(todo.commands) == 1:
+        return todo.replace(f"`{todo.commands[0]}`", "the command below")
+    instruction: str = todo
+    for number, line in enumerate(todo.commands if any(map(is_script, todo.commands)) else (), 1):
+        instruction = instruction.replace(f"`{line}`", f"command {number} below")
+    return instruction

@@ -38,7 +38,7 @@ _STUBS = (
 )
 _REAL = (
     *("bash", "cat", "chmod", "cp", "env", "find", "grep", "ls", "mkdir", "mv", "realpath", "rm", "sed", "tar", "tee"),
-    *("test", "touch", "wc"),
+    *("basename", "chown", "stat", "test", "touch", "wc"),
 )
 _SYSTEM_PATH = re.compile(r"(?<![\w.-])/(?:etc|run|usr/share|var/cache|var/run)/|(?<=\bcd )/(?=[;\n])")
 # $HOST is the directory that holds the host's state. The file `log` records each call, and the file `sources` lists

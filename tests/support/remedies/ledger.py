@@ -53,6 +53,10 @@ _ILM = f"{_RESTORES}test_ilm_is_suspended_only_for_indices_it_would_delete"
 _EXISTING = "long/engines/test_existing_problems.py::"
 _SKIPPED = "long/hosts/test_diagnosis.py::test_node_that_skipped_major_version_is_reverted_then_upgraded_in_two_steps"
 _PLUGIN = "long/hosts/test_diagnosis.py::test_outdated_plugin_is_replaced_if_data_requires_installed_version"
+_CONTRACT = "real/hosts/test_installation_contract.py::test_all_methods_install_with_same_result"
+_SWEEP = "long/hosts/test_diagnosis_sweep.py::"
+_SECURED = "long/hosts/test_diagnosis_secured.py::"
+_SECRETS = f"{_SECURED}test_pasted_steps_restore_secure_settings_after_installation_fails_on_package_lock"
 _MAPPING = f"{_COMPOSE}test_diagnosis.py::test_revert_after_rejected_mapping_recovers_moved_data_and_unflushed_writes"
 
 LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
@@ -161,22 +165,21 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
         1, _DAMAGED, but="a cluster that refuses to reopen the index"
     ),
     # Commands on hosts
-    "manual_upgrade._build_apt_commands": VerifiedRemedy(1, _LINE),
-    "manual_upgrade.build_plugin_download": UnverifiedRemedy(1, "the test hosts reach no vendor"),
-    "manual_upgrade._iter_jvm_options_commands": VerifiedRemedy(1, _LINE),
+    "host_commands._iter_apt_install": VerifiedRemedy(1, _CONTRACT),
+    "host_commands._iter_demo_guard": VerifiedRemedy(1, _CONTRACT),
+    "host_commands.build_script": VerifiedRemedy(2, _CONTRACT),
+    "host_commands.iter_jvm_options_edit": VerifiedRemedy(1, _CONTRACT),
+    "host_commands.iter_plugin_replacement": VerifiedRemedy(4, _CONTRACT),
+    "host_commands.iter_start": VerifiedRemedy(2, _CONTRACT),
+    "host_commands.iter_start_guard": VerifiedRemedy(1, _CONTRACT),
+    "host_commands._iter_dnf_install": VerifiedRemedy(2, _CONTRACT, but="dnf5"),
+    "host_commands.iter_install": VerifiedRemedy(4, _CONTRACT, but="elasticsearch-oss, whose packages we cannot get"),
+    "host_commands.build_plugin_download": UnverifiedRemedy(1, "the test hosts reach no vendor"),
+    "scripts.build_script": VerifiedRemedy(1, _LINE),
     "manual_upgrade.build_download_and_stop_commands": VerifiedRemedy(
-        2, "long/hosts/test_printed_line.py::test_printed_downtime_commands_download_stop_and_start_in_order"
-    ),
-    "manual_upgrade.iter_install_commands": VerifiedRemedy(
-        6, _LINE, but="elasticsearch-oss, whose packages we cannot get"
+        1, "long/hosts/test_printed_line.py::test_printed_downtime_commands_download_stop_and_start_in_order"
     ),
     "manual_upgrade.describe_manual_restart": VerifiedRemedy(1, _UNIT, but="the units of Wazuh and Graylog"),
-    "manual_upgrade.build_upgrade_command": VerifiedRemedy(1, _LINE),
-    "manual_rejection._build_revert_command": VerifiedRemedy(
-        1,
-        "long/hosts/test_printed_line.py::test_printed_command_reverts_canary_only_if_initial_master_nodes_is_unset",
-        but="dnf and plugins",
-    ),
     "cluster_summary._iter_repair_steps": VerifiedRemedy(
         3, f"{_HOSTS}test_web_ui_commands_show_engine_log_and_start_engine", but="Compose's logs"
     ),
@@ -235,11 +238,9 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "users.remove": UnverifiedRemedy(2, "one only shows a process; the other repeats a command that has just failed"),
     "users.require_access": VerifiedRemedy(1, f"{_SHELL}test_remedy_grants_engine_user_access_to_file"),
     # Commands printed by diagnose
-    "compose_steps._build_edit": VerifiedRemedy(3, _MAPPING),
-    "compose_steps._get_backup_dir": VerifiedRemedy(1, _MAPPING),
-    "compose_steps._iter_repair_steps": VerifiedRemedy(2, _MAPPING),
+    "compose_steps.list_steps": VerifiedRemedy(1, _MAPPING),
+    "compose_steps._iter_keystore_steps": VerifiedRemedy(2, _MAPPING),
     "compose_steps._make_recreation_step": VerifiedRemedy(1, _MAPPING),
-    "compose_steps._format_script": VerifiedRemedy(1, _MAPPING),
     "compose_steps._format_compose_command": UnverifiedRemedy(1, "no test reaches Docker through sudo"),
     "edit_commands._quote_expression": VerifiedRemedy(
         1, "unit/diagnosis/test_edit_commands.py::test_random_edits_produce_planned_text"
@@ -250,16 +251,23 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "steps.iter_layout_commands": VerifiedRemedy(2, _MAPPING),
     "systemd_steps.__init__": VerifiedRemedy(1, _SKIPPED),
     "systemd_steps._iter_access_steps": VerifiedRemedy(1, _PLUGIN),
-    "systemd_steps._iter_backup_commands": VerifiedRemedy(6, _SKIPPED),
-    "systemd_steps._iter_keystore_steps": VerifiedRemedy(5, _SKIPPED, but="a keystore that is not the package's own"),
-    "systemd_steps._wrap_install_command": VerifiedRemedy(
-        3, "long/hosts/test_diagnosis.py::test_downgraded_node_is_recovered_by_reinstalling_newer_version"
+    "systemd_steps._iter_backup_commands": VerifiedRemedy(
+        5, f"{_SWEEP}test_failure_of_any_step_does_not_change_result"
     ),
-    "systemd_steps._iter_jvm_steps": VerifiedRemedy(
-        1, "long/hosts/test_diagnosis.py::test_node_in_restart_loop_with_outdated_plugin_is_reverted_then_upgraded"
+    "systemd_steps._iter_permission_steps": VerifiedRemedy(
+        2, f"{_SECURED}test_missing_data_role_and_unreadable_keystore_are_fixed_without_downgrade"
     ),
-    "systemd_steps._iter_plugin_steps": VerifiedRemedy(3, _PLUGIN),
-    "systemd_steps._make_start_step": VerifiedRemedy(4, _PLUGIN),
-    "systemd_steps._format_sudo_script": VerifiedRemedy(2, _SKIPPED),
+    "systemd_steps._make_archive_step": VerifiedRemedy(
+        1, f"{_SWEEP}test_linked_archive_goes_back_without_changing_either_directory"
+    ),
+    "systemd_steps._iter_plugin_steps": VerifiedRemedy(1, _PLUGIN),
+    "systemd_steps._make_start_step": VerifiedRemedy(3, _PLUGIN),
+    "keystore_steps.__init__": VerifiedRemedy(1, _SECRETS),
+    "keystore_steps._iter_set_aside_steps": VerifiedRemedy(3, _SECRETS, but="a keystore that is not the package's own"),
+    "keystore_steps._make_import_step": VerifiedRemedy(2, _SECRETS),
+    "upgrade_steps.make_node_count_step": VerifiedRemedy(
+        1,
+        "long/hosts/test_diagnosis_clusters.py::test_printed_commands_finish_rolling_upgrade_after_first_upgraded_node_is_recovered",
+    ),
     "systemd_steps.iter_steps": VerifiedRemedy(1, _SKIPPED),
 }

@@ -153,6 +153,14 @@ def test_host_command_is_shown_once_in_full(wording) -> None:
     assert again.detail == wording(name="old_version")
 
 
+def test_instruction_refers_to_several_scripts_by_number() -> None:
+    todo = "run `sudo bash -ec 'apt-get update'`, then `sudo systemctl stop opensearch`"
+    wait = Wait(WaitKind.HOST, f"you: {todo}", {"task_id": "t", "node": ONE, "todo": todo})
+    state = replace_task_step(make_cluster_state(6, policy=Policy(by_hand=True)), 6, progress=wait.as_progress())
+    summary = summarize_sample_task(state)
+    assert (summary.detail, len(summary.commands)) == ("Run command 1 below, then command 2 below.", 2)
+
+
 def test_canary_approval_is_urgent_only_if_replicas_are_missing(wording) -> None:
     state = make_cluster_state(SubStep.CLUSTER_REJOIN)
     nodes = tuple((replace(node, canary=node.name == ONE),) for node in state.task.plan.nodes)

@@ -30,7 +30,9 @@ def add_next_steps(sheet: OutputBuffer, summary: Document | None, task: Document
         return sheet
     if summary["commands"]:
         sheet.text("On the host:")
-    for line in summary["commands"]:
+    for number, line in enumerate(summary["commands"], 1):
+        if len(summary["commands"]) > 1:
+            sheet.add_blank_line().text(f"Command {number}:")
         sheet.command(line)
     steps = [candidate for candidate in summary["steps"] if not but or candidate["command"] != but]
     for number, step in enumerate(steps, 1):

@@ -25,7 +25,7 @@ _PLUGIN_URLS = {
 }
 _AGENT_OPTIONS = (
     "21-:-javaagent:agent/opensearch-agent.jar",
-    "21-:--add-opens=java.base/java.nio=org.apache.arrow.memory.core,ALL-UNNAMED",
+    "21-:--add-opens=java.base/java.nio=$modules",
 )
 _SECURITY_MANAGER_OPTIONS = ("18-:-Djava.security.manager=allow",)
 
@@ -148,6 +148,7 @@ class Installation:
             yield 'as_editor test -e "$kirk.pem" -o -e "$kirk-key.pem" || touch $progress/no-kirk'
         yield comment("Stop the node.")
         yield command("systemctl stop {}", self.service.unit)
+        yield "touch $progress"  # a diagnosis ignores it if the node has written its metadata since
         yield from after_stop
         yield from self._iter_apt_install() if self.kind == "deb" else self._iter_dnf_install()
         if removes_demo_admin:
@@ -206,6 +207,8 @@ class Installation:
         yield f'new="^[^#]*({required})"'
         is_missing = f'! as_editor grep -q "^[^#]*{required.partition("|")[0]}" "$file"'
         yield f'if as_editor grep -qE "$old" "$file" || {is_missing}; then'
+        if has_agent:
+            yield "modules=org.apache.arrow.memory.core,ALL-UNNAMED"
         additions = " ".join(f'-e "\\$a {option}"' for option in options)
         yield f'as_editor sed -E -i.before-{self.image.version} {additions} -e "/$old|$new/d" "$file"'
         yield "fi"
@@ -214,13 +217,18 @@ class Installation:
         """Yield commands that delete `$dir`.
 
         OpenSearch's packages before 2.13 give the home directory to the engine's user, who cannot empty a directory
-        that root has added. Root does that from inside, after it has verified that no link has led it elsewhere.
+        that root has added. Root deletes that while it owns the parent directories, as the agent does.
         """
         if self.may_engine_own_home:
-            yield 'if test -O "$dir" && cd "$dir" && test "$(realpath .)" = "$dir"; then'
-            yield "find . -xdev -delete"
+            yield 'if test -n "$as_owner" -a -O "$dir"; then'
+            yield "parent=${dir%/*}"
+            yield 'owners=($(stat -c %u "$home" "$parent"))'
+            yield 'chown -h root "$home" "$parent"'
+            is_unsafe = 'test -L "$parent" -o ! -O "$dir" || as_engine test -w "$home" -o -w "$parent"'
+            yield is_unsafe + ' || rm -r --one-file-system "$dir" || true'  # the command below then fails
+            yield 'chown -h ${owners[1]} "$parent"'
+            yield 'chown -h ${owners[0]} "$home"'
             yield "fi"
-            yield "cd /"
         yield "$as_owner " * self.may_engine_own_home + 'rm -rf --one-file-system "$dir"'
 
     def _iter_removed_plugin_listing(self) -> Iterator[str]:
