@@ -69,6 +69,7 @@ class StartProblem:
     is_in_files: bool = True
 
 
+UNCONVERTED_KEYSTORE = "the keystore must be created or upgraded, which only root can do"
 _MISSING_ROLE = "the node has index data, but no data role"
 _DENIED_CONFIG = re.compile(r"/(?:(?:elastic|open)search\.(?:keystore|yml)|jvm\.options)(?![\w./])")
 # The first match wins.
@@ -101,6 +102,7 @@ _LOG_PATTERNS = (
     ),
     # The JVM's working directory depends on the release.
     (CauseKind.JVM_OPTIONS, re.compile(r"Error opening log file '[^/]"), "the JVM's log file has a relative path"),
+    (CauseKind.PERMISSIONS, re.compile(r"unable to create temporary keystore"), UNCONVERTED_KEYSTORE),
     (CauseKind.PERMISSIONS, re.compile(r"AccessDenied|Permission denied"), "the engine cannot access a file"),
     (CauseKind.HOST_RESOURCE, re.compile(r"Error opening log file"), "the JVM cannot create its log file"),
     (CauseKind.NEWER_KEYSTORE, re.compile(r"TooNew.{0,300}\.keystore"), "a newer version has converted the keystore"),

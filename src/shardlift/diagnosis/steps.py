@@ -7,7 +7,13 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from shardlift.diagnosis.backups import DATA_HAS_CHANGED
-from shardlift.diagnosis.causes import CauseKind, affects_every_version, find_causes, has_corrected_permissions
+from shardlift.diagnosis.causes import (
+    UNCONVERTED_KEYSTORE,
+    CauseKind,
+    affects_every_version,
+    find_causes,
+    has_corrected_permissions,
+)
 from shardlift.diagnosis.compatibility import has_unreadable_keystore, needs_legacy_layout
 from shardlift.diagnosis.decisions import RecoveryDecision, WayOut
 from shardlift.diagnosis.evidence import RESTORING_DIR, DataPath, NodeEvidence, NodeRelease
@@ -147,6 +153,8 @@ def iter_manual_fixes(node: NodeEvidence, target: NodeRelease) -> Iterator[Recov
             yield from _iter_role_steps(node)
         elif remains and not cause.is_in_files and not node.is_refused and not has_corrected_permissions(node):
             fix = _MANUAL_FIXES.get(cause.kind, "Fix the logged error")
+            if cause.description == UNCONVERTED_KEYSTORE:
+                fix = f"Run {target.engine}-keystore {'upgrade' if node.keystore else 'create'} as root"
             yield RecoveryStep(StepKind.CONFIGURE, node.host, f"{fix} ({node.service})")
     for plugin in () if is_replaced else node.plugins:
         if plugin.is_bundled and plugin.built_for != target.version:

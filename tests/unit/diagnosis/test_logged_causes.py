@@ -61,3 +61,12 @@ def test_readable_file_is_no_longer_cause_after_steps_have_run(file, backup_at_s
     traces = RecoveryTraces(backups={"20270102-120000": {"config.tar": backup_at_s}})
     node = NodeEvidence("h1", "node", log_cause=error, started_at_s=10, is_config_known=True, traces=traces)
     assert (classify_log_cause(node) is None) == is_corrected
+
+
+def test_keystore_that_package_could_not_upgrade_affects_only_new_version():
+    """Elasticsearch 8.19.0 has logged this for a keystore of 7.17.29 with a password."""
+    error = (
+        "ERROR: unable to create temporary keystore at [/etc/elasticsearch/elasticsearch.keystore.tmp], write "
+        "permissions required for [/etc/elasticsearch] or run [elasticsearch-keystore upgrade], with exit code 78"
+    )
+    assert classify(error) == ("permissions", False)
