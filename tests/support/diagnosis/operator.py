@@ -3,6 +3,7 @@
 import json
 import os
 import pty
+import re
 import shlex
 import subprocess
 import sys
@@ -17,6 +18,7 @@ from tests.support.cli_process import ShardliftProcess
 
 TIMEOUT_S = 900
 DOCUMENTS = 200
+_APPROVAL = re.compile(rb"shardlift task approve [0-9a-f-]{36}")
 
 
 @dataclass
@@ -92,7 +94,7 @@ class DiagnosisOperator:
             time.sleep(10)
 
     def _run_in_terminal(self, line, columns=200, exit_code=0):
-        """Run a Shardlift command, and confirm each of its prompts."""
+        """Run a Shardlift command, confirm each of its prompts, and run the approval command that it prints."""
         master_fd, slave_fd = pty.openpty()
         environment = {**os.environ, "SHARDLIFT_HOME": str(self.home), "TERM": "dumb", "CI": ""}
         environment["COLUMNS"] = str(columns)
@@ -105,6 +107,8 @@ class DiagnosisOperator:
                 with suppress(OSError):  # the command has closed the terminal
                     while part := os.read(master_fd, 4096):
                         prompts = output.count(b"[y/N]")
+                        if not _APPROVAL.search(output) and (approval := _APPROVAL.search(output + part)):
+                            self._run_in_terminal(approval[0].decode())
                         output += part
                         os.write(master_fd, b"y\n" * (output.count(b"[y/N]") - prompts))
                 assert process.wait(TIMEOUT_S) == exit_code
