@@ -28,7 +28,9 @@ installation() {
             row keystore_file "$(encode "${file##*/}")" "$(stat -L -c %s "$file")" "$(content "$file" $((${#3} + 19)))"
     done
     for name in "$3.yml" "$3.keystore" jvm.options; do test ! -e "$2/$name" || test -r "$2/$name" || row unreadable "$name"; done
-    for file in "$2/$3.yml" "$2/jvm.options" "$1/plugins"; do test ! -e "$file" || row edited_at_s "$(modified "$file")"; done
+    for file in "$2/$3.yml" "$2/jvm.options" "$1/plugins" "$1"/plugins/*/; do
+        test ! -e "$file" || row edited_at_s "$(modified "$file")"
+    done
     for file in /var/cache/*-[0-9]*.zip "/var/cache/$3"-*.installing; do
         test ! -e "$file" || row cached "$(encode "${file##*/}")" "$(modified "$file")"
     done
