@@ -17,9 +17,6 @@ from tests.support.compose.docker_engine import REGISTRY, run_docker_engine
 from tests.support.compose.examples import start_opensearch
 from tests.support.compose.images import HELPER
 from tests.support.compose.projects import create_temporary_project
-from tests.support.diagnosis.operator import assert_documents_on_version, write_documents
-from tests.support.diagnosis.package_node import PackageNode, build_early_elasticsearch_debs
-from tests.support.diagnosis.terminal import list_host_steps, open_interactive_shell
 from tests.support.engine.secured import ADMIN
 from tests.support.manual_samples import write_sample
 from tests.support.real_hosts.books import HOSTS, BooksCluster
@@ -98,26 +95,6 @@ def record_compose(state_dir: Path) -> None:
         write_sample("compose.md", "check", capture("check shop --to 3.5 --downtime"))
 
 
-def record_diagnosis(state_dir: Path) -> None:
-    """Record the diagnosis of a failed package upgrade at 80 columns, and verify its steps by pasting them."""
-    build_all_packages()
-    build_early_elasticsearch_debs()
-    with run_temporary_rack(1) as rack:
-        os.environ["SHARDLIFT_SSH_CONFIG"] = str(rack.home / "ssh_config")
-        node = PackageNode(rack, state_dir, "opensearch")
-        node.create("2.19.4", "plugins.security.disabled: true\n")
-        node.start()
-        with node.open_client() as client:
-            write_documents(client)
-        node.install("3.4.0")
-        screen = node.operator.read_screen()
-        with open_interactive_shell(rack, node.host) as shell:
-            shell.follow(list_host_steps(screen))
-        with node.open_client() as client:
-            assert_documents_on_version(client, "2.19.4")
-        write_sample("diagnose.md", "diagnosis", screen)
-
-
 def select_paragraphs(screen: str, *markers: str) -> str:
     """Return the first paragraph that contains each marker."""
     paragraphs = screen.split("\n\n")
@@ -149,7 +126,6 @@ def main() -> None:
         "cluster": record_cluster,
         "single-node": record_single_node,
         "compose": record_compose,
-        "diagnosis": record_diagnosis,
         "elasticsearch": record_elasticsearch,
     }
     parser = argparse.ArgumentParser(description=__doc__)

@@ -23,7 +23,7 @@ from shardlift.errors import DriverError
 from shardlift.hosts.compose.settings_edits import parse_settings
 from shardlift.hosts.configuration.change import decode_config
 from shardlift.hosts.configuration.translation import translate_settings
-from shardlift.planning.advice.host_commands import Installation, is_official_plugin
+from shardlift.planning.advice.host_commands import PackageInstallation, is_official_plugin
 from shardlift.text.formatting import format_names
 from shardlift.text.quoting import command
 from shardlift.text.scripts import comment
@@ -86,11 +86,11 @@ class UnitRunbook:
         """Return a step that runs only if the backup is complete."""
         return self._make_step(kind, text, (self._backup.build_check(), *commands), warning)
 
-    def _plan_installation(self, target: NodeRelease) -> Installation:
+    def _plan_installation(self, target: NodeRelease) -> PackageInstallation:
         node = self._node
         has_security_setting = b"\nplugins.security." in b"\n" + node.settings_file
         resumed = find_interrupted_installation(node)
-        return Installation(
+        return PackageInstallation(
             node.engine_service,
             node.kind,
             node.package,

@@ -85,7 +85,7 @@ class EngineService:
 
 
 @dataclass(frozen=True, slots=True)
-class Installation:
+class PackageInstallation:
     """The installation of a release from the vendor's deb or rpm package.
 
     The flags that start with `may` can be turned off if the host has been examined, which shortens the commands.

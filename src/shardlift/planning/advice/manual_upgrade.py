@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from shardlift.model import EngineKind, Image, NodePlan, ObservedNode, Policy, Version
 from shardlift.planning.advice.data_paths import describe_data_move
 from shardlift.planning.advice.discovery import BOOTSTRAP_REMOVAL
-from shardlift.planning.advice.host_commands import EngineService, Installation, is_official_plugin
+from shardlift.planning.advice.host_commands import EngineService, PackageInstallation, is_official_plugin
 from shardlift.releases.packages import detect_product, find_systemd_unit, get_vendor_package_name, is_vendor_packaged
 from shardlift.text.quoting import command, quote_name
 from shardlift.text.remedy import advise, join_remedies
@@ -221,10 +221,10 @@ def _list_added_plugins(node: ObservedNode) -> list[str]:
     return [plugin.name for plugin in node.plugins if not _is_bundled(node, plugin.name)]
 
 
-def _plan_installation(node: ObservedNode, image: Image) -> Installation:
+def _plan_installation(node: ObservedNode, image: Image) -> PackageInstallation:
     service = EngineService.from_vendor_defaults(image.engine)
     package = get_vendor_package_name(node, image.version)
-    return Installation(service, node.installed_as, package, image, is_downgrade=image.version < node.version)
+    return PackageInstallation(service, node.installed_as, package, image, is_downgrade=image.version < node.version)
 
 
 def _iter_canary_backup_commands(image: Image) -> Iterator[str]:
