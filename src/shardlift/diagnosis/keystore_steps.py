@@ -48,7 +48,8 @@ class KeystoreTransfer:
         """Whether this is the package's own keystore, which root manages, and has no password."""
         node = self._node
         is_standard = node.is_vendor_package and (node.config, node.config_writer) == ("/etc/elasticsearch", "root")
-        return is_standard and not (node.keystore and node.keystore.has_password)
+        can_engine_replace_tool = node.reports_progress and node.may_engine_own_home
+        return is_standard and not can_engine_replace_tool and not (node.keystore and node.keystore.has_password)
 
     def _iter_set_aside_steps(self) -> Iterator[RecoveryStep]:
         """Yield steps that precede the installation, because an older package's scripts fail on a newer keystore."""

@@ -1,7 +1,10 @@
 """Tests that the steps fix the cause, and do no more than the recovery needs."""
 
+from dataclasses import replace
+
 import pytest
 
+from shardlift.diagnosis.keystore_steps import KeystoreTransfer
 from tests.support.diagnosis.operator import summarize_node
 from tests.support.diagnosis.recordings import RecordedHost, diagnose, list_kinds
 
@@ -72,3 +75,11 @@ async def test_security_settings_are_requested_only_with_security_plugin(tmp_pat
     if has_plugin:
         host.write("plugins/opensearch-security/plugin-descriptor.properties", b"opensearch.version=3.4.0")
     assert ("security plugin" in str(list_manual_steps(await diagnose(host)))) is has_plugin
+
+
+@pytest.mark.parametrize("is_writable", [False, True])
+async def test_root_runs_keystore_tool_only_if_engine_cannot_replace_it(tmp_path, is_writable):
+    node = await RecordedHost(tmp_path, "elasticsearch-mapping", 1).examine()
+    node = replace(node, config="/etc/elasticsearch", may_engine_own_home=is_writable)
+    steps = KeystoreTransfer(node, node.written_by, "20260101-020000", "true").iter_steps()
+    assert any('"$tool"' in line for step in steps for line in step.commands) is not is_writable
