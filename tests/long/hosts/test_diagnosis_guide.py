@@ -16,6 +16,7 @@ def test_steps_in_guide_can_be_pasted(rack, fast_home, monkeypatch, pytestconfig
     monkeypatch.setenv("SHARDLIFT_SSH_CONFIG", str(rack.home / "ssh_config"))
     node = PackageNode(rack, fast_home, "opensearch")
     node.create("2.19.4", "plugins.security.disabled: true\n")
+    node.run("sudo sed -i s/books/prod/ /etc/opensearch/opensearch.yml")  # in the manual, `books` is simulated
     node.start()
     with node.open_client() as client:
         write_documents(client)
