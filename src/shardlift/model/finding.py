@@ -38,6 +38,7 @@ class Finding:
     `subject`: the node, index or cluster that the finding is about.
     `tag`: an internal classification that is never stored or serialized.
     `commands`: the commands in the remedy. They are filled in automatically if `remedy` is a `Remedy` instance.
+    `details`: a list that belongs to the evidence, such as log messages. Views show each item on its own line.
     """
 
     rule: str
@@ -48,6 +49,7 @@ class Finding:
     remedy: str
     tag: FindingTag | None = field(default=None, compare=False)
     commands: tuple[str, ...] = field(default=(), compare=False)
+    details: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "commands", get_commands(self.remedy) or self.commands)
@@ -57,9 +59,11 @@ class Finding:
         """Deserialize the output of `as_dict`, ignoring unknown fields that a newer server may send."""
         remedy = Remedy(data["remedy"], data.get("commands", ()))
         severity = Severity(data["severity"])
-        return cls(data["rule"], severity, data["subject"], data["reason"], data["evidence"], remedy)
+        details = tuple(data.get("details", ()))
+        return cls(data["rule"], severity, data["subject"], data["reason"], data["evidence"], remedy, details=details)
 
     def as_dict(self, *, commands: bool = True) -> dict[str, Any]:
+        """Serialize the finding. Without `commands`, it has only the fields that all clients accept in an error."""
         return {
             "rule": self.rule,
             "severity": str(self.severity),
@@ -67,7 +71,9 @@ class Finding:
             "reason": self.reason,
             "evidence": self.evidence,
             "remedy": self.remedy,
-        } | ({"commands": list(self.commands)} if commands else {})
+            **({"commands": list(self.commands)} if commands else {}),
+            **({"details": list(self.details)} if commands and self.details else {}),
+        }
 
     def __str__(self) -> str:
         return f"{self.rule}: {self.subject}: {self.reason} ({self.evidence}). {self.remedy}"

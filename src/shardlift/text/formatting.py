@@ -92,7 +92,7 @@ def collapse_findings(findings: Iterable[Mapping[str, Any]], others: str = "--js
 
 def _collapse_group(group: list[Mapping[str, Any]], others: str) -> Mapping[str, Any]:
     first = group[0]
-    merged = {**first, "subject": format_names([finding["subject"] for finding in group])}
+    merged = {**first, "subject": format_names([finding["subject"] for finding in group]), **_merge_details(group)}
     for part in ("evidence", "remedy"):
         if any(finding[part] != first[part] for finding in group):
             merged[part] = f"for {first['subject']}: {first[part]} (see {others} for the others)"
@@ -108,8 +108,14 @@ def merge_repeated_findings(findings: Iterable[Mapping[str, Any]]) -> list[Mappi
     for finding in findings:
         groups[finding["rule"], finding["severity"], finding["reason"], finding["remedy"]].append(finding)
     return [
-        {**group[0], "subject": _list_subjects(group), "evidence": _list_evidence(group)} for group in groups.values()
+        {**group[0], "subject": _list_subjects(group), "evidence": _list_evidence(group), **_merge_details(group)}
+        for group in groups.values()
     ]
+
+
+def _merge_details(group: Iterable[Mapping[str, Any]]) -> dict[str, list[str]]:
+    details = list(dict.fromkeys(detail for finding in group for detail in finding.get("details", ())))
+    return {"details": details} if details else {}
 
 
 def _list_subjects(group: Iterable[Mapping[str, Any]]) -> str:

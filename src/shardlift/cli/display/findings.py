@@ -48,6 +48,8 @@ def add_findings(
             sheet.text(finding["subject"], indent=_INDENT)
         if finding["evidence"]:
             sheet.text(f"Evidence: {finding['evidence']}", indent=_INDENT, style="dim")
+        for detail in finding.get("details", ()):
+            sheet.text(detail, indent=_INDENT, lead="- ")
         add_remedy(
             sheet,
             _capitalize_unless_name(finding["remedy"], finding["subject"]),

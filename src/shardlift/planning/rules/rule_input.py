@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from shardlift.model import (
@@ -201,10 +201,17 @@ def blocks(
 
 
 def warns(
-    subject: str = "", *, reason: str, evidence: str, remedy: str, rule: str = "", tag: FindingTag | None = None
+    subject: str = "",
+    *,
+    reason: str,
+    evidence: str,
+    remedy: str,
+    rule: str = "",
+    tag: FindingTag | None = None,
+    details: Iterable[str] = (),
 ) -> Finding:
     """Return a finding that warns the operator without blocking anything."""
-    return Finding(rule, Severity.WARN, subject, reason, evidence, remedy, tag)
+    return Finding(rule, Severity.WARN, subject, reason, evidence, remedy, tag, details=tuple(details))
 
 
 def format_cluster_setting_request(layer: str, key: str, value: str | int | None) -> str:

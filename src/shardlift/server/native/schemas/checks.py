@@ -48,6 +48,7 @@ class FindingDocument(BareFindingDocument):
     """The result of a rule."""
 
     commands: list[str] = Field(default=[], description="The commands and requests in the remedy")
+    details: list[str] = Field(default=[], description="A list that belongs to the evidence, such as log messages")
 
 
 class NativeErrorBody(ErrorBody):
