@@ -37,6 +37,7 @@ from shardlift.engine.logins import REFUSALS_MAX, LoginThrottle
 from shardlift.engine.node_names import NodeNames
 from shardlift.engine.relay import RELAY_SETUP_S, Relay, RelayConnector
 from shardlift.errors import ConnectionProblem, EngineError, is_retryable
+from shardlift.model.deprecation_log import OWN_CLIENT
 from shardlift.system.deadlines import Stopwatch, active_timeout
 from shardlift.text.destructive_advice import add_warnings
 from shardlift.text.quoting import to_printable
@@ -180,7 +181,7 @@ class Transport:
             connector=RelayConnector(self._relay, self._tls)
             if self._relay
             else aiohttp.TCPConnector(limit=0, limit_per_host=_CONNECTIONS, ssl=self._tls or True),
-            headers={"Content-Type": "application/json", "User-Agent": "shardlift"},
+            headers={"Content-Type": "application/json", "User-Agent": "shardlift", "X-Opaque-Id": OWN_CLIENT},
             skip_auto_headers=("Accept", "Accept-Encoding"),
             cookie_jar=aiohttp.DummyCookieJar(),
             timeout=aiohttp.ClientTimeout(),

@@ -11,6 +11,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import Protocol, TypeVar, cast
 
 from shardlift.errors import DriverError
@@ -28,6 +29,7 @@ from shardlift.model import (
     Version,
 )
 from shardlift.model.comparison import Reply, Request, SandboxCapacity
+from shardlift.model.deprecation_log import DeprecationLog
 from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.system_indices import StartupSettings
 from shardlift.system.subprocesses import ProgramResult
@@ -241,6 +243,10 @@ class Hosts(ABC):
 
     async def read_discovery_config(self, node: Node) -> DiscoveryConfig | None:
         """Return the discovery settings for the node's next start, or None without host access. Read-only."""
+        return None
+
+    async def read_deprecation_log(self, node: Node, now: datetime) -> DeprecationLog | None:
+        """Return the recent deprecation log of a running node, or None without host access. Read-only."""
         return None
 
     async def read_startup_settings(self, node: Node) -> StartupSettings:

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from datetime import datetime
 
 from shardlift.errors import DriverError, NotFoundError
 from shardlift.hosts.activity import track_activity
 from shardlift.hosts.compose import checks
 from shardlift.hosts.compose.demo_security import check_demo_ca
+from shardlift.hosts.compose.deprecation_log import read_container_deprecations
 from shardlift.hosts.compose.discovery_config import read_container_discovery
 from shardlift.hosts.compose.file_edit import File, FileEdit
 from shardlift.hosts.compose.findings import make_blocker, make_warning
@@ -25,6 +27,7 @@ from shardlift.hosts.protocol import Hosts, HostUnreachableError
 from shardlift.images.catalog import ImageCatalog
 from shardlift.model import EngineKind, Finding, HostReport, Image, InstalledPackage, NewHost, Node, Severity, Version
 from shardlift.model.access import ComposeNode
+from shardlift.model.deprecation_log import DeprecationLog
 from shardlift.model.discovery import DiscoveryConfig
 from shardlift.releases.built_in_plugins import is_built_in_plugin
 from shardlift.text.formatting import format_names
@@ -114,6 +117,9 @@ class ComposeInspection(Hosts):
     async def read_discovery_config(self, node: Node) -> DiscoveryConfig:
         file = f"{self._get_release(node).engine}.yml"
         return await read_container_discovery(self._services, self._get_compose_node(node), file)
+
+    async def read_deprecation_log(self, node: Node, now: datetime) -> DeprecationLog:
+        return await read_container_deprecations(self._services, self._get_compose_node(node), now)
 
     async def _inspect_project(
         self, nodes: Collection[Node], image: Image | None

@@ -19,6 +19,7 @@ from shardlift.model import (
     Strategy,
     TaskKind,
 )
+from shardlift.model.deprecation_log import DeprecationLog
 from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.finding import FindingTag
 from shardlift.model.requests import RuleOptions
@@ -54,6 +55,7 @@ class RuleInput(RuleOptions):
     configuration files nor selects a JVM.
     `hosts`: the host reports by node name; empty if Shardlift cannot query the hosts.
     `discovery`: the settings for each node's next start, if they were read from its host.
+    `deprecation_logs`: the logs by node name, if they were read.
     `new_hosts`: the host to which each node moves.
     `reboots`: whether each host reboots while its node is stopped.
     `hosts_later`: whether Shardlift queries the hosts after these rules have run.
@@ -84,6 +86,7 @@ class RuleInput(RuleOptions):
     operated: bool = False
     hosts: Mapping[str, HostReport] = field(default_factory=dict)
     discovery: Mapping[str, DiscoveryConfig] = field(default_factory=dict)
+    deprecation_logs: Mapping[str, DeprecationLog] = field(default_factory=dict)
     new_hosts: Mapping[str, NewHost] = field(default_factory=dict)
     reboots: bool = False
     node_plan: NodePlan | None = None

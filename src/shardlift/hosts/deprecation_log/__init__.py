@@ -1,0 +1,1 @@
+"""Interpretation of the deprecation logs that the drivers read from nodes."""
