@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from shardlift.model import EngineKind, Image, ObservedIndex, Version
-from shardlift.releases.dates import find_release_date, is_released_before
+from shardlift.releases.dates import ReleaseOrder, find_release_date, find_release_order
 
 _ES = EngineKind.ELASTICSEARCH
 _OS = EngineKind.OPENSEARCH
@@ -73,7 +73,10 @@ def find_upgrade_problem(
     sources = _SOURCES.get((to_engine, major, minor)) or _SOURCES.get((to_engine, major))
     if sources is None:
         return f"Shardlift does not support {to_engine} {major}"
-    if engine is to_engine is _ES and major >= _FIRST_IN_ORDER and is_released_before(_ES, to_version, version):
+    if (
+        requires_release_order(engine, version, to_engine, to_version)
+        and find_release_order(_ES, version, to_version, {}) is ReleaseOrder.OUT_OF_ORDER
+    ):
         days = f"{find_release_date(_ES, to_version) or 'earlier'}", f"{find_release_date(_ES, version) or 'later'}"
         return (
             f"Elastic released {to_version} ({days[0]}) before {version} ({days[1]}), and does not support this upgrade"
@@ -83,6 +86,12 @@ def find_upgrade_problem(
             return None
     allowed = " or ".join(f"{source} {low} or later, before {high}" for source, low, high in sources)
     return f"{to_engine} {to_version} requires {allowed}; the cluster runs {engine} {version}"
+
+
+def requires_release_order(engine: EngineKind, version: Version, to_engine: EngineKind, to_version: Version) -> bool:
+    """Return whether release dates can rule out the upgrade. The patches of one minor version are always in order."""
+    is_patch = (version.major, version.minor) == (to_version.major, to_version.minor)
+    return engine is to_engine is _ES and to_version.major >= _FIRST_IN_ORDER and not is_patch
 
 
 def find_breaking_changes_url(running: Iterable[tuple[EngineKind, Version]], image: Image) -> str | None:
