@@ -7,7 +7,7 @@ import re
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-# [time][level][logger] [node] [product] message. Only Elasticsearch 7.16 and later have the product, which can be empty.
+# [time][level][logger] [node] [product] message. The product, which can be empty, came with Elasticsearch 7.16.
 _TEXT = re.compile(
     r"\[(?P<time>[^\]]{1,40})\]\[[A-Z ]{4,11}\]\[(?P<logger>[\w.$]{1,200}) {0,25}\] (?:\[[^\]]{0,200}\] )?"
     r"(?:\[(?P<product>|kibana|fleet|beats|logstash)\] )?(?P<message>.*)"

@@ -35,7 +35,7 @@ _INTERNAL_MESSAGE = re.compile(
     r"|index name \[\.(?:open|plugins-|kibana|ql-|tasks|monitoring-|apm-|async-|reporting|security|ltrstore|geospatial)"
     r"|\[index\.store\.hybrid\.mmap\.extensions\]"
 )
-# A text log has no client, so Shardlift's requests are recognized by their messages. The next major version accepts them.
+# Shardlift causes these messages, and a text log has no client to show that. The next major version still accepts them.
 _OWN_MESSAGE = re.compile(r"\[master_node\]|\[master_timeout\]|\[transient settings removal\]|to the reroute API")
 
 
