@@ -11,14 +11,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
-from datetime import datetime
+from datetime import date, datetime
 from typing import Any, TypeVar
 
 from shardlift.engine.authentication import build_security_config_call, find_api_prefix, parse_domains, parse_realms
-from shardlift.engine.calls import JVM_ARGUMENTS, MOUNTS, STATS, Call, Requester
+from shardlift.engine.calls import JVM_ARGUMENTS, MOUNTS, ROOT, STATS, Call, Requester
 from shardlift.engine.parsers import Json, detect_container_nodes, parse_data_mounts, parse_setting_values
 from shardlift.errors import EngineError
 from shardlift.model import Deprecation, EngineKind, ObservedHost, ObservedNode, ObservedTemplate, Readiness, Version
+from shardlift.releases.build_dates import parse_build_date
+from shardlift.releases.dates import needs_build_date
 
 T = TypeVar("T")
 
@@ -72,10 +74,12 @@ async def fetch_readiness(
     containers = {node.name for node in nodes if node.installed_as == "docker" or node.is_named_after_container}
     undecided = any(node.is_possibly_containerized and node.name not in containers for node in nodes)
     containers |= await fetch_optional(JVM_ARGUMENTS, detect_container_nodes, wanted=undecided) or set()
-    mounts, formats, nested = await asyncio.gather(
+    undated = any(needs_build_date(node.engine, node.version) for node in nodes)
+    mounts, formats, nested, build_dates = await asyncio.gather(
         fetch_optional(MOUNTS, parse_data_mounts, wanted=bool(containers)),
         fetch_optional(DATE_FORMATS, parse_date_formats, wanted=elasticsearch and only_6),
         fetch_optional(NESTED, has_nested_documents, wanted=before_bug),
+        fetch_optional(ROOT, parse_build_dates, wanted=undated),
     )
     prefix = find_api_prefix(nodes)
     deprecations, hosts, expiry, agents, old_security, domains = await asyncio.gather(
@@ -101,6 +105,7 @@ async def fetch_readiness(
         unread=unread,
         date_formats=formats or {},
         nested_documents=bool(nested),
+        build_dates=build_dates or {},
         containers=frozenset(containers),
         data_mounts=mounts or {},
         unknown_settings=frozenset(node.name for node in nodes) - reported,
@@ -164,6 +169,11 @@ def _collect_formats(part: object) -> Iterator[str]:
     children = part.values() if isinstance(part, Mapping) else part if isinstance(part, list) else ()
     for child in children:
         yield from [child] if isinstance(child, str) else _collect_formats(child)
+
+
+def parse_build_dates(root: Json) -> dict[Version, date]:
+    built = parse_build_date(root["version"].get("build_date", ""))
+    return {Version.parse(root["version"]["number"]): built} if built else {}
 
 
 def has_nested_documents(stats: Json) -> bool:

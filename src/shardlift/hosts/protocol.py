@@ -11,7 +11,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import date, datetime
 from typing import Protocol, TypeVar, cast
 
 from shardlift.errors import DriverError
@@ -110,12 +110,14 @@ class ConfigRestoreResult:
     `translated`: one message for each setting that was renamed or removed for the target release.
     `kept`: the operator-modified files that were not replaced with the image's defaults.
     `diffs`: the changes to the operator's files, with passwords masked.
+    `notes`: what became of the operator's files in the engine's home directory.
     """
 
     already_done: bool
     translated: tuple[str, ...]
     kept: tuple[str, ...]
     diffs: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,6 +214,10 @@ class Hosts(ABC):
     @abstractmethod
     async def is_image_ready(self, image: Image, node: Node | None = None) -> bool:
         """Return whether the image has been prepared on the node's host, or on all hosts if no node is given."""
+
+    async def read_build_date(self, node: Node, image: Image) -> date | None:
+        """Return the build date of an image that has been prepared for the node, or None if it is unknown."""
+        return None
 
     async def find_java_problem(self, image: Image) -> str | None:
         """Return an error message if no JVM on the host can run the image, otherwise None."""

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import date, datetime
 
 from shardlift.model.authentication import AuthenticationMethod
+from shardlift.model.image import Version
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +80,7 @@ class Readiness:
     `open_searches`: the number of scroll and point-in-time contexts (one per shard) on each node that has any.
     `date_formats`: the date formats in each template. They are collected only on Elasticsearch 6.
     `nested_documents`: whether the cluster has nested documents. This is checked only before OpenSearch 2.12.
+    `build_dates`: the responding node's build date. It is fetched only if the release list lacks one.
     `containers`: the nodes that run in a container.
     `data_mounts`: the mounts of the data paths, by node name. They are fetched only if there are containers.
     `endpoints`: the number of URLs that Shardlift uses to reach the cluster.
@@ -98,6 +100,7 @@ class Readiness:
     open_searches: Mapping[str, int] = field(default_factory=dict)
     date_formats: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     nested_documents: bool = False
+    build_dates: Mapping[Version, date] = field(default_factory=dict)
     containers: frozenset[str] = frozenset()
     data_mounts: Mapping[str, tuple[DataMount, ...]] = field(default_factory=dict)
     unknown_settings: frozenset[str] = frozenset()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from datetime import datetime
+from datetime import date, datetime
 
 from shardlift.errors import DriverError, NotFoundError
 from shardlift.hosts.activity import track_activity
@@ -29,6 +29,7 @@ from shardlift.model import EngineKind, Finding, HostReport, Image, InstalledPac
 from shardlift.model.access import ComposeNode
 from shardlift.model.deprecation_log import DeprecationLog
 from shardlift.model.discovery import DiscoveryConfig
+from shardlift.releases.build_dates import JAR_HEAD_BYTES, parse_jar_build_date
 from shardlift.releases.built_in_plugins import is_built_in_plugin
 from shardlift.text.formatting import format_names
 
@@ -67,6 +68,16 @@ class ComposeInspection(Hosts):
     async def is_image_ready(self, image: Image, node: Node | None = None) -> bool:
         del image, node
         return True  # `check_installation` stages what is missing
+
+    async def read_build_date(self, node: Node, image: Image) -> date | None:
+        spec = self._get_compose_node(node)
+        upgrade = await self._plan_upgrade(image)
+        plan = upgrade.nodes.get(spec.service) if upgrade else None
+        if plan is None or (image_id := await self._services.docker.find_image(plan.staged)) is None:
+            return None
+        jar = f"{spec.home}/lib/{image.engine}-{image.version}.jar"
+        head = await self._services.images.run_script(image_id, f'head -c {JAR_HEAD_BYTES} -- "$1"', jar)
+        return parse_jar_build_date(head)
 
     async def inspect_hosts(self, nodes: Collection[Node], rehearse: Image | None = None) -> Mapping[str, HostReport]:
         reports, upgrade = await self._inspect_project(nodes, rehearse)
