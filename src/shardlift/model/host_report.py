@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from datetime import date
 
 from shardlift.model.finding import Finding
 from shardlift.model.host_programs import MissingPrograms
@@ -117,6 +118,7 @@ class HostReport:
     `ahead_s`: how far the host's clock is ahead of Shardlift's.
     `sendable`: the files that Shardlift can upload, as (version, kind) pairs. A kind is deb, rpm, tar or a plugin name.
     `rehearsal`: the result of the rehearsal, or None if none was requested.
+    `build_dates`: the build date of the staged release, if the release list lacks it. Only one host is asked.
     `untried`: files modified since the engine last started.
     `linked`: settings files that are symbolic links.
     `package_lock`: the process that holds the package database lock.
@@ -155,6 +157,7 @@ class HostReport:
     ahead_s: int = 0
     sendable: tuple[tuple[str, str], ...] = ()
     rehearsal: Rehearsal | None = None
+    build_dates: Mapping[Version, date] = field(default_factory=dict)
     password: PasswordSource = PasswordSource()
     untried: tuple[str, ...] = ()
     transport_certificates: tuple[str, ...] = ()

@@ -12,7 +12,7 @@ from shardlift.text.quoting import command
 from shardlift.text.remedy import advise
 
 AGENT = "/usr/local/sbin/shardlift-host"
-PROTOCOL = 6
+PROTOCOL = 7
 SAFE_PROTOCOL = 3
 """The oldest protocol that supports every task on a host whose installed version is the running one."""
 # These agents report only their digest.
@@ -34,10 +34,14 @@ _FEATURES = (
     (4, "explain a failed start", "last-start"),
     (5, "diagnose a node", "engine-units diagnose index-states"),
     (6, "resolve a variable in the settings", "variable"),
+    (7, "read the deprecation log", "deprecation-log"),
+    (7, "read the build date of a package", "staged-jar"),
 )
 REQUIREMENTS = {verb: (protocol, purpose) for protocol, purpose, verbs in _FEATURES for verb in verbs.split()}
 """The first protocol version that safely supports each verb, and the verb's purpose. Unlisted verbs need version 1."""
-OPTIONAL_VERBS = frozenset({"rebooted", "note", "sandbox-end", "discard", "preflight", "last-start", "variable"})
+OPTIONAL_VERBS = frozenset(
+    {"rebooted", "note", "sandbox-end", "discard", "preflight", "last-start", "variable", "staged-jar"}
+)
 """Verbs that are skipped if the agent is too old to support them."""
 
 

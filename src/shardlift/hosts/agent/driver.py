@@ -6,9 +6,11 @@ import asyncio
 from abc import abstractmethod
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
+from datetime import datetime
 
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.compatibility import OutdatedAgentError
+from shardlift.hosts.agent.deprecation_log import read_unit_deprecations
 from shardlift.hosts.agent.node import NodeAgent, UnitState, get_loop_time
 from shardlift.hosts.configuration.change import ConfigChange
 from shardlift.hosts.configuration.moved_settings import plan_bootstrap_removal
@@ -16,6 +18,7 @@ from shardlift.hosts.configuration.yaml_settings import SettingsFile
 from shardlift.hosts.protocol import Backup, ConfigRestoreResult, Driver, EngineProcess, StopResult
 from shardlift.hosts.ssh.scripts import remove_script_state, run_script
 from shardlift.model import Image, Node, ObservedPlugin
+from shardlift.model.deprecation_log import DeprecationLog
 from shardlift.system.deadlines import STOP_CHECK_VALID_S, Deadline
 from shardlift.system.pausing import limit_pause
 from shardlift.system.subprocesses import ProgramResult
@@ -43,6 +46,9 @@ class AgentDriver(Driver):
     async def read_config_file(self, node: Node, name: str) -> bytes | None:
         """Return the content of a node's configuration file, or None if it does not exist."""
         return await self.get_agent(node).read_config_file(self.get_unit(node), name)
+
+    async def read_deprecation_log(self, node: Node, now: datetime) -> DeprecationLog:
+        return await read_unit_deprecations(self.get_agent(node), self.get_unit(node), now)
 
     async def find_process(self, node: Node) -> EngineProcess | None:
         return (await self.get_agent(node).fetch_process(self.get_unit(node))).running_process

@@ -133,6 +133,10 @@ class NodeAgent(ABC):
         output = await self._call("log", unit, str(lines))
         return tuple(add_warnings(mask_passwords(line)) for line in output.decode(errors="replace").splitlines())
 
+    async def read_deprecation_log(self, unit: str) -> bytes:
+        """Return the end of the deprecation log, in the format of shell/deprecation_log.sh."""
+        return await self._call("deprecation-log", unit)
+
     async def run_verb(self, *words: str, timeout_s: float = _CALL_TIMEOUT_S) -> AgentResponse:
         """Run an agent subcommand that has no dedicated method, and parse its output."""
         return AgentResponse(await self._call(*words, timeout_s=timeout_s))

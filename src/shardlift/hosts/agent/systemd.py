@@ -8,6 +8,7 @@ import tarfile
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from datetime import date
 from enum import StrEnum
 from functools import cache
 from io import BytesIO
@@ -37,6 +38,7 @@ from shardlift.hosts.protocol import CompletedCommand, Host, HostUnreachableErro
 from shardlift.model import HostReport, InstalledPackage, Rehearsal
 from shardlift.model.host_programs import Purpose
 from shardlift.model.host_report import PasswordSource
+from shardlift.releases.build_dates import parse_jar_build_date
 from shardlift.text.quoting import to_printable
 from shardlift.text.remedy import advise
 
@@ -48,7 +50,7 @@ test "$(sha256sum <"$1.$$" | cut -c 1-64)" = "$2" && mv "$1.$$" "$1" || exit 1""
 PARTS = """head files arguments unit configured_paths next_start systemd guard data_entries data_paths staging sources
     installation packages deb rpm archive plugins keystore configuration restore_configuration restore install_job tidy
     moves spare settle kept kept_release running last_start metadata sandbox_environment rehearsal rollback_rehearsal
-    ask sandbox evidence diagnosis main"""
+    ask sandbox evidence diagnosis deprecation_log main"""
 _OVERRIDES_FILE = ".shardlift-overrides"  # as in shell/sandbox_environment.sh
 _NOTE_LINE_MAX = 2000  # as in shell/guard.sh
 _SECONDS_PER_UNIT = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
@@ -261,6 +263,10 @@ class HostAgent(MoveAgent):
     async def list_staged_files(self, package: str, version: str) -> frozenset[str]:
         """Return the staged files of a release, by the names under which they are uploaded."""
         return frozenset(AgentResponse(await self._call("staged", package, version)).get_values("staged"))
+
+    async def read_build_date(self, package: str, version: str) -> date | None:
+        """Return the build date of a staged release. None if it is not staged, or if the host agent is too old."""
+        return parse_jar_build_date(await self._call("staged-jar", package, version))
 
     async def start(self, unit: str) -> None:
         """Request an engine start without waiting. Poll the process state for the outcome."""

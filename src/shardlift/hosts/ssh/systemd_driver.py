@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from datetime import date
 from functools import partial
 from pathlib import Path
 
@@ -332,6 +333,9 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         return all(
             await map_concurrently(self._hosts.values(), is_host_ready) if node is None else [await is_host_ready(node)]
         )
+
+    async def read_build_date(self, node: Node, image: Image) -> date | None:
+        return await self.get_agent(node).read_build_date(str(image.engine), str(image.version))
 
     async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> EngineProcess:
         unit = self.get_unit(node)

@@ -5,6 +5,7 @@
 #
 #     start FOLDER IMAGE NAME=VALUE ... PROGRAM ...   start the engine unless it runs, and answer like `process`
 #     last-start FOLDER                               the exit status and the output of the engine's last start
+#     deprecation-log FOLDER                          the end of the deprecation log in its log directory
 #     remove KEY FOLDER NAME                          delete a configuration file
 #     restore KEY FOLDER                              restore the configuration from the backup
 #     data-paths FOLDER                               fail if its data cannot be put aside
@@ -343,6 +344,7 @@ main() {
     stop) end stop TERM ;;
     kill) end kill KILL ;;
     last-start) last_start ;;
+    deprecation-log) become "$node/logs" && as_engine find "$node/logs/" -maxdepth 1 | print_deprecation_log ;;
     log | switch | take | discard) "$verb" "$@" ;;
     brought) home=$node identity= && plugins ;;
     plugins) describe && plugins ;;

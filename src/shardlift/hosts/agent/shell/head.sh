@@ -14,6 +14,7 @@
 #     plugins UNIT                          plugins, and whether the package contains them
 #     stage PACKAGE VERSION                 download and verify a package, from the host's own source
 #     staged PACKAGE VERSION                what is here of a release: deb, rpm or tar, and names of plugins
+#     staged-jar PACKAGE VERSION            the first 4 KiB of a staged release's engine JAR, which contain its build date
 #     receive PACKAGE VERSION FILE PART     store standard input as this part (16 MiB) of such a file; parts count from 0
 #     received PACKAGE VERSION FILE SHA256  verify the file; from now on it is staged
 #     packaged UNIT PACKAGE VERSION NAME    a configuration file as a staged or installed release brings it
@@ -66,12 +67,13 @@
 #                                           keep, which then save VERSION; or `restorable UNIT`, which fails if a part of it is lost
 #     log UNIT LINES                        last lines of the engine's log and of the journal
 #     last-start UNIT                       what systemd, the kernel, the JVM and the engine have recorded about the last start
+#     deprecation-log UNIT                  the last 2 MiB of the deprecation log that the running engine has open
 #     engine-units                          the units that run an engine, including stopped ones
 #     diagnose UNIT                         the unit's state, installation and settings, and the metadata in its data paths
 #     index-states UNIT SKIP                the metadata of its indices, after the first SKIP
 #     tidy KEY                              remove all that the verbs above have left on the host, but nothing that is kept
 
-PROTOCOL=6 # see compatibility.py
+PROTOCOL=7 # see compatibility.py
 running_version= # see running.sh
 # Not /var/lib/shardlift: a Shardlift server that runs as root on this host has its database there.
 STATE=/var/lib/shardlift-host PACKAGES=/var/lib/shardlift-host/packages

@@ -17,7 +17,7 @@ main() {
     version | rehearse-network | sandbox-end | engine-units) count $# 0 ;;
     find) count $# 1 && valid_count PID "$1" ;;
     inspect | startable | process | installed | plugins | stop | kill | start | neighbours | footprint | keepable) count $# 1 && valid_unit "$1" ;;
-    last-start | sandbox-room | restorable | diagnose) count $# 1 && valid_unit "$1" ;;
+    last-start | deprecation-log | sandbox-room | restorable | diagnose) count $# 1 && valid_unit "$1" ;;
     variable) count $# 2 && valid_unit "$1" && valid_variable "$2" ;;
     index-states) count $# 2 && valid_unit "$1" && valid_count SKIP "$2" ;;
     sandbox-start)
@@ -26,7 +26,7 @@ main() {
         ;;
     ask) count $# 2 && valid_key "$1" && valid_count SECONDS "$2" ;;
     log) count $# 2 && valid_unit "$1" && valid_count LINES "$2" ;;
-    stage | staged) count $# 2 && valid_package "$1" "$2" ;;
+    stage | staged | staged-jar) count $# 2 && valid_package "$1" "$2" ;;
     receive) count $# 4 && valid_package "$1" "$2" && valid_file "$3" && valid_count PART "$4" ;;
     received) count $# 4 && valid_package "$1" "$2" && valid_file "$3" && valid_digest "$4" ;;
     packaged) count $# 4 && valid_unit "$1" && valid_package "$2" "$3" && valid_name "$4" ;;
@@ -54,6 +54,7 @@ main() {
     log) log "$2" ;;
     variable) describe_folders && print_variable "$2" ;;
     last-start) last_start ;;
+    deprecation-log) describe_folders && list_unit_processes | list_open_files | print_deprecation_log ;;
     engine-units) list_engine_units ;;
     index-states) describe && read_data_evidence indices "$2" ;;
     plugins) describe && plugins ;;
@@ -75,6 +76,7 @@ main() {
     return) open_kept && return_unit "$3" ;;
     free) open_kept && free_unit ;;
     packaged) packaged_file ;;
+    staged-jar) staged_jar ;;
     read) read_file ;;
     saved) saved_file ;;
     write) describe_folders && write_file "$4" ;;

@@ -43,6 +43,17 @@ received() { # SHA256
     stage_file "$part" "$file"
 }
 
+staged_jar() { # the first bytes have the manifest; see releases/build_dates.py
+    local jar="lib/$package-$version.jar"
+    if test -e "$(staged_file deb)"; then
+        dpkg-deb --fsys-tarfile "$(staged_file deb)" | tar -xOf - --occurrence=1 "./usr/share/$package/$jar"
+    elif test -e "$(staged_file rpm)"; then
+        rpm2cpio "$(staged_file rpm)" | cpio -i --quiet --to-stdout "./usr/share/$package/$jar"
+    elif test -e "$(staged_file tar)"; then
+        tar -xOf "$(staged_file tar)" --occurrence=1 --wildcards "*/$jar"
+    fi 2>/dev/null | head -c 4096
+}
+
 packaged_file() { # The staged file shows the type, which spares a stopped node the search through dpkg's lists.
     describe_folders
     for format in deb rpm archive; do test ! -e "$(staged_file "$format")" || break; done
