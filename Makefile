@@ -24,7 +24,7 @@ CORES := $(shell nproc 2>/dev/null || echo 2)
 LONG_SUITES := lowest newest-unit trials alerts engines moves hops adopted workers repeats hosts compose old-compose clients
 RESUME = --resume $@
 PART_S := 600
-BENCHMARKS := api check check-url compare compose downtime emulator hosts large many-hosts moves pages workers
+BENCHMARKS := api check check-url compare compose deprecation-log downtime emulator hosts large many-hosts moves pages workers
 # $(call choose,VARIABLE,CHOICES) returns the variable's value, or stops make unless it is exactly one of the choices.
 choose = $(or $(and $(filter 1,$(words $($(1)))),$(filter $(2),$($(1)))),$(error $(1) must be one of: $(2) (got "$($(1))")))
 
@@ -273,6 +273,10 @@ bench-compose: $(STAMP)
 bench-compare: $(STAMP)
 	@echo "== bench-compare: two comparisons of ten indices; each takes minutes"
 	@$(BIN)/python -m benchmarks.compare $(ARGS)
+
+# time and memory to read a deprecation log at the size limit, and at ten times the limit
+bench-deprecation-log: $(STAMP)
+	@$(BIN)/python -m benchmarks.deprecation_log
 
 # time and memory while 100 simulated hosts stage and rehearse an upgrade (ARGS="--hosts 500")
 bench-many-hosts: $(STAMP)

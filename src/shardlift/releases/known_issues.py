@@ -10,6 +10,7 @@ from shardlift.model import EngineKind, Version
 from shardlift.releases.data import load_toml_tables
 
 _Range = tuple[Version, Version]
+REMOTE_CLUSTER = "cluster.remote.*"
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,12 +29,17 @@ class KnownIssue:
     setting: str | None = None
     mapping: str | None = None
     authentication: str | None = None
+    documents: str | None = None
+    remote_cluster: bool = False
     each_upgrade: bool = False
 
     @property
     def conditions(self) -> tuple[str, ...]:
         """The plugin, index, setting and other traits that a cluster must have to be affected."""
-        return tuple(filter(None, (self.plugin, self.index, self.setting, self.mapping, self.authentication)))
+        documents = self.documents and format_documents_condition(self.documents)
+        remote = REMOTE_CLUSTER if self.remote_cluster else None
+        traits = self.plugin, self.index, documents, remote, self.setting, self.mapping, self.authentication
+        return tuple(filter(None, traits))
 
     def is_applicable(self, running: Collection[tuple[EngineKind, Version]], has: Collection[str]) -> bool:
         """Return whether an upgrade from the `running` releases exposes the cluster to this issue.
@@ -52,6 +58,10 @@ class KnownIssue:
         return (self.running is None or is_in_range(self.running)) and (
             self.each_upgrade or not is_in_range(self.target)
         )
+
+
+def format_documents_condition(index: str) -> str:
+    return f"{index}/_doc/*"
 
 
 def list_release_issues(engine: EngineKind, version: Version) -> tuple[KnownIssue, ...]:

@@ -77,13 +77,13 @@ async def test_verification_failure_appears_in_later_checks_and_summaries(lab: S
     ).warns
 
 
-async def test_check_warns_about_unverified_snapshot_without_verifying(lab: SimulationLab) -> None:
+async def test_check_lists_unverified_snapshot_without_verifying(lab: SimulationLab) -> None:
     await create_snapshot(lab, "manual")
     assert await run_backup_check(lab) == []
     lab.world.repository_shared = False
     await take_external_snapshot(lab, "nightly")
     recorded = (await lab.service.load_cluster(lab.cluster.id)).verifications
-    assert await run_backup_check(lab) == [WARN]
+    assert await run_backup_check(lab) == []  # the operator has nothing to do, because the upgrade verifies it
     report = await lab.service.check(make_upgrade_request(lab, policy=Policy(downtime=True), snapshot=True))
     assert (report.blocking, report.snapshots.unverified) == ((), ("shardlift",))
     await lab.service.upgrades.check(make_upgrade_request(lab, backup_check=True), kind=UpgradeKind.PATH)

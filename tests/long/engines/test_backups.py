@@ -94,17 +94,9 @@ class BackupCluster:
         await self.send_request("POST", f"/{index}/_doc?refresh=true", {"of": index})
 
     async def check_backups(self) -> list[Finding]:
-        """Return the backup findings, except the warning about unverified snapshots.
-
-        test_repository_verification.py covers that warning.
-        """
         upgrade = UpgradeRequest(self.world.cluster.id, self.target, backup_check=True, policy=Policy(by_hand=True))
         findings = (await self.world.service.check(upgrade)).findings
-        return [
-            finding
-            for finding in findings
-            if finding.rule == "indices_backed_up" and not finding.reason.endswith("is unverified")
-        ]
+        return [finding for finding in findings if finding.rule == "indices_backed_up"]
 
     async def fetch_blocking_finding(self) -> Finding:
         (finding,) = [candidate for candidate in await self.check_backups() if candidate.severity is Severity.BLOCK]

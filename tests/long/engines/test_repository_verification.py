@@ -65,7 +65,7 @@ async def test_snapshot_in_unshared_directories_is_not_a_backup(shardlift) -> No
         checked = await run("check", "prod", *_TO, "--json")
         upgraded = await run("upgrade", "prod", *_TO, "--by-hand", "--json")
         assert [result[0] for result in (unverified, created, checked, upgraded)] == [0, 3, 3, 3]
-        assert _list_backup_severities(unverified[1]) == ["warn"]
+        assert _list_backup_severities(unverified[1]) == []
         assert _list_backup_severities(checked[1]) == ["block", "warn"]
         assert "block" in _list_backup_severities(upgraded[1])
         master = (await rest.get("/_cat/master?h=node")).text.strip()

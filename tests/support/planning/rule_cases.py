@@ -24,6 +24,7 @@ from shardlift.model import (
     VotingConfig,
 )
 from shardlift.model.authentication import AuthenticationMethod
+from shardlift.model.deprecation_log import DeprecationLog
 from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.host_programs import MissingPrograms
 from shardlift.model.readiness import DataMount
@@ -170,6 +171,9 @@ WARNS: dict[str, RuleInput] = {
     "members_known": make_rule_input(nodes=(*make_observation().nodes, make_observed_node("stranger-9-1"))),
     "dead_node_is_down": make_rule_input(IN_PLACE, unsaved=True, chosen=frozenset(NAMES[:1])),
     "no_open_searches": make_rule_input(readiness=Readiness(open_searches={NAMES[0]: 3})),
+    "no_deprecated_requests": make_rule_input(
+        deprecation_logs={NAMES[0]: DeprecationLog(problem="the log has an unknown layout", remedy="read it")}
+    ),
     "dangling_indices": make_rule_input(dangling=("ghost",)),
     "way_back_permitted": make_rule_input(lacking=("cluster:admin/snapshot/restore",)),
     "writes_go_on": make_rule_input(

@@ -93,6 +93,9 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "placement.searchable_snapshots": VerifiedRemedy(1, _UPGRADED),
     "placement.shard_limit_room": VerifiedRemedy(1),
     "placement.zones_present": VerifiedRemedy(2, but="forced values of which no node has one"),
+    "deprecation_log.apply_log_level": VerifiedRemedy(
+        1, "long/hosts/test_deprecation_log.py::test_disabled_or_unreadable_log_is_reported_and_remedy_enables_it"
+    ),
     "readiness._advise_deprecation_fix": UnverifiedRemedy(2, _MODULE.format("x-pack-deprecation")),
     "readiness.clients_supported": VerifiedRemedy(1),
     "readiness.security_documents_current": UnverifiedRemedy(

@@ -26,6 +26,7 @@ from shardlift.model import (
 from shardlift.planning.advice.runbook import build_runbook
 from shardlift.planning.paths.later_hops import predict_rule_input
 from shardlift.planning.plan.dry_run import plan_and_forecast
+from shardlift.planning.rules.readiness import find_known_issues
 from shardlift.planning.rules.registry import check_plan
 from shardlift.planning.rules.rule_input import RuleInput
 from tests.support.clusters import bundled_plugins
@@ -97,11 +98,26 @@ def test_default_installation_has_no_findings(version: str) -> None:
     target = replace(NEW, version=Version.parse(version))
     for inputs in (make_default_installation(3), make_default_installation(1, downtime=True, keep_problems={})):
         hosts = {name: replace(host, offered=("2.19.4", version)) for name, host in inputs.hosts.items()}
-        assert [
-            finding
-            for finding in list_findings(replace(inputs, image=target, hosts=hosts))
-            if finding[0] != "known_faults"
-        ] == []
+        findings = check_plan(replace(inputs, image=target, hosts=hosts))
+        # 3.0.0 has a known issue with systemd, which a later target avoids.
+        assert [finding.rule for finding in findings] == (["known_faults"] if version == "3.0.0" else [])
+
+
+@pytest.mark.parametrize("size_bytes", [4321, None])
+def test_notebooks_are_reported_unless_their_index_is_empty(size_bytes: int | None) -> None:
+    default = make_default_installation(3)
+    shards = tuple(replace(copy, size_bytes=size_bytes) for copy in default.seen.shards)
+    (issue,) = find_known_issues(
+        replace(default, seen=replace(default.seen, shards=shards)), assume_authentication=False
+    )
+    assert issue.documents == ".opensearch-observability"
+
+
+def test_replication_issue_is_reported_with_remote_cluster() -> None:
+    default = make_default_installation(3)
+    seen = replace(default.seen, settings=ClusterSettings({"cluster.remote.paris.seeds": "paris:9300"}))
+    (issue,) = find_known_issues(replace(default, seen=seen), assume_authentication=False)
+    assert issue.plugin == "opensearch-cross-cluster-replication"
 
 
 def test_check_by_url_reports_archived_settings_but_not_knn_defaults() -> None:

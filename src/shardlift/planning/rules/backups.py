@@ -31,7 +31,7 @@ def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
     files from the rolled-back upgrade do not count, and the rule warns about their repository.
 
     A snapshot also does not count if its repository failed verification. A check uses the recorded result, and warns if
-    a snapshot is unverified. An upgrade verifies the repositories first.
+    the last verification could not run. An upgrade verifies the repositories first.
     """
     if not rule_input.backup_check:
         return
@@ -116,12 +116,6 @@ def _check_repository_verification(rule_input: RuleInput, repository: ObservedRe
                 "the role from `shardlift cluster role {} --upgrade`",
                 rule_input.cluster.engine,
             ),
-        )
-    elif repository.unverified:
-        yield warns(
-            reason=f"repository {name} is unverified",
-            evidence="Shardlift has not verified it since the snapshot was taken, and a check writes no test files",
-            remedy="none is needed: the upgrade verifies the repository before it starts",
         )
 
 

@@ -15,7 +15,7 @@ from shardlift.planning.rules.leftovers import format_settings_removal
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_readiness_data, rule
 from shardlift.releases.jvm_options import list_incompatible_jvm_options
-from shardlift.releases.known_issues import KnownIssue, list_release_issues
+from shardlift.releases.known_issues import REMOTE_CLUSTER, KnownIssue, format_documents_condition, list_release_issues
 from shardlift.releases.removed_settings import find_removed_setting
 from shardlift.text.formatting import format_names, format_release
 from shardlift.text.quoting import request
@@ -29,6 +29,7 @@ _DEPRECATED_SETTING = re.compile(r"[Ss]etting \[([\w.-]+)\] is deprecated")  # a
 _EXPIRES_NOW = timedelta(days=1)
 _EXPIRES_SOON = timedelta(days=14)
 _SECURITY_INDEX = ".opendistro_security"
+_EMPTY_SHARD_BYTES_MAX = 1000  # an empty shard has about 230 bytes, and one document adds over 2,000
 _OPENSEARCH_3 = 3
 _FIRST_AFTER_XPACK_PREFIX = 7
 
@@ -70,12 +71,36 @@ def find_known_issues(rule_input: RuleInput, *, assume_authentication: bool) -> 
             index.settings.get(key) == value for index in seen.indices
         ):
             features.add(setting)
+    indices = {fault.documents for fault in faults if fault.documents is not None}
+    features |= {format_documents_condition(index) for index in indices if _may_have_documents(rule_input, index)}
+    if _may_have_remote_cluster(rule_input):
+        features.add(REMOTE_CLUSTER)
     if ready is not None:
         features |= {"type=nested"} if ready.nested_documents else set()
         features |= {trait for method in ready.authentication or () for trait in method.traits}
     if assume_authentication:
         features |= {fault.authentication for fault in faults if fault.authentication is not None}
     return [fault for fault in faults if fault.is_applicable(find_old_releases(rule_input), features)]
+
+
+def _may_have_documents(rule_input: RuleInput, index: str) -> bool:
+    seen = rule_input.seen
+    sizes = [copy.size_bytes for copy in seen.shards if copy.index == index and copy.primary]
+    is_empty = bool(sizes) and all(size is not None and size <= _EMPTY_SHARD_BYTES_MAX for size in sizes)
+    return not is_empty and any(observed.name == index for observed in seen.indices)
+
+
+def _may_have_remote_cluster(rule_input: RuleInput) -> bool:
+    settings = rule_input.seen.settings
+    ready = rule_input.seen.readiness
+    if ready is None or ready.unknown_settings:
+        return True
+    layers = settings.persistent, settings.transient, *(host.settings for host in ready.hosts)
+    return any(is_remote_cluster_setting(key) for layer in layers for key in layer)
+
+
+def is_remote_cluster_setting(key: str) -> bool:
+    return key.startswith("cluster.remote.") and key.endswith((".seeds", ".proxy_address"))
 
 
 def find_old_releases(rule_input: RuleInput) -> set[tuple[EngineKind, Version]]:

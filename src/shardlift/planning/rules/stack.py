@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from shardlift.model import EngineKind, Finding, Version
 from shardlift.model.cluster import COMPOSE, COMPOSE_SSH
 from shardlift.planning.paths.versions import find_upgrade_problem
-from shardlift.planning.rules.readiness import find_old_releases, is_release_change
+from shardlift.planning.rules.readiness import find_old_releases, is_release_change, is_remote_cluster_setting
 from shardlift.planning.rules.rule_input import RuleInput, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_readiness_data, rule
 from shardlift.releases.dates import list_known_releases
@@ -65,7 +65,7 @@ def others_in_order(rule_input: RuleInput) -> Iterator[Finding]:
             evidence=min(filter(_is_monitoring_exporter_setting, keys)),
             remedy="upgrade the monitoring cluster first",
         )
-    remotes = {key.split(".")[2] for key in keys if _is_remote_cluster_setting(key)}
+    remotes = {key.split(".")[2] for key in keys if is_remote_cluster_setting(key)}
     line = target.engine, target.version.major, target.version.minor
     if remotes and any((node.engine, node.version.major, node.version.minor) != line for node in seen.nodes):
         yield warns(
@@ -78,10 +78,6 @@ def others_in_order(rule_input: RuleInput) -> Iterator[Finding]:
 
 def _is_monitoring_exporter_setting(key: str) -> bool:
     return key.startswith("xpack.monitoring.exporters.") and key.endswith(".host")
-
-
-def _is_remote_cluster_setting(key: str) -> bool:
-    return key.startswith("cluster.remote.") and key.endswith((".seeds", ".proxy_address"))
 
 
 def _list_dashboards_indices(rule_input: RuleInput) -> list[str]:
