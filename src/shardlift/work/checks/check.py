@@ -34,6 +34,7 @@ from shardlift.planning.rules.rollback_data import find_storage_problems
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.store.store import require_not_busy
 from shardlift.system.clock import Clock
+from shardlift.work.checks.deprecation_logs import add_deprecation_logs
 from shardlift.work.checks.move_check import inspect_new_hosts, preview_node_moves
 from shardlift.work.checks.observation import add_missing_privileges, observe_cluster_for_check
 from shardlift.work.checks.reports import CheckReport, FileChange
@@ -148,6 +149,7 @@ async def _observe_and_plan(
         )
         if not rule_input.hosts_later and not intent.policy.is_operator_managed:
             rule_input = await add_discovery_configs(hosts, rule_input)
+        rule_input = await add_deprecation_logs(hosts, rule_input, image)
         rule_input = replace(rule_input, keep_problems=await _find_rollback_data_problems(hosts, rule_input, intent))
         plan, forecast, findings = await run_in_thread_if_large(observation, plan_and_forecast, rule_input)
         if plan is not None:

@@ -19,6 +19,7 @@ from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.rules.stack import warn_about_kibana_between_hops
 from shardlift.text.remedy import advise
+from shardlift.work.checks.deprecation_logs import add_deprecation_logs
 from shardlift.work.checks.reports import CheckReport, HopReport
 from shardlift.work.checks.threads import run_in_thread_if_large
 
@@ -78,6 +79,7 @@ async def check_hops(
         rule_input.seen, predict_rebuild_findings, rule_input.seen, planned[0], rebuilds
     )
     checks = [replace(first, findings=(*first.findings, *before))]
+    rule_input = await add_deprecation_logs(hosts, rule_input, images[-1])
     for at, image in enumerate(images[1:], 1):
         later = predict_rule_input(rule_input, planned[: at + 1], images[at - 1])
         if hosts is not None:
