@@ -1,0 +1,26 @@
+"""The data type for a setting whose default differs between two releases."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class ChangedDefault:
+    """A setting with its default in the current and the target release.
+
+    `old`: None if the current release lacks the setting.
+    `effect`: what an application or operator will notice, or empty if no effect is known.
+    """
+
+    setting: str
+    old: str | None
+    new: str
+    effect: str = ""
+
+    @property
+    def description(self) -> str:
+        new = self.new or "empty"
+        values = f"new, {new}" if self.old is None else f"{self.old or 'empty'} to {new}"
+        change = f"{self.setting} ({values})"
+        return f"{change}: {self.effect}" if self.effect else change

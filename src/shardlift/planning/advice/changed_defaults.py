@@ -1,0 +1,56 @@
+"""Advice on how to keep the behavior of defaults that the target version changes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from shardlift.model import EngineKind, Image, Observation
+from shardlift.releases.changed_defaults import ReviewedDefault, SettingPlace
+from shardlift.text.formatting import format_release
+from shardlift.text.quoting import request
+from shardlift.text.remedy import Remedy, advise, join_remedies
+
+
+def advise_keeping_defaults(entries: Sequence[ReviewedDefault], seen: Observation, target: Image) -> str:
+    """Return the steps that keep the old behavior.
+
+    The current version rejects a setting that is new, so that step follows the upgrade. Each stage mentions its
+    release, because the cluster does not run that release yet if this is a later hop of an upgrade path.
+    """
+    kept = [entry for entry in entries if entry.keep is not None]
+    if not kept:
+        return "check whether this affects your cluster, because the old default cannot be restored"
+    oldest = min(seen.nodes, key=lambda node: node.release)
+    existing = [entry for entry in kept if entry.old is not None]
+    added = [entry for entry in kept if entry.old is None]
+    sentences = ["if you depend on an old default, keep it as follows, and omit the other settings"]
+    if existing:
+        steps = join_remedies(", and ", _iter_steps(existing, seen, oldest.engine))
+        sentences.append(advise("While on {}, {}", format_release(f"{oldest.engine}:{oldest.version}"), steps))
+    if added:
+        steps = join_remedies(", and ", _iter_steps(added, seen, target.engine))
+        if any(entry.place is SettingPlace.FILE for entry in added):
+            steps += ", then restart the nodes one at a time"
+        sentences.append(advise("Once all nodes run {}, {}", format_release(target.reference), steps))
+    return join_remedies(". ", sentences)
+
+
+def _iter_steps(entries: Sequence[ReviewedDefault], seen: Observation, engine: EngineKind) -> Iterator[str]:
+    def select_values(*places: SettingPlace) -> dict[str, str | None]:
+        return {entry.setting: entry.keep for entry in entries if entry.place in places}
+
+    if values := select_values(SettingPlace.CLUSTER):
+        yield advise("send {}", request("PUT _cluster/settings", body={"persistent": values}))
+    if values := select_values(SettingPlace.INDEX):
+        # Names with a leading dot belong to the engine or a plugin, except for the backing indices of data streams.
+        has_streams = any(index.name.startswith(".ds-") for index in seen.indices)
+        indices = "*,-.*,.ds-*,-.ds-.*" if has_streams else "*,-.*"
+        update = request(f"PUT {indices}/_settings?preserve_existing=true&allow_no_indices=true", body=values)
+        yield advise("send {}", update)
+    if values := select_values(SettingPlace.INDEX, SettingPlace.TEMPLATE):
+        pairs = " and ".join(f"{key} to {value}" for key, value in values.items())
+        yield f"set {pairs} in your index templates"
+    if values := select_values(SettingPlace.FILE):
+        lines = [f"{key}: {value}" for key, value in values.items()]
+        quoted = Remedy(", ".join(f"`{line}`" for line in lines), lines)
+        yield advise("add to each {}.yml that lacks the setting: {}", engine, quoted)
