@@ -147,7 +147,7 @@ async def test_unverified_snapshots_stay_marked_as_failed_after_repository_repai
 
 
 @pytest.mark.parametrize(
-    ("location", "findings"), [("elsewhere", [WARN]), ("snapshots/after-rollback-0a1b2c3d", [BLOCK, WARN])]
+    ("location", "findings"), [("elsewhere", []), ("snapshots/after-rollback-0a1b2c3d", [BLOCK, WARN])]
 )
 async def test_verification_failure_persists_after_repository_rotation_but_not_relocation(
     lab: SimulationLab, location: str, findings: list

@@ -33,7 +33,7 @@ def make_line(**fields):
 
 
 def summarize(text, since=_SINCE, properties=b""):
-    return summarize_log_file(f"rotated\n{text}".encode(), properties, since)
+    return summarize_log_file(f"\nshardlift-log\n{text}".encode(), properties, since)
 
 
 @pytest.fixture
@@ -46,7 +46,7 @@ def read_with_agent(shell):
     return shell.run('find "$HOST/logs" | print_deprecation_log').encode()
 
 
-@pytest.mark.parametrize("name", sorted(path.name for path in _LOGS.iterdir()))
+@pytest.mark.parametrize("name", sorted(path.name for path in _LOGS.iterdir() if "7.10.2" not in path.name))
 def test_each_layout_yields_distinct_messages_without_noise(name):
     log = summarize((_LOGS / name).read_text())
 
@@ -124,8 +124,15 @@ def test_level_comes_from_nearest_logger(properties, level):
     assert summarize("", properties=properties).level == level
 
 
-def test_agent_prefers_json_and_reports_recent_rotation(shell):
-    shell.write("logs/a b_deprecation.log", "text")
+def test_text_file_adds_what_elasticsearch_7_10_omits_from_json(shell):
+    for path in _LOGS.glob("*7.10.2*"):
+        shell.write(f"logs/a_deprecation{path.suffix}", path.read_text())
+    log = summarize_log_file(read_with_agent(shell), b"", _SINCE)
+    assert (len(log.uses), log.problem) == (6, "")
+    assert [use.message for use in log.uses if not use.has_time_zone] == [_INCLUDE]
+
+
+def test_agent_reports_recent_rotation(shell):
     shell.write("logs/a b_deprecation.json", make_line())
     rotated = shell.write("logs/a b_deprecation-1.json.gz", "compressed")
     for rotated_at, is_complete in ((_SINCE - timedelta(hours=1), True), (_LOGGED_AT, False)):
@@ -145,7 +152,7 @@ def test_missing_log_is_a_problem_and_fifo_is_not_opened(shell):
 def test_agent_reads_only_the_end_of_a_large_log(shell):
     shell.write("logs/a_deprecation.json", make_line() * (10 * LOG_BYTES_MAX // len(make_line())))
     output = read_with_agent(shell)
-    assert len(output.partition(b"\n")[2]) == LOG_BYTES_MAX
+    assert len(output.partition(b"shardlift-log\n")[2]) == LOG_BYTES_MAX
     assert summarize_log_file(output, b"", _SINCE).problem
     assert not summarize_log_file(output, b"", _LOGGED_AT + timedelta(days=1)).problem
 

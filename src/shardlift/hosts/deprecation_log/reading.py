@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import cache
@@ -13,8 +13,9 @@ from shardlift.hosts.deprecation_log.noise import is_noise
 from shardlift.hosts.deprecation_log.redaction import redact_client, redact_message
 from shardlift.model.deprecation_log import DeprecatedUse, DeprecationLog, merge_uses
 
-LOG_BYTES_MAX = 2 * 1024**2  # as in agent/shell/deprecation_log.sh
+LOG_BYTES_MAX = 2_000_000  # for each file, as in agent/shell/deprecation_log.sh. An SSH response holds two of them
 LOGGING_FILE = "log4j2.properties"
+_FILE_HEADER = b"\nshardlift-log"
 _RECENT = timedelta(days=35)  # includes a monthly job
 _TIME_ZONE_MARGIN = timedelta(days=1)
 _PROPERTY = re.compile(r"([\w.-]+)[ \t]*[=:][ \t]*([\w.]+)")
@@ -29,24 +30,38 @@ def find_period_start(started_at_s: float | None, now: datetime) -> datetime:
 
 
 def summarize_log_file(output: bytes, properties: bytes | None, since: datetime) -> DeprecationLog:
-    """Interpret the output of the agent's `print_deprecation_log`, and the content of `LOGGING_FILE`."""
-    if not output:
+    """Interpret the output of the agent's `print_deprecation_log`, and the content of `LOGGING_FILE`.
+
+    The JSON file comes first, because it has clients and time zones. The text file adds only the messages that are
+    missing there: Elasticsearch 7.10 writes just the first deprecated field of each client to the JSON file.
+    """
+    files = output.split(_FILE_HEADER, 2)[1:]
+    if not files:
         return DeprecationLog(
             problem="the node writes no deprecation log file",
             remedy=f"restore the vendor's deprecation logger and appender in {LOGGING_FILE}, and restart the node",
         )
-    header, _, content = output.partition(b"\n")
-    entries = parse_entries(content)
-    log = summarize_entries(entries, properties, since)
-    if content.strip() and not entries:
-        return replace(log, problem="the log has an unknown layout", remedy="read the log on the node")
-    is_rotated = any(int(word) >= since.timestamp() for word in header.split() if word.isdigit())
-    if is_rotated:
-        return replace(log, problem="recent entries are in rotated files", remedy="read those files on the node")
-    if len(content) >= LOG_BYTES_MAX and (not entries or entries[0].logged_at >= since):
-        problem = f"only the last {LOG_BYTES_MAX // 1024**2} MiB of the log were read"
-        return replace(log, problem=problem, remedy="read the earlier entries on the node")
-    return log
+    entries: list[DeprecationEntry] = []
+    problem = ""
+    for file in files:
+        header, _, content = file.partition(b"\n")
+        file_entries = parse_entries(content)
+        problem = problem or _explain_gap(header, content, file_entries, since)
+        known = {entry.message for entry in entries}
+        entries += (entry for entry in file_entries if entry.message not in known)
+    remedy = problem and "read the complete deprecation log in the node's log directory"
+    return replace(summarize_entries(entries, properties, since), problem=problem, remedy=remedy)
+
+
+def _explain_gap(header: bytes, content: bytes, entries: Sequence[DeprecationEntry], since: datetime) -> str:
+    """Return why a file's entries do not cover the whole period, or an empty string."""
+    if content and not entries:
+        return "the log has an unknown layout"
+    if any(float(word) >= since.timestamp() for word in header.split() if word.isdigit()):
+        return "recent entries are in rotated files"
+    if len(content) >= LOG_BYTES_MAX and entries[0].logged_at >= since:
+        return f"only the last {LOG_BYTES_MAX // 10**6} MB of the log were read"
+    return ""
 
 
 def parse_entries(content: bytes) -> list[DeprecationEntry]:
