@@ -220,6 +220,11 @@ def select_indices(
     return IndexSelection(tuple(chosen), frozenset(whole), left_out)
 
 
+def describe_sandbox_limits(disk_bytes: int) -> str:
+    """Describe the limits that `select_indices` applies to explicitly selected indices."""
+    return f"{INDICES_MAX} indices, {_SHARDS_MAX} shards and {format_size(disk_bytes // 2)}"
+
+
 def describe_index_exclusion(index: ObservedIndex, patterns: Sequence[str] = ()) -> str:
     """Return the reason for excluding the index from a comparison, or an empty string.
 

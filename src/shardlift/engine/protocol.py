@@ -217,6 +217,9 @@ class SamplesApi(Protocol):
     def scroll_documents(self, index: str) -> AsyncGenerator[list[dict[str, Any]]]:
         """Yield the index's documents as search hits, in pages of about 1 MiB. The caller must close the generator."""
 
+    async def count_documents(self, index: str) -> int | None:
+        """Count the searchable documents, without a refresh. Return None unless all shards respond."""
+
     async def fetch_running_searches(self) -> list[Query]:
         """Return the currently running searches, as serialized by the engine."""
 

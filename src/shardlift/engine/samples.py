@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 
-from shardlift.engine.calls import Call, join_names, split_names
+from shardlift.engine.calls import Call, build_count_call, join_names, split_names
 from shardlift.engine.transport import Json, Transport
 from shardlift.errors import EngineError
 from shardlift.model.comparison import IndexMetadata, Origin, Query
@@ -61,6 +61,11 @@ class RestSamples:
         finally:
             with suppress(EngineError):  # the scroll expires anyway
                 await self._transport.request(build_clear_scroll_call(page["_scroll_id"]))
+
+    async def count_documents(self, index: str) -> int | None:
+        response = await self._transport.request(build_count_call(index))
+        shards = response["_shards"]
+        return int(response["count"]) if shards["successful"] == shards["total"] > 0 else None
 
     async def fetch_running_searches(self) -> list[Query]:
         return parse_running_searches(await self._transport.request(SEARCHES))

@@ -181,11 +181,41 @@ class IndexMetadata:
 
 @dataclass(frozen=True, slots=True)
 class CopiedIndex:
-    """An index copied to the sandbox. `snapshot` is empty if its documents were sampled."""
+    """An index copied to the sandbox.
+
+    `snapshot`: empty if its documents were sampled.
+    `total_documents`: the documents in the cluster, and at least those in the copy. None if unknown.
+    """
 
     index: str
     documents: int
     snapshot: str = ""
+    total_documents: int | None = None
+
+
+def sum_total_documents(copied: Collection[CopiedIndex]) -> int | None:
+    totals = [index.total_documents for index in copied]
+    return None if None in totals else sum(filter(None, totals))
+
+
+@dataclass(frozen=True, slots=True)
+class DataCoverage:
+    """The share of the cluster's data that a comparison used.
+
+    `documents`, `total_documents`: the sums for the copied indices.
+    `total_indices`: the application's indices, or those that the operator selected.
+    `obstacles`: why no comparison can restore all of them.
+    `needs_snapshot`, `needs_all_indices`: whether a new snapshot, and selecting all indices, would add data.
+    """
+
+    documents: int
+    total_documents: int | None
+    indices: int
+    total_indices: int
+    complete: bool
+    obstacles: tuple[str, ...] = ()
+    needs_snapshot: bool = False
+    needs_all_indices: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -275,6 +305,7 @@ class Outcome:
     notes: tuple[str, ...] = ()
     tallies: Mapping[Source, Tally] = field(default_factory=dict)
     objects_left_out: tuple[Omission, ...] = ()
+    coverage: DataCoverage | None = None
 
     @property
     def ok(self) -> bool:
@@ -304,6 +335,9 @@ class Comparison:
     `file_digest`: the digest of the operator's queries, or empty if there are none.
     `unread`: the lines that could not be parsed as queries.
     `fail_on`: the finding types that make the comparison's gate fail, if any.
+    `file_notes`: notes about the parts of query file entries that are not used.
+    `file_path`: the query file's path on the client, if known. It is only printed, and never opened.
+    `is_node_requested`: whether the operator chose `node`.
     """
 
     source: str
@@ -315,3 +349,6 @@ class Comparison:
     unread: tuple[Omission, ...] = ()
     outcome: Outcome | None = None
     fail_on: tuple[str, ...] = ()
+    file_notes: tuple[str, ...] = field(default=(), compare=False)
+    file_path: str = field(default="", compare=False)
+    is_node_requested: bool = field(default=False, compare=False)

@@ -34,6 +34,7 @@ _RUNNING_MAX = 20
 _HISTORY_MAX = 200
 _ABORT_TIMEOUT_S = 150.0  # A job waits up to two minutes for an unreachable cluster.
 _ACTIONS = {JobKind.REINDEX: "cluster.reindex", JobKind.COMPARE: "cluster.compare"}
+_FIRST_STAGES = {JobKind.REINDEX: "preparing the index rebuild", JobKind.COMPARE: "preparing the comparison"}
 
 _log = structlog.get_logger(__name__)
 
@@ -127,7 +128,7 @@ def build_job(cluster: Cluster, kind: JobKind, image_id: str, now: datetime) -> 
         kind=kind,
         request=UpgradeRequest(cluster.id, image_id),
         created_at=now,
-        progress={"stage": f"waiting for other work on {cluster.name} to finish"},
+        progress={"stage": _FIRST_STAGES[kind]},
         act={} if act is None else asdict(act),
     )
 

@@ -12,6 +12,7 @@ from shardlift.summary.comparison_summary import describe_last_comparison
 from shardlift.summary.data import Summary
 from shardlift.summary.estimates import estimate_plan_costs
 from shardlift.summary.failure import get_short_failure_cause
+from shardlift.work.checks.comparison_history import COMPARISONS_READ
 from shardlift.work.checks.reports import CheckReport
 from shardlift.work.checks.task_history import estimate_node_duration_s
 
@@ -33,10 +34,8 @@ async def summarize_upgrade_check(
     now = service.clock.now()
     if service.backend.get_cluster_driver(cluster).inspects:
         first = service.backend.get_target_image(cluster, hops[0].image_id)
-        cost_facts = (
-            *cost_facts,
-            describe_last_comparison(cluster, first, await service.comparisons.list_recent(cluster), now),
-        )
+        jobs = await service.comparisons.list_recent(cluster, COMPARISONS_READ)
+        cost_facts = (*cost_facts, describe_last_comparison(cluster, first, jobs, now))
     return build_upgrade_verdict(cluster, goal, hops, now, cost_facts, snapshot=snapshot, named=named, causes=causes)
 
 

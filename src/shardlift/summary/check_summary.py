@@ -29,6 +29,7 @@ from shardlift.summary.wording import (
 )
 from shardlift.text.formatting import collapse_findings, merge_repeated_findings
 from shardlift.text.quoting import command
+from shardlift.work.checks.comparison_history import COMPARISON_PASSED
 from shardlift.work.checks.reports import CheckReport
 
 _NOT_DEAD = "dead_node_is_down"  # a warning that is part of the verdict
@@ -189,6 +190,10 @@ def build_check_verdict(
         headline = text("{} can {}, but the node is still running", name, intent)
         step = _build_finding_step(cluster, {**alive, "remedy": "to evacuate it first, do not mark it as dead"}, image)
         return Summary(SummaryState.NEEDS_OPERATOR, headline, _NOT_STARTED, (), tuple(facts), (step,))
+    if any(finding["rule"] == COMPARISON_PASSED for finding in warnings):
+        headline = text("{} can {}, but its comparison failed", name, intent)
+        detail = f"The upgrade may break your application. {_NOT_STARTED}"
+        return Summary(SummaryState.NEEDS_OPERATOR, headline, detail, facts=tuple(facts))
     detail = f"No blocking issues were found. {_NOT_STARTED}"
     return Summary(SummaryState.OK, text("{} can {} now", name, intent), detail, facts=tuple(facts))
 

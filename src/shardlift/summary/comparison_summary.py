@@ -6,9 +6,17 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 
 from shardlift.comparison.gate import list_gate_failures
+from shardlift.comparison.verdict import (
+    build_compare_command,
+    build_completion_command,
+    evaluate_outcome,
+    explain_file_placeholder,
+    find_current_result,
+    format_document_share,
+    has_failed,
+)
 from shardlift.model import Cluster, Image
 from shardlift.model.comparison import (
-    APPLICATION,
     SOURCES,
     Comparison,
     Difference,
@@ -17,10 +25,11 @@ from shardlift.model.comparison import (
     Outcome,
     Source,
     Tally,
+    sum_total_documents,
 )
 from shardlift.model.job import Job
 from shardlift.service.operations import Operation
-from shardlift.summary.data import Fact, Summary, SummaryState
+from shardlift.summary.data import Fact, Step, Summary, SummaryState
 from shardlift.summary.wording import (
     as_message,
     as_node_name,
@@ -41,7 +50,6 @@ _SOURCES = {  # (label, phrase that follows a count)
     Source.DOCUMENTS: ("Indexing", "for stored documents"),
     Source.GENERATED: ("Generated queries", "generated"),
 }
-_QUERIES_AND_OBJECTS = APPLICATION - {Source.DOCUMENTS}
 _SHOWN = 10
 
 
@@ -75,7 +83,7 @@ def summarize_comparison_job(job: Job, operation: Operation) -> Summary:
 
 def summarize_comparison_result(name: str, comparison: Comparison, outcome: Outcome) -> Summary:
     """Summarize a finished comparison. `name` is the cluster name."""
-    is_ok, verdict = _evaluate_outcome(outcome)
+    is_ok, verdict = evaluate_outcome(outcome)
     headline = text("{} on {}: {}", name, format_release(comparison.target), verdict)
     details = []
     if comparison.fail_on:
@@ -84,31 +92,23 @@ def summarize_comparison_result(name: str, comparison: Comparison, outcome: Outc
     if outcome.compared.keys() == {Origin.MADE} and not comparison.file_digest:
         details.append("Shardlift has seen none of your application's searches. Provide a slow log or a query file.")
     state = SummaryState.OK if is_ok else SummaryState.NEEDS_OPERATOR
-    return Summary(state, headline, " ".join(details), facts=tuple(_iter_comparison_facts(comparison, outcome)))
+    facts = tuple(_iter_comparison_facts(comparison, outcome))
+    steps = tuple(_iter_coverage_steps(name, comparison, outcome))
+    return Summary(state, headline, " ".join(details), facts=facts, steps=steps)
 
 
-def _evaluate_outcome(outcome: Outcome) -> tuple[bool, str]:
-    """Return a tuple of (application is unaffected, description) for a comparison's outcome."""
-    if not outcome.compared:
-        cause = "the target did not start" if outcome.has_startup_failure else "no request ran on both versions"
-        return False, f"not compared, because {cause} in the sandbox"
-    total = outcome.sum_tallies(_QUERIES_AND_OBJECTS)
-    requests = format_count(total.compared, "application request")
-    missed = outcome.sum_tallies(APPLICATION).not_compared
-    gap = f"; {missed:,} could not be compared" * bool(missed)
-    if total.different:
-        verb = "fails or returns" if total.different == 1 else "fail or return"
-        return False, f"{total.different:,} of {requests} {verb} different results{gap}"
-    if outcome.has_startup_failure:
-        return False, "some indices were not compared, because the target did not open them in the sandbox"
-    if findings := sum(
-        difference.affects_application and difference.alters_results for difference in outcome.differences
-    ):
-        return False, f"{format_count(findings, 'finding affects', 'findings affect')} your application{gap}"
-    if not total.compared:
-        return not missed, f"no application request ran{gap}" if outcome.tallies else "no application request differs"
-    scores = f", but {total.rescored:,} with different scores or ranking" * bool(total.rescored)
-    return not missed, f"{requests} returned the same results{scores}{gap}"
+def _iter_coverage_steps(name: str, comparison: Comparison, outcome: Outcome) -> Iterator[Step]:
+    """Yield the command that makes the comparison complete, or the reason why none can."""
+    coverage = outcome.coverage
+    if coverage is None or coverage.complete or not outcome.compared:
+        return
+    sentences = [*map(to_sentence, coverage.obstacles)] or ["A query can still fail on the rest."]
+    if completion := build_completion_command(name, comparison):
+        amount = "more" if coverage.obstacles else "all"
+        sentences.append(f"To compare {amount} of the data{explain_file_placeholder(comparison)}, run:")
+    title = "Only part of the data was compared"
+    title += ", and no single command can restore all of it" if coverage.obstacles else ""
+    yield Step(title, as_message(" ".join(sentences)), completion)
 
 
 def _describe_comparison_counts(tally: Tally) -> str:
@@ -135,13 +135,14 @@ def _iter_comparison_facts(comparison: Comparison, outcome: Outcome) -> Iterator
         )
     for snapshot in dict.fromkeys(index.snapshot for index in outcome.copied):
         copied = [index for index in outcome.copied if index.snapshot == snapshot]
-        description = (
-            f"{format_names([index.index for index in copied])}: {sum(index.documents for index in copied):,} documents"
-        )
+        share = format_document_share(sum(index.documents for index in copied), sum_total_documents(copied))
+        description = f"{format_names([index.index for index in copied])}: {share}"
         if snapshot:
             yield Fact(f"From {snapshot}", description, "This also verifies that the snapshot can be restored")
         else:
             yield Fact("Sample", description, "A sample contains no segments from older versions")
+    if any(index.snapshot and index.documents < (index.total_documents or 0) for index in outcome.copied):
+        yield Fact("Snapshot age", "The cluster has received documents since the snapshot")
     if outcome.notes:
         yield Fact("Note", as_message(". ".join(outcome.notes[:_SHOWN])), warns=True)
     if outcome.indices_left_out:
@@ -199,23 +200,19 @@ def describe_running_comparisons(jobs: Sequence[Job], now: datetime) -> Iterator
 
 
 def describe_last_comparison(cluster: Cluster, goal: Image, jobs: Sequence[Job], now: datetime) -> Fact:
-    """Describe the latest comparison with the target release, or suggest one. `jobs` is sorted newest first."""
-    compare_command = command("shardlift compare {} --to {}", cluster.name, goal.version)
-    for job in jobs:
-        if job.comparison and job.comparison.target == goal.reference and (outcome := job.comparison.outcome):
-            age = text("Compared {} ago", format_rounded_duration((now - (job.ended_at or now)).total_seconds()))
-            is_ok, verdict = _evaluate_outcome(outcome)
-            changes = sum(not difference.affects_application for difference in outcome.differences)
-            verdict += f"; generated queries show {format_count(changes, 'engine change')}" * bool(changes)
-            result = to_sentence(verdict).removesuffix(".")
-            if is_ok and (outcome.ok or outcome.compared.keys() != {Origin.MADE}):
-                return Fact("Query results", result, age)
-            return Fact(
-                "Query results",
-                result,
-                join_text((text("{}.", age), as_message(f"Run again: `{compare_command}`"))),
-                warns=True,
-            )
-    return Fact(
-        "Query results", "Not compared", as_message(f"Run `{compare_command}` to test your data and queries with it")
-    )
+    """Describe the comparison with the target release, or suggest one. `jobs` is sorted newest first."""
+    job = find_current_result(jobs, goal.reference)
+    if not (job and (comparison := job.comparison) and (outcome := comparison.outcome)):
+        first = command("shardlift compare {} --to {}", cluster.name, goal.version)
+        return Fact("Query results", "Not compared", as_message(f"Run `{first}` to test your data and queries with it"))
+    age = text("Compared {} ago", format_rounded_duration((now - (job.ended_at or now)).total_seconds()))
+    is_ok, verdict = evaluate_outcome(outcome)
+    changes = sum(not difference.affects_application for difference in outcome.differences)
+    verdict += f"; generated queries show {format_count(changes, 'engine change')}" * bool(changes)
+    result = to_sentence(verdict).removesuffix(".")
+    if has_failed(comparison):  # a warning has the command
+        return Fact("Query results", result, age, warns=True)
+    lead, build = ("To compare more data", build_completion_command) if is_ok else ("Run again", build_compare_command)
+    if line := build(cluster.name, comparison):
+        age = join_text((text("{}.", age), as_message(f"{lead}{explain_file_placeholder(comparison)}: `{line}`")))
+    return Fact("Query results", result, age, warns=not is_ok)

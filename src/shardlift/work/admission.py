@@ -36,6 +36,7 @@ from shardlift.store.store import Store, require_idle, require_not_busy
 from shardlift.system.clock import Clock
 from shardlift.text.formatting import collapse_findings
 from shardlift.work.checks.check import check_cluster_rules, check_requested_operation, check_rules
+from shardlift.work.checks.comparison_history import find_comparison_warnings
 from shardlift.work.checks.reports import CheckReport
 from shardlift.work.checks.task_history import add_node_duration_estimate
 from shardlift.work.repository_verification import RepositoryVerifier
@@ -108,6 +109,8 @@ class Admission:
         cluster = await self.verify_backups(cluster, intent)
         hosts = self.backend.get_cluster_driver(cluster)
         claim = self.create_claim(cluster)
+        can_compare = intent.kind is TaskKind.UPGRADING and hosts.inspects
+        warnings = await find_comparison_warnings(self.store, cluster, image) if can_compare else ()
         draft = None
         with self.activities.record(cluster.id):
             if not intent.policy.is_operator_managed and (
@@ -124,6 +127,7 @@ class Admission:
                     task, check = await self._prepare_and_check(
                         cluster, image, intent, draft=draft, lease=held_lease, deadline=deadline
                     )
+                    task = replace(task, plan=replace(task.plan, findings=(*warnings, *task.plan.findings)))
                     if draft is None:  # only now, so that a refused request writes nothing
                         await claims.enter_async_context(claim.acquire_for_request())
                     if check is not None:

@@ -63,8 +63,6 @@ def compare(
     Both versions run the same requests on a copy of the data, in a sandbox on one host. Without --fail-on, the exit
     code is 3 if any request fails or matches different documents, even a generated one.
     """
-    from shardlift.cli.options.query_file import read_query_file  # noqa: PLC0415 - slow to import
-
     body: dict[str, object] = {
         "image": to,
         "indices": indices,
@@ -80,7 +78,7 @@ def compare(
             value=str(report),
             remedy="specify a file in an existing directory",
         )
-    body |= {} if queries is None else read_query_file(queries)
+    body |= {} if queries is None else _read_queries(queries)
     client = get_api_client(context)
     cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
     with get_cli_session(context).run_cluster_tasks(cluster_id, [JobKind.COMPARE]):
@@ -107,6 +105,17 @@ def compare(
         raise typer.Exit(RefusedError.exit_code)
 
 
+def _read_queries(file: Path) -> Document:
+    """Return the request fields for a query file, with its path if a later command can read it again."""
+    from shardlift.cli.options.query_file import read_query_file  # noqa: PLC0415 - slow to import
+
+    fields = read_query_file(file)
+    path = str(file.absolute())
+    if file.is_file() and path.isprintable() and not path.startswith(("/dev/stdin", "/dev/fd/", "/proc/")):
+        fields.setdefault("sampling", {})["file"] = path  # older servers ignore unknown fields only in `sampling`
+    return fields
+
+
 def _parse_fail_on(values: list[str]) -> tuple[str, ...]:
     from shardlift.comparison.gate import parse_selectors  # noqa: PLC0415 - slow to import
 
@@ -123,6 +132,10 @@ def render_comparison(result: Document) -> OutputBuffer:
     passed = _has_passed(result)
     state = "warn" if passed != (summary["state"] == "ok") else "ok" if passed else "block"
     sheet = add_summary(OutputBuffer(make_stdout_console()), summary | {"state": state})
+    for step in summary["steps"]:
+        sheet.text(f"{step['title']}. {step['text']}", indent=2)
+        if step["command"]:
+            sheet.command(step["command"], indent=_INDENT)
     old, new = (result[end].partition(":")[2] for end in ("from", "to"))
     generated = [entry for entry in result["differences"] if not entry.get("application", True)]
     for difference in (candidate for candidate in result["differences"] if candidate not in generated):

@@ -12,6 +12,7 @@ import zlib
 from collections.abc import Iterator
 from dataclasses import asdict
 from pathlib import Path
+from typing import Any
 
 from shardlift.comparison.parsers.entries import FILE_BYTES_MAX
 from shardlift.comparison.parsers.sampling import LogSampler, join_log_entries
@@ -22,7 +23,7 @@ _LINE_MAX = 4 << 20
 _GZIP = b"\x1f\x8b"
 
 
-def read_query_file(file: Path) -> dict[str, object]:
+def read_query_file(file: Path) -> dict[str, Any]:
     """Read a query file and return the fields for the comparison request. Raises UsageError if it is unusable."""
 
     def make_error(problem: str, remedy: str) -> UsageError:

@@ -12,6 +12,7 @@ from pydantic import BaseModel, Field, PositiveInt
 from shardlift.access.permissions import Permission, authorize_as, require_permission
 from shardlift.comparison.gate import list_gate_failures
 from shardlift.comparison.parsers.entries import Skip
+from shardlift.comparison.verdict import build_completion_command
 from shardlift.model.comparison import Change, Example, Omission, Origin, Outcome, Source
 from shardlift.model.job import Job
 from shardlift.model.values import parse_comma_list
@@ -43,8 +44,9 @@ class SkippedLines(BaseModel):
 
 
 class SamplingBody(BaseModel):
-    """A summary of the lines that the client omitted when it sampled a slow log."""
+    """The file that the client read, and the lines that it omitted when it sampled a slow log."""
 
+    file: str = Field(default="", max_length=4096, description="Its path on the client, for suggested commands")
     gaps: list[tuple[PositiveInt, PositiveInt]] = Field(
         default=[], description="Pairs of a line in `queries` and the number of lines removed before it"
     )
@@ -67,7 +69,7 @@ class CompareBody(RequestBody):
         default=None, ge=0, description="How long to capture live searches; by default, while the sandbox starts"
     )
     queries: str | None = Field(default=None, description="The text of a query file, in any supported format")
-    sampling: SamplingBody = Field(default_factory=SamplingBody, description="Only if `queries` is a sample of a log")
+    sampling: SamplingBody = Field(default_factory=SamplingBody, description="Only if `queries` comes from a file")
     fail_on: list[Annotated[str, Field(max_length=255)]] = Field(
         default=[], max_length=20, description="Which findings fail the `gate`, such as `application`"
     )
@@ -90,6 +92,19 @@ class CopiedDocument(Document):
     index: str = Field(description="Name")
     documents: int = Field(description="Documents in the sandbox")
     snapshot: str = Field(description="The snapshot that it came from; empty for a sample")
+    total_documents: int | None = Field(description="Documents in the cluster, at least `documents`; null if unknown")
+
+
+class DataCoverageDocument(Document):
+    """The share of the cluster's data that a comparison used."""
+
+    documents: int = Field(description="Documents in the sandbox")
+    total_documents: int | None = Field(description="Documents of the copied indices in the cluster; null if unknown")
+    indices: int = Field(description="Copied indices")
+    total_indices: int = Field(description="The application's indices, or those that the request selected")
+    complete: bool = Field(description="Whether all of them were copied, apart from writes since a recent snapshot")
+    command: Text = Field(description="Compares more data, and all of it if there are no `obstacles`; may be empty")
+    obstacles: list[Text] = Field(description="Why no single command can restore all data in the sandbox")
 
 
 class ExampleDocument(Document):
@@ -161,13 +176,14 @@ class ComparisonDocument(Document):
     gate: ComparisonGate | None = Field(description="Null without `fail_on` or without a result")
     tallies: dict[Source, TallyDocument] = Field(description="Grouped by what the requests test")
     compared: dict[Origin, int] = Field(description="Number of queries that ran on both versions, by origin")
+    coverage: DataCoverageDocument | None = Field(description="How much data was compared; null if not recorded")
     copied: list[CopiedDocument] = Field(description="The copied indices")
     indices_left_out: list[OmittedDocument] = Field(description="Grouped by reason")
     queries_left_out: list[OmittedDocument] = Field(
         description="Grouped by reason; unreadable lines are listed immediately"
     )
     objects_left_out: list[OmittedDocument] = Field(description="Stored objects that did not run, grouped by reason")
-    notes: list[str] = Field(description="Problems with the data, such as a snapshot that failed to restore")
+    notes: list[str] = Field(description="Caveats, such as a failed restore or unused parts of query file entries")
 
 
 class ComparisonReport(Document):
@@ -195,12 +211,13 @@ def _serialize_comparison(
     summary = comparison.outcome and summarize_comparison_result(name, comparison, outcome)
     failures = list_gate_failures(comparison.fail_on, outcome)
     gate = {"fail_on": comparison.fail_on, "passed": not failures, "failures": failures} if comparison.fail_on else None
+    coverage = outcome.coverage and asdict(outcome.coverage) | {"command": build_completion_command(name, comparison)}
     return ComparisonDocument.model_validate(
         asdict(comparison)
         | asdict(outcome)
         | {"comparison_id": job.id, "cluster_id": job.cluster_id, "status": operation.status, "operation": operation}
         | {"ok": comparison.outcome and outcome.ok, "gate": comparison.outcome and gate}
-        | {"summary": summary, "differences": differences}
+        | {"summary": summary, "differences": differences, "coverage": coverage}
     )
 
 
@@ -222,6 +239,7 @@ async def begin_comparison(caller: ClusterDep) -> ComparisonDocument:
         body.queries,
         body.values,
         fail_on=parse_comma_list(body.fail_on),
+        file_path=body.sampling.file,
         gaps=dict(body.sampling.gaps),
         skipped=tuple(
             Omission(str(omission.reason), omission.count, tuple(omission.names)) for omission in body.sampling.skipped

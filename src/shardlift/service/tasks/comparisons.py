@@ -50,6 +50,7 @@ class CompareRequest:
     `queries`: the contents of the operator's query file.
     `values`: whether to keep examples that contain actual values from queries and responses.
     `gaps`, `skipped`: the log lines that the client removed from the query file, as reported by `LogSampler`.
+    `file_path`: the query file's path on the client, for the commands that the result suggests.
     """
 
     image: str
@@ -61,6 +62,7 @@ class CompareRequest:
     fail_on: tuple[str, ...] = ()
     gaps: Mapping[int, int] = field(default_factory=dict)
     skipped: tuple[Omission, ...] = ()
+    file_path: str = ""
 
 
 @deny_by_default
@@ -103,7 +105,16 @@ class Comparisons:
         file, unread = await asyncio.to_thread(_parse_queries, request)
         digest = "" if request.queries is None else hashlib.sha256(request.queries.encode()).hexdigest()
         comparison = Comparison(
-            "", image.reference, "", request.indices, request.listen_s, digest, unread, fail_on=fail_on
+            "",
+            image.reference,
+            "",
+            request.indices,
+            request.listen_s,
+            digest,
+            unread,
+            fail_on=fail_on,
+            file_path=request.file_path,
+            is_node_requested=bool(request.on),
         )
         job = await self._find_identical_job(cluster, comparison, request.on)
         if job is None:

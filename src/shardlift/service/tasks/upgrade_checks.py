@@ -12,6 +12,7 @@ from shardlift.planning.rules.rule_input import blocks
 from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade
 from shardlift.work.admission import Admission, require_plan
 from shardlift.work.checks.check import check_requested_operation, check_rules, require_idle_for_check
+from shardlift.work.checks.comparison_history import find_comparison_warnings
 from shardlift.work.checks.path_check import check_hops, fetch_rebuild_input
 from shardlift.work.checks.reports import CheckReport, HopReport
 from shardlift.work.checks.task_history import add_node_duration_estimate
@@ -35,6 +36,16 @@ class UpgradeChecker:
         If `as_path` is false, the upgrade is checked as a single hop to the target. Raises BusyError while a task is
         running, and RefusedError if there is no upgrade path or the cluster is unreachable.
         """
+        hops = await self._check_hops(upgrade, as_path=as_path)
+        if not self._admission.backend.get_cluster_driver(upgrade.cluster).inspects:
+            return hops
+        return tuple([await self._add_comparison_warnings(upgrade.cluster, hop) for hop in hops])
+
+    async def _add_comparison_warnings(self, cluster: Cluster, report: HopReport) -> HopReport:
+        warnings = await find_comparison_warnings(self._admission.store, cluster, report.hop.image)
+        return replace(report, check=report.check.add_warnings(warnings))
+
+    async def _check_hops(self, upgrade: ResolvedUpgrade, *, as_path: bool) -> tuple[HopReport, ...]:
         cluster = upgrade.cluster
         request = upgrade.request
         admission = self._admission

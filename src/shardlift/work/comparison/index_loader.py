@@ -21,7 +21,7 @@ from shardlift.comparison.index_selection import (
 )
 from shardlift.engine.protocol import SamplesApi
 from shardlift.errors import EngineError
-from shardlift.model import ObservedBackup
+from shardlift.model import ObservedBackup, ObservedRepository
 from shardlift.model.comparison import CopiedIndex, IndexMetadata, Request
 from shardlift.model.read_filters import ReadFilters
 from shardlift.text.formatting import format_names
@@ -46,6 +46,7 @@ class IndexLoader:
     `repositories`: the repository definitions.
     `filters`: the account's read filters.
     `left_out`: why each skipped index was not copied.
+    `failures`: why each index failed to load completely, if a new snapshot would not help.
     """
 
     bench: SandboxClient
@@ -56,7 +57,8 @@ class IndexLoader:
     filters: ReadFilters
     left_out: dict[str, str] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
-    _registered: dict[str, bool] = field(default_factory=dict)
+    failures: dict[str, str] = field(default_factory=dict)
+    _repository_problems: dict[str, str] = field(default_factory=dict)
 
     async def load_indices(self, choice: IndexSelection) -> list[CopiedIndex]:
         """Copy the selected indices into the sandbox, flush them to disk, and return those that were copied."""
@@ -70,6 +72,7 @@ class IndexLoader:
                 self.left_out[name] = (
                     "the time limit for copying indices was reached" if name in described else "it was deleted"
                 )
+                self.failures[name] = self.left_out[name] if name in described else "an index was deleted meanwhile"
                 continue
             snapshot = await self._restore_index(name) if name in choice.whole else ""
             if reason := "" if snapshot else await self._copy_sample(described[name]):
@@ -85,12 +88,37 @@ class IndexLoader:
                 Request("GET", build_index_path(name, "/_count")),
             ]
             if is_success(counted := (await self.bench.send_all(requests, LONG_TIMEOUT_S))[-1]):
-                copied.append(CopiedIndex(name, counted.body["count"], snapshot))
+                documents = counted.body["count"]
+                total = await self._count_in_cluster(described[name])
+                copied.append(CopiedIndex(name, documents, snapshot, None if total is None else max(total, documents)))
             else:
                 self.left_out[name] = f"the sandbox cannot search its copy: {describe_error_response(counted, {name})}"
+                self.failures[name] = "the sandbox cannot search some of its copies"
         await self.bench.send_request("POST", "/_flush?expand_wildcards=all")
         self._add_read_filter_warnings([described[index.index] for index in copied if not index.snapshot])
         return copied
+
+    async def find_snapshot_problem(self, repository: ObservedRepository | None) -> str:
+        """Return why the sandbox could not use a new snapshot in Shardlift's repository, or an empty string."""
+        if repository is None or repository.read_only:
+            return (
+                "the cluster has no snapshot repository for Shardlift. "
+                "To register one, see `shardlift docs snapshots#repositories`"
+            )
+        if repository.unsafe:
+            return f"new snapshots in {repository.name} are unsafe. See `shardlift docs snapshots#after-a-rollback`"
+        if repository.problem:
+            return f"the cluster cannot read the repository {repository.name}: {repository.problem}"
+        return await self._register_repository(repository.name)
+
+    async def _count_in_cluster(self, index: IndexMetadata) -> int | None:
+        """Count the documents of the original index. Return None if the account cannot see all of them."""
+        if any(read_filter.can_match((index.name, *index.aliases)) for read_filter in self.filters.known):
+            return None
+        try:
+            return await self.samples.count_documents(index.name)
+        except EngineError:
+            return None
 
     def _add_read_filter_warnings(self, sampled: Sequence[IndexMetadata]) -> None:
         """Add a warning if the account's read filters may have hidden data from the samples.
@@ -116,7 +144,9 @@ class IndexLoader:
     async def _restore_index(self, index: str) -> str:
         """Restore an index into the sandbox. Returns the snapshot name, or an empty string on failure."""
         backup = self.backups[index]
-        if not await self._register_repository(backup.repository):
+        if problem := await self._register_repository(backup.repository):
+            if problem not in self.notes:
+                self.notes.append(problem)
             return ""
         self.bench.set_progress(f"restoring {index} from the snapshot {backup.snapshot}")
         address = f"/_snapshot/{quote(backup.repository, safe='')}/{quote(backup.snapshot, safe='')}/_restore"
@@ -137,15 +167,16 @@ class IndexLoader:
             else describe_error_response(reply, {index})
         )
         self.notes.append(f"The snapshot {backup.snapshot} could not restore {index} in the sandbox: {reason}")
+        self.failures[index] = f"the snapshot {backup.snapshot} failed to restore in the sandbox"
         await self.bench.send_request("DELETE", build_index_path(index))
         return ""
 
-    async def _register_repository(self, repository: str) -> bool:
-        """Register a snapshot repository in the sandbox, and return whether it is readable.
+    async def _register_repository(self, repository: str) -> str:
+        """Register a snapshot repository in the sandbox. Return why it is unreadable, or an empty string.
 
         The sandbox has no network, so only file system repositories work.
         """
-        if repository not in self._registered:
+        if repository not in self._repository_problems:
             definition = self.repositories.get(repository, {})
             address = f"/_snapshot/{quote(repository, safe='')}"
             reason = f"its type is {definition.get('type')}, and the sandbox has no network"
@@ -153,9 +184,9 @@ class IndexLoader:
                 body = {"type": "fs", "settings": {**definition["settings"], "readonly": True}}
                 reply = await self.bench.send_request("PUT", f"{address}?verify=false", body)
                 reason = "" if is_success(reply) else "its directory is not in path.repo on this host"
-            self._registered[repository] = not reason
-            self.notes += [f"The sandbox cannot read the repository {repository}: {reason}"] * bool(reason)
-        return self._registered[repository]
+            problem = f"The sandbox cannot read the repository {repository}: {reason}"
+            self._repository_problems[repository] = problem if reason else ""
+        return self._repository_problems[repository]
 
     async def _copy_sample(self, index: IndexMetadata) -> str:
         """Copy the first documents of an index. Returns the reason for a failure, or an empty string on success."""

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from shardlift.comparison import index_selection
 from shardlift.comparison.accounting import ComparisonTracker
 from shardlift.comparison.application_queries import compute_query_shape_key
+from shardlift.comparison.data_coverage import ComparisonScope
 from shardlift.comparison.differences import ComparisonCase
 from shardlift.comparison.findings import build_findings
 from shardlift.comparison.parsers.entries import HARMLESS
@@ -21,6 +22,7 @@ from shardlift.engine.protocol import Engine, SamplesApi
 from shardlift.errors import DriverError, EngineError, RefusedError
 from shardlift.model import Image, Observation
 from shardlift.model.abandoned_history import AbandonedHistory
+from shardlift.model.backups import choose_default_repository
 from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.model.comparison import (
     Change,
@@ -52,7 +54,10 @@ _REHEARSE = "The sandbox may be the cause. A check with --rehearse tests the nod
 
 @dataclass(slots=True)
 class ComparisonRun:
-    """One run of a version comparison. `given` holds the queries from the operator's file."""
+    """One run of a version comparison.
+
+    `given` holds the queries from the operator's file. `bucket` is the cluster's preferred snapshot repository.
+    """
 
     order: Comparison
     target: Image
@@ -61,6 +66,7 @@ class ComparisonRun:
     samples: SamplesApi
     bench: SandboxClient
     abandoned: tuple[AbandonedHistory, ...] = ()
+    bucket: str = ""
     _heap_mib: int = 0
     _free_mib: int = 0
     _notes: list[str] = field(default_factory=list)
@@ -72,7 +78,8 @@ class ComparisonRun:
         client = self.bench
         client.set_progress("choosing the indices")
         observed = await self.engine.observe(backups=True, abandoned=self.abandoned)
-        catalog, chosen = await self._choose_indices(observed)
+        scope = await self._read_scope(observed)
+        chosen = await asyncio.to_thread(scope.select_indices)
         starting = asyncio.create_task(self._start_old_version(observed))
         try:
             captured = await self._capture_queries(starting)
@@ -80,7 +87,7 @@ class ComparisonRun:
         finally:
             starting.cancel()
             await asyncio.gather(starting, return_exceptions=True)
-        repositories = await self.engine.fetch_repository_definitions() if chosen.whole else {}
+        repositories = await self.engine.fetch_repository_definitions() if observed.repositories else {}
         filters = await self.engine.indices.fetch_read_filters()
         loader = IndexLoader(client, self.samples, self.target.engine, observed.backups, repositories, filters)
         if not (copied := await loader.load_indices(chosen)):
@@ -92,7 +99,9 @@ class ComparisonRun:
                 f"no index could be copied to the sandbox: {reasons}",
                 remedy="fix the cause, and run the comparison again",
             )
-        runner = await self._prepare_requests(catalog, copied, captured)
+        problem = await loader.find_snapshot_problem(choose_default_repository(observed.repositories, self.bucket))
+        coverage = await asyncio.to_thread(scope.measure_coverage, copied, loader.failures, problem)
+        runner = await self._prepare_requests(scope.catalog, copied, captured)
         await runner.query_old_version(format_release(order.source))
         findings = await self._test_new_version(runner, copied)
         accounts = self._accounts
@@ -106,9 +115,10 @@ class ComparisonRun:
             (*order.unread, *accounts.omitted_queries),
             dict(accounts.compared),
             tuple(difference for difference, _ in findings),
-            (*self._notes, *accounts.notes, *loader.notes),
+            (*order.file_notes, *self._notes, *accounts.notes, *loader.notes),
             accounts.tallies,
             accounts.omitted_objects,
+            coverage=coverage,
         )
         return outcome, tuple(example for _, example in findings)
 
@@ -172,9 +182,7 @@ class ComparisonRun:
                 self._accounts.add_not_compared(query, _NO_INDEX)
         return routed
 
-    async def _choose_indices(
-        self, observed: Observation
-    ) -> tuple[index_selection.IndexCatalog, index_selection.IndexSelection]:
+    async def _read_scope(self, observed: Observation) -> ComparisonScope:
         room = await self.bench.sandbox.fetch_capacity()
         if room.installed != self.order.source:
             raise RefusedError(f"{self.order.node} now has {room.installed} installed", remedy="repeat the comparison")
@@ -196,9 +204,7 @@ class ComparisonRun:
             catalog.add(index)
         named = await asyncio.to_thread(catalog.find_queried_indices, self.given)
         disk_bytes = index_selection.compute_disk_budget(room, observed.settings)
-        return catalog, await asyncio.to_thread(
-            index_selection.select_indices, observed, catalog, self.order.patterns, named, disk_bytes
-        )
+        return ComparisonScope(observed, catalog, self.order.patterns, named, disk_bytes)
 
     async def _start_old_version(self, observed: Observation) -> None:
         self.bench.set_progress(f"downloading {format_release(self.order.target)} to the host of {self.order.node}")

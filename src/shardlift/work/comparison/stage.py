@@ -81,7 +81,14 @@ async def _run_comparison(ctx: JobContext, job: Job, client: SandboxClient) -> t
         assert engine.samples is not None, "validated when the comparison was requested"
         try:
             return await ComparisonRun(
-                order, target, values.queries, engine, engine.samples, client, ctx.cluster.abandoned
+                order,
+                target,
+                values.queries,
+                engine,
+                engine.samples,
+                client,
+                ctx.cluster.abandoned,
+                ctx.cluster.snapshots.bucket,
             ).compare_versions()
         except ShardliftError:
             raise
