@@ -17,6 +17,7 @@ _DROPPED = frozenset({
     "scroll", "pit", "timeout", "profile", "preference", "request_cache", "filter_path", "format", "pretty", "human",
     "error_trace", "keep_alive", "keep_on_completion", "wait_for_completion_timeout", "slice",
 })  # fmt: skip
+_COSMETIC = frozenset({"pretty", "human", "error_trace", "request_cache"})
 _NOW = re.compile(r"now((?:[-+/]\d{0,9}[yMwdhHms]){0,9})")
 _VOLATILE = re.compile(r'(?:["\[{:<>=]|TO )now(?:["\]}]|[-+/]\w| TO)|"random_s(?:core|ampler)"')
 _BOUNDS = ("gt", "gte", "lt", "lte", "from", "to")
@@ -40,6 +41,11 @@ def make_query_repeatable(query: Query, now: datetime) -> Query:
     body = _transform_clauses(body, "range", lambda clause: _freeze_range_time(clause, f"{now:%Y-%m-%dT%H:%M:%S}Z"))
     volatile = bool(_VOLATILE.search(json.dumps([body, params]) + query.scripts))
     return replace(query, body=body, params=params, volatile=volatile)
+
+
+def has_dropped_options(query: Query) -> bool:
+    """Return whether `make_query_repeatable` removes an option that does more than format or cache the response."""
+    return not (_DROPPED - _COSMETIC).isdisjoint({*query.body, *query.params})
 
 
 def compute_query_shape_key(query: Query) -> str:

@@ -6,6 +6,7 @@ The fake sandbox here never finishes starting. tests/long/hosts uses real sandbo
 from __future__ import annotations
 
 import asyncio
+import html
 import json
 import re
 from collections.abc import AsyncIterator
@@ -23,6 +24,7 @@ from shardlift.hosts.protocol import Sandbox
 from shardlift.model.comparison import (
     Change,
     CopiedIndex,
+    DataCoverage,
     Difference,
     Example,
     IndexMetadata,
@@ -37,6 +39,7 @@ from shardlift.store.copying import dump_rows
 from shardlift.store.jobs import JobJournal, JobStore
 from shardlift.store.leases import Leases
 from shardlift.system.clock import SystemClock
+from shardlift.work.checks.comparison_history import COMPARISON_PASSED
 from tests.support.api.api_client import open_api
 from tests.support.api.api_project import NEW, OLD, ApiProject, make_api_project
 from tests.support.api.web_ui_client import create_sign_in_link, sign_in_with_link
@@ -214,12 +217,12 @@ async def test_invalid_comparison_request_is_not_stored(
     assert await slow.world.service.comparisons.list_recent(slow.world.cluster) == ()
 
 
-async def store_finished_comparison(slow: HangingSandbox):
+async def store_finished_comparison(slow: HangingSandbox, request: CompareRequest = REQUEST, **changes):
     """Store and return a finished comparison with one difference and its example.
 
-    The difference has the form that release 1f3a1b29 recorded.
+    The difference has the form that release 1f3a1b29 recorded. `changes` replace fields of the outcome.
     """
-    service, job = slow.world.service, await slow.start_comparison(replace(REQUEST, values=True))
+    service, job = slow.world.service, await slow.start_comparison(replace(request, values=True))
     difference = Difference(
         Change.TOTAL, "Searches with min_score find other documents", "1,325 hits", "0 hits", "Choose it anew.",
         '_search {"min_score": "?"}', {Origin.FILE: 1}, ("<b>books",), ("title",), (1,),
@@ -227,7 +230,7 @@ async def store_finished_comparison(slow: HangingSandbox):
     outcome = Outcome((CopiedIndex("books", 12_000),), (), job.comparison.unread, {Origin.FILE: 1}, (difference,))
     async with service.leases.hold(job.cluster_id) as lease:
         journal = JobJournal(service.store.database, lease)
-        await journal.record_job_comparison(job.id, replace(job.comparison, outcome=outcome))
+        await journal.record_job_comparison(job.id, replace(job.comparison, outcome=replace(outcome, **changes)))
         await journal.end_job(job.id, JobStatus.SUCCESS)
     service.comparisons.private.finish_job(job.id, (Example(f"GET _search {SECRET}", "a", "b"),))
     return await JobStore(service.store.database).get(job.id)
@@ -256,6 +259,50 @@ async def test_query_values_are_shown_only_to_owner_on_request(slow: HangingSand
     checked = await slow.world.call("POST", f"/api/v1/clusters/{cluster}/checks", body={"image": NEW})
     (fact,) = (candidate for candidate in checked.json()["summary"]["facts"] if candidate["label"] == "Query results")
     assert fact["answer"] == wording
+
+
+async def test_comparison_on_idle_cluster_does_not_claim_to_wait(slow: HangingSandbox) -> None:
+    assert "waiting" not in (await slow.start_comparison()).progress["stage"]
+
+
+async def test_all_views_show_document_counts_and_completion_command(slow: HangingSandbox) -> None:
+    api, url = slow.world.api, f"/clusters/{slow.world.cluster.id}"
+    coverage = DataCoverage(20_000, 50_000, 1, 1, complete=False, needs_snapshot=True)
+    await store_finished_comparison(slow, replace(REQUEST, file_path="/srv/q.txt"), coverage=coverage, differences=())
+    result = (await slow.world.call("GET", f"/api/v1{url}/comparisons/last")).json()
+    command = f"shardlift snapshot create books && shardlift compare books --to {NEW.partition(':')[2]}"
+    assert result["coverage"]["command"] == f"{command} --queries /srv/q.txt"
+
+    owner = await sign_in_with_link(api, await create_sign_in_link(api, api.app.state.owner_token))
+    check = await slow.world.call("POST", f"/api/v1{url}/checks", body={"image": NEW})
+    for view in (
+        "\n".join(line.plain for line in render_comparison(result).lines),
+        html.unescape((await owner.get(f"{url}/comparisons/last")).text),
+        html.unescape((await owner.get(f"{url}/comparisons/last/report")).text),
+        check.text,
+    ):
+        assert "20,000 of 50,000 documents" in view
+        assert result["coverage"]["command"] in view
+    assert COMPARISON_PASSED not in check.text
+
+
+@pytest.mark.parametrize("route", ["upgrade", "route"])
+async def test_check_and_upgrade_repeat_failed_comparison(slow: HangingSandbox, route: str) -> None:
+    api, url = slow.world.api, f"/clusters/{slow.world.cluster.id}"
+    await store_finished_comparison(slow)
+    check = (await slow.world.call("POST", f"/api/v1{url}/checks", body={"image": NEW})).json()
+    warning = check["findings"][0]
+    assert (warning["rule"], warning["severity"]) == (COMPARISON_PASSED, "warn")
+    assert (check["ok"], check["summary"]["state"]) == (True, "needs_operator")
+    assert warning["commands"][0].endswith("--queries FILE")
+
+    owner = await sign_in_with_link(api, await create_sign_in_link(api, api.app.state.owner_token))
+    page = await owner.get(f"{url}/upgrade", params={"image": NEW}, follow_redirects=True)
+    assert "min_score" in page.text
+
+    (await slow.world.call("POST", f"/api/v1{url}/{route}", body={"image": NEW})).raise_for_status()
+    _, (task,) = await slow.world.service.store.list_tasks(slow.world.cluster.id, limit=1)
+    assert task.plan.findings[0].rule == COMPARISON_PASSED
 
 
 @pytest.mark.parametrize("word", ["лампа", "\t\r\n"])

@@ -8,18 +8,22 @@ from __future__ import annotations
 import codecs
 import gzip
 import io
+import re
 import zlib
 from collections.abc import Iterator
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
+from shardlift.cli.display.output import print_notice
 from shardlift.comparison.parsers.entries import FILE_BYTES_MAX
 from shardlift.comparison.parsers.sampling import LogSampler, join_log_entries
 from shardlift.errors import UsageError
 from shardlift.text.formatting import format_size
 
 _LINE_MAX = 4 << 20
+# In Western text, accented letters occur alone or in pairs, within words. Other scripts decode to longer runs.
+_ACCENTS = re.compile(rb"(?<=[A-Za-z])[\xc0-\xff][\xdf-\xff]?|[\xc0-\xff](?=[A-Za-z])")
 _GZIP = b"\x1f\x8b"
 
 
@@ -50,18 +54,28 @@ def _read_lines(file: Path) -> Iterator[tuple[str, int]]:
 
     The size is in bytes, or in characters for a UTF-16 file. Oversized lines are truncated.
     """
+    has_guessed = False
     with file.open("rb") as raw:
         source = gzip.GzipFile(fileobj=raw) if raw.peek(2).startswith(_GZIP) else raw
         wide = source.peek(2).startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
         with io.TextIOWrapper(source, "utf-16" if wide else "latin-1", errors="replace") as text:
             while line := text.readline(_LINE_MAX):
-                yield (line if wide else _decode_line(line.encode("latin-1"))).removesuffix("\n"), len(line)
+                decoded, is_guess = (line, False) if wide else _decode_line(line.encode("latin-1"))
+                if is_guess and not has_guessed:
+                    has_guessed = True
+                    print_notice(f"{file} is not UTF-8; assuming Windows-1252 for accented letters", lead="note: ")
+                yield decoded.removesuffix("\n"), len(line)
                 while line and not line.endswith("\n"):
                     line = text.readline(_LINE_MAX)
 
 
-def _decode_line(line: bytes) -> str:
+def _decode_line(line: bytes) -> tuple[str, bool]:
+    """Return the text, and whether its encoding is a guess.
+
+    Text in an unknown encoding gets replacement characters, so that its query is not compared.
+    """
     try:
-        return line.decode("utf-8-sig")
+        return line.decode("utf-8-sig"), False
     except UnicodeError:
-        return line.decode("cp1252", errors="replace")
+        is_western = _ACCENTS.sub(b"", line).isascii()
+        return line.decode("cp1252" if is_western else "utf-8", errors="replace"), is_western

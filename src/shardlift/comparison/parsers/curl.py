@@ -7,8 +7,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from urllib.parse import quote
 
-from shardlift.comparison.parsers.entries import Skip
+from shardlift.comparison.parsers.entries import Skip, UnusedPart
 from shardlift.comparison.parsers.shell import Word
+from shardlift.comparison.parsers.unused_parts import classify_header, is_request_part_name, resembles_request_part
 
 _SHORT_WITH_VALUE = re.compile(r"-[A-Za-z]{0,10}?([XdHuoEAbcemwxTFKD])([\s\S]*)")
 _WINDOWS_VARIABLE = re.compile(r"%(?![0-9A-Fa-f]{2})([A-Za-z_]\w{1,80})%")
@@ -19,6 +20,16 @@ _LONG_WITH_VALUE = DATA_OPTIONS | {
     "--cookie", "--user-agent", "--referer", "--aws-sigv4", "--netrc-file", "--oauth2-bearer", "--upload-file",
     "--url-query",
 }  # fmt: skip
+# These flags affect only the connection, or what curl prints.
+_FLAGS = re.compile(
+    r"-[sSkfvigLNnq046#]{1,20}|--(?:silent|show-error|insecure|fail|fail-with-body|verbose|include|globoff|location"
+    r"|compressed|netrc|basic|no-progress-meter|get)"
+)
+_OUTPUT_FORMATS = frozenset({"-w", "--write-out"})
+# These options can supply a body, a URL or parameters.
+_UNSUPPORTED = ("-K", "--config", "-F", "--form", "--request-target", "--expand-", "--next", "-:", "--data", "--body")
+# Wikis and word processors substitute these for spaces, hyphens and quotes.
+_TYPOGRAPHY = re.compile(r"[\u00a0\u2000-\u200b\u202f\u3000]|^-?[\u2010-\u201f\u2212]")
 
 Options = Sequence[tuple[str, Word]]
 
@@ -34,6 +45,7 @@ class CurlRequest:
     url: str
     body: str = ""
     problem: Skip | None = None
+    unused: frozenset[UnusedPart] = frozenset()
 
 
 def parse_curl(words: Sequence[Word], standard_input: Word | None) -> list[CurlRequest]:
@@ -49,10 +61,46 @@ def parse_curl(words: Sequence[Word], standard_input: Word | None) -> list[CurlR
     )
     if urls[1:]:  # options after `--next` apply only to some of the URLs
         return [CurlRequest("GET", _add_scheme(url), problem=Skip.OTHER_COMMAND) for url in urls]
-    requests = [_build_request(_add_scheme(url), options, standard_input) for url in urls]
-    if requests and not requests[0].body and candidates[-1].expands and candidates[-1] is not urls[0]:
-        return [replace(requests[0], problem=Skip.VARIABLE)]  # such as "$@", which may add the body
-    return requests
+    if not urls:
+        return []
+    request = _build_request(_add_scheme(urls[0]), options, standard_input)
+    if any(_TYPOGRAPHY.search(word.text) for name, word in options if name not in DATA_OPTIONS):
+        return [replace(request, problem=Skip.TYPOGRAPHY)]
+    if not request.body and candidates[-1].expands and candidates[-1] is not urls[0]:
+        return [replace(request, problem=Skip.VARIABLE)]  # such as "$@", which may add the body
+    unused = set(_classify_unused_arguments(options, urls[0]))
+    if standard_input is not None and standard_input.text != request.body:
+        unused.add(UnusedPart.ESSENTIAL)
+    return [replace(request, unused=frozenset(unused))]
+
+
+def _classify_unused_arguments(options: Options, url: Word) -> Iterator[UnusedPart]:
+    """Classify the arguments that the request lacks, except those for the connection, credentials and output."""
+    follows_unknown = False
+    for name, word in options:
+        is_unknown = name == word.text and not _FLAGS.fullmatch(name)
+        if name in DATA_OPTIONS:
+            if not (word.text or word.is_quoted):  # the body may be on the next line
+                yield UnusedPart.ESSENTIAL
+        elif name in {"-H", "--header"}:
+            yield from classify_header(word.text)
+        elif name.startswith(_UNSUPPORTED) or (word.text.lstrip("-d").startswith('{"') and name not in _OUTPUT_FORMATS):
+            yield UnusedPart.ESSENTIAL
+        elif name == "--url" and word is not url:
+            yield _classify_positional_argument(word, is_option_value=follows_unknown)
+        elif is_unknown:
+            is_essential = "{" in name or is_request_part_name(name.partition("=")[0])
+            yield UnusedPart.ESSENTIAL if is_essential else UnusedPart.ARGUMENT
+        follows_unknown = is_unknown
+
+
+def _classify_positional_argument(word: Word, *, is_option_value: bool) -> UnusedPart:
+    """Classify a word other than the URL. A variable usually holds credentials or flags, unless its name says more."""
+    if word.expands:
+        is_essential = any(map(is_request_part_name, word.text.upper().replace("ARGS", "").split("_")))
+    else:
+        is_essential = not is_option_value
+    return UnusedPart.ESSENTIAL if is_essential or resembles_request_part(word.text) else UnusedPart.ARGUMENT
 
 
 def _mark_windows_variables(word: Word) -> Word:
@@ -73,7 +121,7 @@ def _list_options(words: Sequence[Word]) -> Iterator[tuple[str, Word]]:
                 yield "--get", word
             yield f"-{short[1]}", Word(short[2], word.expands) if short[2] else next(rest, Word(""))
         elif word.text.startswith("-"):
-            yield "--get" if "G" in word.text else word.text, word
+            yield "--get" if "G" in word.text and word.text[1:].isalpha() else word.text, word
         else:
             yield "--url", word
 

@@ -35,6 +35,20 @@ class Skip(StrEnum):
     VARIABLE = "contains an unresolved variable or template expression"
     EXTERNAL_BODY = "the body comes from another file or from code"
     OTHER_LANGUAGE = "SQL, PPL, EQL and ES|QL are not supported"
+    UNUSED_PART = "an unrecognized or repeated part could be its body, index or parameters"
+    POINT_IN_TIME = "a point in time hides its index"
+    TYPOGRAPHY = "curl command with a no-break space, or a typographic dash or quote"
+    ENCODING = "contains undecodable characters; save the file as UTF-8"
+
+
+class UnusedPart(StrEnum):
+    """A kind of part that an entry has and its query lacks. All but `ESSENTIAL` only cause a note."""
+
+    ESSENTIAL = "what could be the body, the index or a parameter"
+    KEY = "extra JSON keys"
+    HEADER = "HTTP headers"
+    ARGUMENT = "unknown curl arguments"
+    DELIVERY = "options that control the delivery of the response, such as scroll and timeout"
 
 
 HARMLESS = frozenset(
@@ -51,9 +65,10 @@ HARMLESS = frozenset(
 
 
 class JsonObject(dict[str, Any]):
-    """A JSON object that records the line on which it starts."""
+    """A JSON object that records the line on which it starts, and whether a key was repeated."""
 
     line = 0
+    has_duplicate_keys = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +91,7 @@ class RequestLine:
     method: str
     target: str
     bodies: Sequence[JsonEntry] | None = None
+    unused: frozenset[UnusedPart] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,6 +110,7 @@ def parse_json(text: str, line: int, object_lines: Sequence[int] = ()) -> JsonEn
     def attach_line_number(pairs: list[tuple[str, Any]]) -> JsonObject:
         json_object = JsonObject(pairs)
         json_object.line = next(lines, line)
+        json_object.has_duplicate_keys = len(json_object) < len(pairs)
         return json_object
 
     try:

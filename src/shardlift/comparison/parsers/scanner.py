@@ -11,9 +11,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 from shardlift.comparison.parsers.curl import CurlRequest
-from shardlift.comparison.parsers.entries import JsonEntry, RequestLine, Skip, SkippedEntry, parse_json
+from shardlift.comparison.parsers.entries import JsonEntry, RequestLine, Skip, SkippedEntry, UnusedPart, parse_json
 from shardlift.comparison.parsers.script import ShellScript
 from shardlift.comparison.parsers.slow_log import parse_log_line, parse_log_record
+from shardlift.comparison.parsers.unused_parts import classify_header
 from shardlift.comparison.parsers.variables import VALUE_MAX
 from shardlift.model.comparison import Query
 
@@ -67,7 +68,7 @@ def _render_jinja_default(match: re.Match[str]) -> str:
 
 def _convert_request(request: CurlRequest, line: int) -> RequestLine:
     bodies = [JsonEntry(line, problem=request.problem)] if request.problem else scan_body(request.body, line)
-    return RequestLine(line, request.method, request.url, bodies)
+    return RequestLine(line, request.method, request.url, bodies, request.unused)
 
 
 def _summarize_operation(tokens: Sequence[str]) -> dict[str, str] | None:
@@ -188,9 +189,14 @@ class _Scanner:
         target = [" ".join(match[2].split()).partition(" #")[0].partition(" //")[0]]
         while continuation := self._consume_match(_PARAMETERS.match(self.text, self.position)):
             target.append(continuation[1].strip())
-        while self._consume_match(_HTTP_HEADER.match(self.text, self.position)):
-            pass
-        return RequestLine(line, match[1], self._resolve_variables("".join(target).partition(" HTTP/")[0]))
+        unused: set[UnusedPart] = set()
+        while header := self._consume_match(_HTTP_HEADER.match(self.text, self.position)):
+            if not header[0].lstrip().startswith(("#", "//")):
+                unused.update(classify_header(header[0]))
+        url, _, version = "".join(target).partition(" HTTP/")
+        if version.strip("0123456789. "):
+            unused.add(UnusedPart.ESSENTIAL)
+        return RequestLine(line, match[1], self._resolve_variables(url), unused=frozenset(unused))
 
     def _read_commands(self, script: ShellScript) -> Iterator[Entry]:
         if self._next_request < self.position:

@@ -11,6 +11,7 @@ from shardlift.comparison.parsers.curl import DATA_OPTIONS, CurlRequest, parse_c
 from shardlift.comparison.parsers.entries import Skip
 from shardlift.comparison.parsers.shell import ASSIGNMENT, DECLARATIONS, KEYWORDS, Command, ShellParser, UnclosedError
 from shardlift.comparison.parsers.targets import has_search_api_name
+from shardlift.comparison.parsers.unused_parts import mentions_search
 
 _SYNTAX = "if then elif else fi for while until do done case esac function return exit break continue ) ;; ! ( time"
 _BUILTINS = "set export local readonly declare unset source . cd pushd popd read shift trap wait test true false :"
@@ -88,10 +89,18 @@ def _classify_command(command: Command) -> Iterator[CurlRequest | Skip]:
         yield from requests
         if requests:
             return
-    if start == 0 or (texts[0] in DATA_OPTIONS and texts[1:]):  # the previous line lacks its backslash
+    if start == 0 or _is_detached_body(texts):
         yield Skip.INVALID_COMMAND
     elif texts[0] in _OTHER_CLIENTS or any(map(has_search_api_name, texts)):
         yield Skip.OTHER_COMMAND
+    elif texts[0] not in _COMMON_COMMANDS and any(map(mentions_search, texts)):
+        yield Skip.OTHER_COMMAND  # such as a wrapper script that receives the body
+
+
+def _is_detached_body(texts: Sequence[str]) -> bool:
+    """Return whether the words are curl options with a body, after a line that lacks its backslash."""
+    has_body = not DATA_OPTIONS.isdisjoint(texts[:-1]) or any(text.startswith(("-d{", "-d@", "-d\n")) for text in texts)
+    return has_body and texts[0].startswith("-")
 
 
 def _has_batch_wrapper(wrappers: Sequence[str]) -> bool:

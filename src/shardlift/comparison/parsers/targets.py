@@ -30,6 +30,7 @@ _READS_WITH_BODY = _OTHER_LANGUAGES | {
     "_field_caps", "_terms_enum", "_execute", "_search", "_knn_search", "_pit", "_mvt", "_simulate",
 }  # fmt: skip
 _WRITES_WITHOUT_BODY = frozenset({"_refresh", "_flush", "_forcemerge", "_open", "_close", "_cache"})
+_OTHER_METHODS = frozenset({"PUT", "DELETE", "HEAD", "PATCH", "OPTIONS"})
 _DOCUMENT_WRITES = frozenset({"_doc", "_create", "_update"})
 
 
@@ -59,10 +60,16 @@ class RequestTarget:
     def is_document_write(self) -> bool:
         return self.method in {"PUT", "POST"} and not _DOCUMENT_WRITES.isdisjoint(self.path)
 
+    @property
+    def lacks_api(self) -> bool:
+        """Whether a read request's path has no API name. It is then incomplete if the request has a body."""
+        return self.method in {"GET", "POST"} and not any(segment.startswith("_") for segment in self.path)
+
     def to_query(self, line: int) -> Query | Skip:
         """Convert the target to a query with an empty body, or return the reason for skipping it."""
         if self.method not in {"GET", "POST"}:
-            return Skip.NOT_A_SEARCH
+            is_mistyped = self.method not in _OTHER_METHODS and any(map(has_search_api_name, self.path))
+            return Skip.UNUSED_PART if is_mistyped else Skip.NOT_A_SEARCH
         if self.path[:2] == ("_ingest", "pipeline") and self.path[-1] == "_simulate" and not self.path[4:]:
             return Query(Origin.FILE, (), {}, self.path, line=line)
         tail = self.path[-2:] if self.path[-2:] in _ENDPOINTS else self.path[-1:]
@@ -83,7 +90,12 @@ class RequestTarget:
         ):
             return Skip.VARIABLE
         proxied = self.params.get("path", "")  # set by the Kibana or Dashboards console
-        return Skip.OTHER_PATH if has_search_api_name(last) or has_search_api_name(proxied) else Skip.NOT_A_SEARCH
+        run_together = (segment for segment in self.path if segment.split()[1:])  # the URL and the text after it
+        return (
+            Skip.OTHER_PATH
+            if any(map(has_search_api_name, (last.lower(), proxied, *run_together)))
+            else Skip.NOT_A_SEARCH
+        )
 
 
 def _remove_host(url: str) -> str:

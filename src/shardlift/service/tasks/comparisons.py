@@ -113,6 +113,7 @@ class Comparisons:
             digest,
             unread,
             fail_on=fail_on,
+            file_notes=file.notes,
             file_path=request.file_path,
             is_node_requested=bool(request.on),
         )
