@@ -11,6 +11,8 @@ from dataclasses import astuple, dataclass, field
 from enum import StrEnum, auto
 from typing import Any
 
+from shardlift.model.defaults import ChangedDefault
+
 _RESULT_AFFECTING_SETTINGS = (
     "search.max_buckets", "search.allow_expensive_queries", "search.concurrent_segment_search.", "script.",
     "search.aggs.", "indices.query.", "indices.id_field_data.", "indices.analysis.", "node.store.allow_mmap",
@@ -306,6 +308,7 @@ class Outcome:
     tallies: Mapping[Source, Tally] = field(default_factory=dict)
     objects_left_out: tuple[Omission, ...] = ()
     coverage: DataCoverage | None = None
+    changed_defaults: tuple[ChangedDefault, ...] | None = None  # None if they were not compared
 
     @property
     def ok(self) -> bool:

@@ -151,6 +151,8 @@ def _iter_comparison_facts(comparison: Comparison, outcome: Outcome) -> Iterator
         yield _build_skipped_fact("Skipped queries", outcome.queries_left_out, "line ")
     if outcome.objects_left_out:
         yield _build_skipped_fact("Objects not run", outcome.objects_left_out)
+    if not outcome.changed_defaults:  # otherwise, the views list them
+        yield Fact("Changed defaults", "Not compared" if outcome.changed_defaults is None else "None")
     yield Fact("Not tested", "Capacity, client libraries, and queries that Shardlift has not seen")
 
 

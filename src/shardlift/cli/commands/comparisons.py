@@ -157,6 +157,10 @@ def render_comparison(result: Document) -> OutputBuffer:
             sheet.add_fields({"Example": shown["request"], old: shown["old"], new: shown["new"]}, indent=_INDENT)
     if generated:
         sheet.text("Use --report or --json for an example and a remedy for each.", indent=2)
+    if changed_defaults := result.get("changed_defaults"):
+        sheet.add_blank_line().text("Changed defaults of settings that the cluster does not set", style="bold")
+        for change in changed_defaults:
+            sheet.text(change["description"], lead=Text("- "), indent=2, style="" if change["effect"] else "dim")
     sheet.add_blank_line().add_fields(format_summary_facts(summary))
     if not passed and state == "warn" and not result.get("gate"):
         sheet.add_blank_line().text("Generated queries cause exit code 3. To ignore them, add --fail-on application.")

@@ -136,6 +136,16 @@ class DifferenceDocument(Document):
     example: ExampleDocument | None = Field(description="Null unless values were requested and are still available")
 
 
+class ChangedDefaultDocument(Document):
+    """A setting that the cluster does not set, and whose default differs between the two versions."""
+
+    setting: str = Field(description="Name")
+    old: str | None = Field(description="The current version's default; null if it lacks the setting")
+    new: str = Field(description="The target version's default")
+    effect: str = Field(description="What an application or operator will notice; empty if no effect is known")
+    description: str = Field(description="The other fields, as text")
+
+
 class TallyDocument(Document):
     """The number of requests in a comparison, by outcome."""
 
@@ -172,6 +182,9 @@ class ComparisonDocument(Document):
     summary: SummaryDocument | None = Field(description="Human-readable result")
     differences: list[DifferenceDocument] = Field(
         description="Those that affect the application first, then by severity"
+    )
+    changed_defaults: list[ChangedDefaultDocument] | None = Field(
+        description="They affect neither `ok` nor `gate`; null if the defaults were not compared"
     )
     gate: ComparisonGate | None = Field(description="Null without `fail_on` or without a result")
     tallies: dict[Source, TallyDocument] = Field(description="Grouped by what the requests test")
@@ -215,6 +228,7 @@ def _serialize_comparison(
     return ComparisonDocument.model_validate(
         asdict(comparison)
         | asdict(outcome)
+        | {"changed_defaults": outcome.changed_defaults}
         | {"comparison_id": job.id, "cluster_id": job.cluster_id, "status": operation.status, "operation": operation}
         | {"ok": comparison.outcome and outcome.ok, "gate": comparison.outcome and gate}
         | {"summary": summary, "differences": differences, "coverage": coverage}

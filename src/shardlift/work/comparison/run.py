@@ -38,6 +38,7 @@ from shardlift.model.comparison import (
 )
 from shardlift.text.formatting import format_names, format_release
 from shardlift.text.remedy import advise
+from shardlift.work.comparison.defaults import fetch_changed_defaults, fetch_defaults
 from shardlift.work.comparison.index_loader import IndexLoader
 from shardlift.work.comparison.objects import SandboxObjects
 from shardlift.work.comparison.query_runner import QueryRunner
@@ -77,7 +78,7 @@ class ComparisonRun:
         order = self.order
         client = self.bench
         client.set_progress("choosing the indices")
-        observed = await self.engine.observe(backups=True, abandoned=self.abandoned)
+        observed = await self.engine.observe(readiness=True, backups=True, abandoned=self.abandoned)
         scope = await self._read_scope(observed)
         chosen = await asyncio.to_thread(scope.select_indices)
         starting = asyncio.create_task(self._start_old_version(observed))
@@ -87,6 +88,7 @@ class ComparisonRun:
         finally:
             starting.cancel()
             await asyncio.gather(starting, return_exceptions=True)
+        old_defaults = await fetch_defaults(client.send_all)
         repositories = await self.engine.fetch_repository_definitions() if observed.repositories else {}
         filters = await self.engine.indices.fetch_read_filters()
         loader = IndexLoader(client, self.samples, self.target.engine, observed.backups, repositories, filters)
@@ -119,6 +121,7 @@ class ComparisonRun:
             accounts.tallies,
             accounts.omitted_objects,
             coverage=coverage,
+            changed_defaults=await fetch_changed_defaults(client.send_all, old_defaults, observed, self.target),
         )
         return outcome, tuple(example for _, example in findings)
 
