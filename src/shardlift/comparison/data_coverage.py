@@ -11,6 +11,10 @@ from shardlift.model.comparison import CopiedIndex, DataCoverage, sum_total_docu
 from shardlift.text.formatting import format_names
 
 _RECENT_FRACTION = 0.95  # no snapshot has every document of an index that receives writes
+_UNCOUNTED = (
+    "Shardlift could not count the cluster's documents, so the snapshot may be outdated. "
+    "For the required role, see `shardlift docs compare#test-data`"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,16 +39,17 @@ class ComparisonScope:
         `snapshot_problem`: why the sandbox could not use a new snapshot, or an empty string.
         """
         wanted = self.catalog.resolve_patterns(self.patterns)
-        missing = wanted - {index.index for index in copied if _is_complete(index)}
+        missing = wanted - {index.index for index in copied if not _needs_new_snapshot(index)}
         coverage = DataCoverage(
             documents=sum(index.documents for index in copied),
             total_documents=sum_total_documents(copied),
             indices=len(copied),
             total_indices=len(wanted),
-            complete=not missing,
+            complete=False,
         )
         if not missing:
-            return coverage
+            is_counted = coverage.total_documents is not None
+            return replace(coverage, complete=True) if is_counted else replace(coverage, obstacles=(_UNCOUNTED,))
         restorable = self._select_after_snapshot(self.patterns)
         needs_all = not self.patterns and restorable != wanted and self._select_after_snapshot(("*",)) == wanted
         restorable = wanted if needs_all else restorable
@@ -75,7 +80,7 @@ class ComparisonScope:
         )
 
 
-def _is_complete(index: CopiedIndex) -> bool:
-    if index.total_documents is None:  # an account that cannot count documents can still compare a whole snapshot
-        return bool(index.snapshot)
-    return index.documents >= index.total_documents * (_RECENT_FRACTION if index.snapshot else 1)
+def _needs_new_snapshot(index: CopiedIndex) -> bool:
+    if index.total_documents is None:
+        return not index.snapshot
+    return index.documents < index.total_documents * (_RECENT_FRACTION if index.snapshot else 1)

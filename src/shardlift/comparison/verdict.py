@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from shardlift.comparison.gate import list_gate_failures
-from shardlift.model.comparison import APPLICATION, Comparison, DataCoverage, Outcome, Source
+from shardlift.model.comparison import APPLICATION, Comparison, CopiedIndex, DataCoverage, Outcome, Source
 from shardlift.model.job import Job
 from shardlift.text.formatting import pluralize
 from shardlift.text.quoting import command
@@ -82,7 +82,13 @@ def find_current_result(jobs: Iterable[Job], target: str) -> Job | None:
 def _supersedes(later: Comparison, earlier: Comparison) -> bool:
     """Return whether a comparison repeats an earlier one. The query file may differ, because a fix changes it."""
     has_same_indices = later.patterns in {(), ("*",)} or set(later.patterns) >= set(earlier.patterns or ("*",))
-    return has_same_indices and bool(later.file_digest or not earlier.file_digest)
+    restored = {copy.index for copy in _get_copies(earlier) if copy.snapshot}
+    has_less_data = any(copy.index in restored and not copy.snapshot for copy in _get_copies(later))
+    return has_same_indices and not has_less_data and bool(later.file_digest or not earlier.file_digest)
+
+
+def _get_copies(comparison: Comparison) -> tuple[CopiedIndex, ...]:
+    return comparison.outcome.copied if comparison.outcome else ()
 
 
 def build_compare_command(cluster: str, comparison: Comparison) -> str:

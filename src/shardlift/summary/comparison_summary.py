@@ -102,12 +102,16 @@ def _iter_coverage_steps(name: str, comparison: Comparison, outcome: Outcome) ->
     coverage = outcome.coverage
     if coverage is None or coverage.complete or not outcome.compared:
         return
-    sentences = [*map(to_sentence, coverage.obstacles)] or ["A query can still fail on the rest."]
+    sentences = [*map(to_sentence, coverage.obstacles)] or ["A query can still fail on the other documents."]
     if completion := build_completion_command(name, comparison):
         amount = "more" if coverage.obstacles else "all"
         sentences.append(f"To compare {amount} of the data{explain_file_placeholder(comparison)}, run:")
-    title = "Only part of the data was compared"
-    title += ", and no single command can restore all of it" if coverage.obstacles else ""
+    if coverage.total_documents is None:
+        title = "The compared data may be incomplete"
+    elif coverage.obstacles:
+        title = "Only part of the data was compared, and no single command can compare all of it"
+    else:
+        title = "Only part of the data was compared"
     yield Step(title, as_message(" ".join(sentences)), completion)
 
 

@@ -51,6 +51,7 @@ def measure(sizes_gib: dict[str, int], copied: CopiedIndex, failures=None, probl
         pytest.param(({"a": 1}, SAMPLE), SNAPSHOT, False, id="sample"),
         pytest.param(({"a": 1}, replace(SAMPLE, snapshot="s")), SNAPSHOT, False, id="old snapshot"),
         pytest.param(({"a": 1}, replace(SAMPLE, total_documents=None)), SNAPSHOT, False, id="unknown total"),
+        pytest.param(({"a": 1}, CopiedIndex("a", 9, "s")), "", True, id="snapshot with unknown total"),
         pytest.param(({"a": 9}, SAMPLE), f"{SNAPSHOT} --indices '*'", False, id="above the default limit"),
         pytest.param(({"a": 1, "b": 1}, SAMPLE), f"{SNAPSHOT} --indices '*'", False, id="same shape"),
         pytest.param(({"a": 90}, SAMPLE), "", True, id="too large"),
@@ -85,7 +86,11 @@ def test_command_keeps_and_quotes_options() -> None:
 
 def make_failure(source: Source) -> Comparison:
     difference = Difference(Change.FAILS, "", "", "", "", sources={source: 1})
-    return replace(PASSED, file_digest="1", outcome=replace(SAME, differences=(difference,)))
+    return replace(
+        PASSED,
+        file_digest="1",
+        outcome=replace(SAME, copied=(replace(SAMPLE, snapshot="s"),), differences=(difference,)),
+    )
 
 
 @pytest.mark.parametrize(
@@ -104,6 +109,7 @@ def test_failure_is_exit_code_or_affected_application(source: Source, fail_on: t
         ({"file_digest": ""}, "failed"),
         ({"patterns": ("other",)}, "failed"),
         ({"target": "opensearch:3.5.0"}, "failed"),
+        ({"outcome": replace(SAME, copied=(SAMPLE,))}, "failed"),
         ({"outcome": None}, "failed"),
     ],
 )

@@ -132,10 +132,7 @@ def render_comparison(result: Document) -> OutputBuffer:
     passed = _has_passed(result)
     state = "warn" if passed != (summary["state"] == "ok") else "ok" if passed else "block"
     sheet = add_summary(OutputBuffer(make_stdout_console()), summary | {"state": state})
-    for step in summary["steps"]:
-        sheet.text(f"{step['title']}. {step['text']}", indent=2)
-        if step["command"]:
-            sheet.command(step["command"], indent=_INDENT)
+    _add_coverage_steps(sheet, summary)
     old, new = (result[end].partition(":")[2] for end in ("from", "to"))
     generated = [entry for entry in result["differences"] if not entry.get("application", True)]
     for difference in (candidate for candidate in result["differences"] if candidate not in generated):
@@ -165,3 +162,10 @@ def render_comparison(result: Document) -> OutputBuffer:
     if not passed and state == "warn" and not result.get("gate"):
         sheet.add_blank_line().text("Generated queries cause exit code 3. To ignore them, add --fail-on application.")
     return sheet
+
+
+def _add_coverage_steps(sheet: OutputBuffer, summary: Document) -> None:
+    for step in summary["steps"]:
+        sheet.text(f"{step['title']}. {step['text']}", indent=2)
+        if step["command"]:
+            sheet.command(step["command"], indent=_INDENT)
