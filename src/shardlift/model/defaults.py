@@ -21,6 +21,6 @@ class ChangedDefault:
     @property
     def description(self) -> str:
         new = self.new or "empty"
-        values = f"new, {new}" if self.old is None else f"{self.old or 'empty'} to {new}"
+        values = f"new setting, {new}" if self.old is None else f"was {self.old or 'empty'}, becomes {new}"
         change = f"{self.setting} ({values})"
         return f"{change}: {self.effect}" if self.effect else change

@@ -23,7 +23,7 @@ def advise_keeping_defaults(entries: Sequence[ReviewedDefault], seen: Observatio
     oldest = min(seen.nodes, key=lambda node: node.release)
     existing = [entry for entry in kept if entry.old is not None]
     added = [entry for entry in kept if entry.old is None]
-    sentences = ["if you depend on an old default, keep it as follows, and omit the other settings"]
+    sentences = ["keep only the old defaults that you depend on"]
     if existing:
         steps = join_remedies(", and ", _iter_steps(existing, seen, oldest.engine))
         sentences.append(advise("While on {}, {}", format_release(f"{oldest.engine}:{oldest.version}"), steps))

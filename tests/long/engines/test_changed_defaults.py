@@ -1,0 +1,189 @@
+"""Tests that follow the advice about changed defaults on real nodes, and confirm what fails without it."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import reduce
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+
+from shardlift.planning.advice.changed_defaults import advise_keeping_defaults
+from shardlift.releases.changed_defaults import ReviewedDefault, SettingPlace, load_reviewed_defaults
+from tests.support.cli_process import run_cli_command
+from tests.support.engine.cluster import clone_images_dir, create_engine_state_dir, log_progress
+from tests.support.recorded_defaults import make_hop_input
+from tests.support.remedies.remedy_parser import extract_shell_commands, parse_remedy_options
+from tests.support.removed_settings import parse_release
+
+_HOPS = (
+    ("elasticsearch:7.17.29", "elasticsearch:8.19.21"),
+    ("opensearch:2.19.4", "opensearch:3.4.0"),
+    ("elasticsearch:6.8.23", "elasticsearch:7.17.29"),
+    ("opensearch:1.3.20", "opensearch:2.19.4"),
+    ("elasticsearch:8.19.21", "elasticsearch:9.5.3"),
+)
+_AFTERWARDS = "Once all nodes run"
+_TIMEOUT_S = 900
+
+
+def can_search(node: httpx.Client, **body: object) -> bool:
+    response = node.post("/books/_search?request_cache=false&allow_partial_search_results=false", json=body)
+    return response.is_success
+
+
+def can_index(node: httpx.Client, **document: object) -> bool:
+    return node.put("/books/_doc/large", json=document).is_success
+
+
+def can_open_many_scrolls(node: httpx.Client) -> bool:
+    opened = all(node.get("/books/_search?scroll=10m&_source=false").is_success for _ in range(501))
+    node.delete("/_search/scroll/_all")
+    return opened
+
+
+def returns_vectors(node: httpx.Client) -> bool:
+    node.delete("/new-vectors")
+    node.put("/new-vectors", json={"mappings": {"properties": {"at": {"type": "dense_vector", "dims": 2}}}})
+    node.put("/new-vectors/_doc/1?refresh=true", json={"at": [1, 2]}).raise_for_status()
+    return "at" in node.get("/new-vectors/_search").json()["hits"]["hits"][0]["_source"]
+
+
+def nest_query(wrap: Callable[[object], object]) -> object:
+    return reduce(lambda query, _: wrap(query), range(25), {"match_all": {}})
+
+
+_HISTOGRAM = {"histogram": {"field": "year", "interval": 1, "extended_bounds": {"min": 0, "max": 70_000}}}
+# Each function returns whether the node has the old behavior.
+_PROBES: dict[str, Callable[[httpx.Client], bool]] = {
+    "action.destructive_requires_name": lambda node: node.delete("/nightly-*").is_success,
+    "indices.id_field_data.enabled": lambda node: can_search(node, sort=["_id"]),
+    "search.max_buckets": lambda node: can_search(node, aggs={"years": _HISTOGRAM}),
+    "search.max_open_scroll_context": can_open_many_scrolls,
+    "index.highlight.max_analyzed_offset": lambda node: can_search(
+        node, query={"match": {"text": "first"}}, highlight={"fields": {"text": {}}}
+    ),
+    "index.mapping.nested_objects.limit": lambda node: can_index(node, parts=[{}] * 10_001),
+    "index.mapping.array_objects.limit": lambda node: can_index(node, notes=[{"page": 1}] * 50_001),
+    "index.mapping.exclude_source_vectors": returns_vectors,
+    "indices.query.bool.max_nested_depth": lambda node: can_search(
+        node, query=nest_query(lambda query: {"bool": {"must": query}})
+    ),
+    "index.query.max_nested_depth": lambda node: can_search(
+        node, query=nest_query(lambda query: {"nested": {"path": "parts", "query": query}})
+    ),
+    "search.query.max_query_string_length": lambda node: can_search(
+        node, query={"query_string": {"query": f"text:first{' ' * 32_000}text:word"}}
+    ),
+}
+
+
+@contextmanager
+def run_node(source: str, target: str) -> Iterator[tuple[Path, httpx.Client]]:
+    with create_engine_state_dir() as home:
+        clone_images_dir(home, source, target)
+        create = ("cluster", "create", "small", "--image", source, "--nodes", "1", "--json")
+        try:
+            created = json.loads(run_cli_command(home, *create, timeout_s=_TIMEOUT_S))
+            with httpx.Client(base_url=created["nodes"][0]["url"], timeout=150, trust_env=False) as node:
+                yield home, node
+        finally:
+            run_cli_command(home, "cluster", "delete", "small", "--yes", timeout_s=_TIMEOUT_S)
+
+
+def create_indices(node: httpx.Client, source: str) -> None:
+    is_6 = source.startswith("elasticsearch:6")
+    mappings = {"properties": {"parts": {"type": "nested"}, "year": {"type": "long"}, "text": {"type": "text"}}}
+    settings = {"number_of_replicas": 0}
+    books = {"settings": settings | {"number_of_shards": 1}, "mappings": {"_doc": mappings} if is_6 else mappings}
+    node.put("/books", json=books).raise_for_status()
+    node.put("/books/_doc/1?refresh=true", json={"year": 1, "text": "first " + "word " * 200_001}).raise_for_status()
+    for name in ("films", ".plugin"):
+        node.put(f"/{name}", json={"settings": settings}).raise_for_status()
+    if source.startswith("opensearch"):  # the Elasticsearch archives lack data streams
+        template = {"index_patterns": ["events"], "data_stream": {}, "template": {"settings": settings}}
+        node.put("/_index_template/events", json=template).raise_for_status()
+        node.put("/_data_stream/events").raise_for_status()
+
+
+def check_by_url(home: Path, node: httpx.Client, target: str) -> list[dict[str, Any]]:
+    output = run_cli_command(home, "check", str(node.base_url), "--to", target, "--downtime", "--json")
+    return [finding for finding in json.loads(output)["findings"] if finding["rule"] == "defaults_unchanged"]
+
+
+def follow_advice(home: Path, node: httpx.Client, advice: str) -> None:
+    (option,) = parse_remedy_options(advice)
+    for method, path, body in option.requests:
+        response = node.request(method, path, json=body)
+        assert response.is_success, response.text
+    if " in your index templates" in advice:
+        pairs = advice.partition(" in your index templates")[0].rpartition(" set ")[2].split(" and ")
+        template = {"index_patterns": ["new-*"], "settings": dict(pair.split(" to ") for pair in pairs)}
+        node.put(f"/_template/kept-{len(node.get('/_template').json())}", json=template).raise_for_status()
+    (file,) = home.glob("nodes/*/*/config/*search.yml")
+    file.write_text(file.read_text() + "".join(f"{line}\n" for line in extract_shell_commands(advice)))
+    if "restart the nodes" in advice:
+        run_cli_command(home, "restart", "small", "--downtime", "--watch", timeout_s=_TIMEOUT_S)
+
+
+def run_probes(node: httpx.Client, entries: list[ReviewedDefault]) -> dict[str, bool]:
+    node.get("/_cluster/health?wait_for_status=yellow&timeout=120s").raise_for_status()
+    return {entry.setting: _PROBES[entry.setting](node) for entry in entries if entry.setting in _PROBES}
+
+
+def assert_values_are_kept(node: httpx.Client, entries: list[ReviewedDefault]) -> None:
+    node.put("/new-books").raise_for_status()
+    cluster = node.get("/_cluster/settings?flat_settings=true&include_defaults=true").json()
+    indices = node.get("/_all/_settings?flat_settings=true&expand_wildcards=all").json()
+    assert "archived." not in json.dumps([cluster, indices])
+    values = cluster["defaults"] | cluster["persistent"] | indices["new-books"]["settings"]
+    for entry in entries:
+        assert values[entry.setting] == entry.keep
+        if entry.place is SettingPlace.INDEX:
+            assert [name for name, index in indices.items() if entry.setting not in index["settings"]] == [".plugin"]
+
+
+def restore_defaults(node: httpx.Client, entries: list[ReviewedDefault]) -> None:
+    node.delete("/_template/kept-*")
+    for entry in entries:
+        if entry.place is SettingPlace.CLUSTER:
+            node.put("/_cluster/settings", json={"persistent": {entry.setting: None}}).raise_for_status()
+        elif entry.place is SettingPlace.INDEX:
+            node.put("/books/_settings", json={entry.setting: None}).raise_for_status()
+
+
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize(("source", "target"), _HOPS)
+def test_printed_advice_keeps_old_behavior(source: str, target: str) -> None:
+    hop = parse_release(source), parse_release(target)
+    entries = [entry for entry in load_reviewed_defaults() if entry.keep and entry.find_change(*hop)]
+    with run_node(source, target) as (home, node):
+        create_indices(node, source)
+        old_behavior = run_probes(node, entries)
+        assert set(old_behavior.values()) == {True}, old_behavior
+        node.delete("/new-vectors")
+        (finding,) = check_by_url(home, node, target)
+        log_progress(json.dumps(finding, indent=1))
+        # One node does not meet these entries' conditions, but must accept their advice too.
+        other = make_hop_input(source, target)
+        conditional = advise_keeping_defaults([entry for entry in entries if entry.only_if], other.seen, other.image)
+        stages = [remedy.partition(_AFTERWARDS) for remedy in (finding["remedy"], conditional)]
+
+        for before, _, _ in stages:
+            follow_advice(home, node, before)
+        for remaining in check_by_url(home, node, target):
+            assert "PUT" not in remaining["remedy"].partition(_AFTERWARDS)[0]
+        run_cli_command(home, "upgrade", "small", "--to", target, "--downtime", "--watch", timeout_s=_TIMEOUT_S)
+        for _, _, afterwards in stages:
+            follow_advice(home, node, afterwards)
+
+        assert run_probes(node, entries) == old_behavior
+        assert_values_are_kept(node, entries)
+        without_restart = [entry for entry in entries if entry.place is not SettingPlace.FILE]
+        restore_defaults(node, without_restart)
+        new_behavior = run_probes(node, without_restart)
+        assert set(new_behavior.values()) == {False}, new_behavior
