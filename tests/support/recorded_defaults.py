@@ -80,3 +80,13 @@ def make_hop_input(source: str, target: str, **changes: Any) -> RuleInput:
         "readiness": Readiness(hosts=tuple(ObservedHost(name, {}, 21, own_java=False) for name in NAMES)),
     }
     return make_rule_input(**fields | changes)
+
+
+def keep_old_defaults(rule_input: RuleInput) -> RuleInput:
+    """Return the input with explicit values for the defaults that OpenSearch 3 changes, for tests of other rules."""
+    seen = rule_input.seen
+    persistent = {**seen.settings.persistent, "search.concurrent_segment_search.mode": "none"}
+    depth = {"index.query.max_nested_depth": "2147483647"}
+    indices = tuple(replace(index, settings={**index.settings, **depth}) for index in seen.indices)
+    settings = replace(seen.settings, persistent=persistent)
+    return replace(rule_input, seen=replace(seen, settings=settings, indices=indices))

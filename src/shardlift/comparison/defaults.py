@@ -23,6 +23,8 @@ _CALCULATED = (
     # from the number of processors
     "*processors", "*thread_pool*.size", "*thread_pool*.core", "*thread_pool*.max", "thread_pool.search.queue_size",
     "*.worker_count", "*.max_thread_count", "*.max_merge_count", "*.max_slice_count",
+    # from the memory size
+    "node.native_memory.limit",
 )  # fmt: skip
 _SECRET_ENDINGS = ("password", "passphrase", "secret", "token", "key", "salt", "credentials")
 _BYTES = re.compile(r"([0-9]{6,13})b")
