@@ -11,10 +11,16 @@ from tests.support.engine.secured import UPGRADE_ACCOUNT, SecuredCluster, run_se
 
 # Findings that a read-only account always gets. The test build of Elasticsearch lacks the deprecation check for 9.
 BASELINE_FINDINGS = {
-    "opensearch:2.19.4": [("bootstrap_over", "warn"), ("logins_tested", "warn"), ("jvm_options_fit", "warn")],
+    "opensearch:2.19.4": [
+        ("bootstrap_over", "warn"),
+        ("defaults_unchanged", "warn"),
+        ("logins_tested", "warn"),
+        ("jvm_options_fit", "warn"),
+    ],
     "elasticsearch:8.19.0": [
         ("bootstrap_over", "warn"),
         ("deprecations_resolved", "warn"),
+        ("defaults_unchanged", "warn"),
         ("latest_patch_first", "warn"),
     ],
 }

@@ -46,6 +46,7 @@ from tests.support.clusters.observations import (
     make_shard_copy,
     make_zone_migration_input,
 )
+from tests.support.recorded_defaults import keep_old_defaults
 
 ES = EngineKind.ELASTICSEARCH
 GREEN = ObservedHealth(Health.GREEN, 3, 2, 0, 0, 0, 0, timed_out=False)
@@ -179,19 +180,26 @@ WARNS: dict[str, RuleInput] = {
     "writes_go_on": make_rule_input(
         IN_PLACE, indices=(make_observed_index(settings={"index.write.wait_for_active_shards": "all"}),)
     ),
-    "bootstrap_over": make_rule_input(
-        operated=True,
-        readiness=Readiness(hosts=(ObservedHost("a", {"cluster.initial_master_nodes": "a"}, java=21, own_java=False),)),
+    "bootstrap_over": keep_old_defaults(
+        make_rule_input(
+            operated=True,
+            readiness=Readiness(
+                hosts=(ObservedHost("a", {"cluster.initial_master_nodes": "a"}, java=21, own_java=False),)
+            ),
+        )
     ),
     "searchable_snapshots": make_rule_input(
         indices=(make_observed_index(), make_observed_index("cold", settings={"index.store.type": "snapshot"}))
     ),
-    "own_java_fits": make_rule_input(
-        operated=True, readiness=Readiness(hosts=(ObservedHost("a", {}, java=8, own_java=True),))
+    "own_java_fits": keep_old_defaults(
+        make_rule_input(operated=True, readiness=Readiness(hosts=(ObservedHost("a", {}, java=8, own_java=True),)))
     ),
-    "jvm_options_fit": make_rule_input(
-        operated=True, readiness=Readiness(hosts=(ObservedHost(NAMES[0], {}, java=21, own_java=False),))
+    "jvm_options_fit": keep_old_defaults(
+        make_rule_input(
+            operated=True, readiness=Readiness(hosts=(ObservedHost(NAMES[0], {}, java=21, own_java=False),))
+        )
     ),
+    "defaults_unchanged": make_rule_input(readiness=Readiness(hosts=(ObservedHost("a", {}, java=21, own_java=False),))),
     "logins_tested": make_rule_input(readiness=Readiness(authentication=(AuthenticationMethod("sso", "saml"),))),
     "others_in_order": make_rule_input(
         readiness=Readiness(), indices=(make_observed_index(), make_observed_index(".kibana_1"))

@@ -64,6 +64,9 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
         1, "long/hosts/test_lockouts.py::test_printed_request_removes_abandoned_claim"
     ),
     # Requests printed by rules
+    "changed_defaults._iter_steps": VerifiedRemedy(
+        2, "long/engines/test_changed_defaults.py::test_printed_advice_keeps_old_behavior"
+    ),
     "availability.not_leaving": UnverifiedRemedy(1, _MODULE.format("x-pack-shutdown")),
     "availability.report_last_started_copies": VerifiedRemedy(2),
     "availability.writes_go_on": VerifiedRemedy(1),

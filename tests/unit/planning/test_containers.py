@@ -23,6 +23,7 @@ from shardlift.store.hooks import encrypt_connection_settings
 from tests.support.clusters.adopted_nodes import NAMES as ADOPTED_NAMES
 from tests.support.clusters.adopted_nodes import AdoptableCluster, start
 from tests.support.clusters.observations import NAMES, make_observed_node, make_rule_input
+from tests.support.recorded_defaults import keep_old_defaults
 
 Command = Callable[..., tuple[int, Any, str]]
 
@@ -58,10 +59,15 @@ def test_data_on_ephemeral_container_storage_is_reported(
 
 def test_java_checks_are_skipped_for_containers() -> None:
     hosts = (ObservedHost(NAMES[0], {}, java=8, own_java=True),)
-    on_host = make_rule_input(operated=True, readiness=Readiness(hosts=hosts))
+    on_host = keep_old_defaults(make_rule_input(operated=True, readiness=Readiness(hosts=hosts)))
     assert {finding.rule for finding in check_plan(on_host)} == {"jvm_options_fit", "own_java_fits"}
     assert (
-        check_plan(make_rule_input(operated=True, readiness=Readiness(hosts=hosts, containers=frozenset(NAMES)))) == ()
+        check_plan(
+            keep_old_defaults(
+                make_rule_input(operated=True, readiness=Readiness(hosts=hosts, containers=frozenset(NAMES)))
+            )
+        )
+        == ()
     )
 
 

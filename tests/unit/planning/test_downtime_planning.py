@@ -54,6 +54,7 @@ from tests.support.clusters.observations import (
 )
 from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
 from tests.support.clusters.worlds import SimulationLab
+from tests.support.recorded_defaults import keep_old_defaults
 
 VIRTUAL_TIME = True
 Command = Callable[..., tuple[int, Any, str]]
@@ -162,7 +163,9 @@ def test_transient_setting_that_hides_disabled_allocation_blocks_full_cluster_re
     ],
 )
 def test_gateway_settings_are_checked_against_node_count(settings: dict[str, str], severities: list[Severity]) -> None:
-    inputs = make_full_restart_input(readiness=Readiness(hosts=(ObservedHost(NAMES[0], settings, 21, own_java=False),)))
+    inputs = keep_old_defaults(
+        make_full_restart_input(readiness=Readiness(hosts=(ObservedHost(NAMES[0], settings, 21, own_java=False),)))
+    )
     assert list_findings(inputs) == [("cluster_can_form", severity) for severity in severities]
 
 

@@ -43,6 +43,7 @@ from tests.support.clusters.observations import (
     make_rule_input,
     make_shard_copy,
 )
+from tests.support.recorded_defaults import keep_old_defaults
 
 BLOCK, WARN = Severity.BLOCK, Severity.WARN
 ES = EngineKind.ELASTICSEARCH
@@ -94,11 +95,11 @@ def make_default_installation(size: int, **more: object) -> RuleInput:
 
 
 @pytest.mark.parametrize("version", ["3.0.0", "3.5.0", "3.8.0"])
-def test_default_installation_has_no_findings(version: str) -> None:
+def test_default_installation_has_no_findings_once_defaults_are_kept(version: str) -> None:
     target = replace(NEW, version=Version.parse(version))
     for inputs in (make_default_installation(3), make_default_installation(1, downtime=True, keep_problems={})):
         hosts = {name: replace(host, offered=("2.19.4", version)) for name, host in inputs.hosts.items()}
-        findings = check_plan(replace(inputs, image=target, hosts=hosts))
+        findings = check_plan(keep_old_defaults(replace(inputs, image=target, hosts=hosts)))
         # 3.0.0 has a known issue with systemd, which a later target avoids.
         assert [finding.rule for finding in findings] == (["known_faults"] if version == "3.0.0" else [])
 

@@ -43,6 +43,7 @@ from tests.support.clusters.observations import (
     make_observed_node,
     make_rule_input,
 )
+from tests.support.recorded_defaults import keep_old_defaults
 
 MMAP = "index.store.hybrid.mmap.extensions"
 VALIDATE = "/_plugins/_security/api/validate"
@@ -181,15 +182,19 @@ def test_version_override_in_config_blocks_upgrade_unless_cluster_setting_disabl
 def test_cluster_setting_overrides_config_file_for_known_issue() -> None:
     key = "cluster.remote_store.publication.enabled"
     ready = Readiness(hosts=(ObservedHost("a", {key: "true"}, 21, own_java=False),))
-    assert [finding.rule for finding in check_plan(make_rule_input(readiness=ready))] == ["known_faults"]
-    assert check_plan(make_rule_input(readiness=ready, settings=ClusterSettings({key: "false"}))) == ()
+    assert [finding.rule for finding in check_plan(keep_old_defaults(make_rule_input(readiness=ready)))] == [
+        "known_faults"
+    ]
+    assert (
+        check_plan(keep_old_defaults(make_rule_input(readiness=ready, settings=ClusterSettings({key: "false"})))) == ()
+    )
 
 
 def test_config_and_java_are_checked_only_on_operator_managed_hosts(wording) -> None:
     settings = {"gateway.expected_nodes": "3", "client.type": "node", "node.name": "a"}
     ready = Readiness(hosts=(ObservedHost("a", settings, 8, own_java=True), ObservedHost("b", {}, 8, own_java=False)))
-    assert check_plan(make_rule_input(readiness=ready)) == ()
-    file, java = check_plan(make_rule_input(readiness=ready, operated=True))
+    assert check_plan(keep_old_defaults(make_rule_input(readiness=ready))) == ()
+    file, java = check_plan(keep_old_defaults(make_rule_input(readiness=ready, operated=True)))
     assert (file.subject, "gateway.expected_nodes" in file.evidence) == ("a", True)
     assert file.evidence == wording
     assert "opensearch.yml" in file.remedy
