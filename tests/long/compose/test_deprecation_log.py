@@ -30,7 +30,7 @@ def search_and_check(project, target):
 @pytest.mark.parametrize("style", ["console", "file"])
 def test_elasticsearch_log_has_fields_and_client(project, style):
     for version in (EIGHT, NINE):
-        images.build_engine(project.docker, f"elasticsearch:{version}")
+        images.build_minimal_engine(project.docker, f"elasticsearch:{version}")
     write_elasticsearch_project(project, EIGHT, {"ES_LOG_STYLE": style, "xpack.security.enabled": "false"})
     project.start_services()
     project.adopt()
