@@ -35,12 +35,14 @@ class QueryRouter:
         self.filters = {alias: filters for alias, filters in sorted(members.items()) if any(filters.values())}
 
     def route_query(self, query: Query) -> Query | None:
-        """Rewrite the query for the sandbox. Return None if none of its indices was copied."""
+        """Rewrite the query for the sandbox. Return None if the sandbox lacks its indices."""
         if query.is_pipeline_simulation:
             return self._objects.attach_objects(query)
         aliases = tuple(name for name in query.indices if name in self.filters)
         others = tuple(name for name in query.indices if name not in self.filters)
         if not (indices := (*aliases, *(self._resolve_to_copies(others) if others or not aliases else ()))):
+            return None
+        if self._lacks_named_index(query):
             return None
         routed = replace(query, indices=indices, params={**self._get_default_pipeline_params(query), **query.params})
         linked = self._objects.attach_objects(replace(routed, objects=tuple(map(format_alias_label, aliases))))
@@ -51,6 +53,13 @@ class QueryRouter:
             for alias_filter in self.filters[alias].values()
         )
         return replace(repeatable, volatile=repeatable.volatile or volatile)
+
+    def _lacks_named_index(self, query: Query) -> bool:
+        """Return whether a request from the operator's file would lose one of the indices that it requires."""
+        if query.origin is not Origin.FILE or query.logged or query.params.get("ignore_unavailable") in {"", "true"}:
+            return False
+        required = (name for name in query.indices if name and "*" not in name and not name.startswith("-"))
+        return any(name not in self.filters and not self._resolve_to_copies((name,)) for name in required)
 
     def choose_aliases(self, queries: Iterable[Query]) -> list[str]:
         """Select the filtered aliases for the sandbox.

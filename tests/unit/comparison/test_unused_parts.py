@@ -8,9 +8,15 @@ from pathlib import Path
 import pytest
 
 from shardlift.cli.options.query_file import read_query_file
+from shardlift.comparison.index_selection import IndexCatalog
 from shardlift.comparison.parsers.entries import HARMLESS, Skip, UnusedPart
 from shardlift.comparison.parsers.query_file import QueryFile
 from shardlift.comparison.query_results import build_query_path
+from shardlift.comparison.routing import QueryRouter
+from shardlift.comparison.stored_objects import StoredObjects
+from shardlift.model.cluster_objects import ClusterObjects
+from shardlift.model.comparison import IndexMetadata
+from tests.support.comparisons import NOW
 
 BODY = '{"query": {"match": {"title": "chair"}}}'
 CURL = "curl -X POST es:9200/shop/_search -H 'Content-Type: application/json' -d 'BODY'"
@@ -53,6 +59,7 @@ def list_failures(file: QueryFile) -> list[Skip]:
         '{"Path": "/shop/_search"}',
         '{"operation-type": "search", "index": "shop", "Body": BODY}',
         '{"operation-type": "my-search", "body": BODY}',
+        '{"operation-type": " search "}',
         '{"searches": [BODY]}',
         '{"match": {"title": "chair"}}',
         '["GET shop/_search"]',
@@ -165,3 +172,15 @@ def test_systemd_lines_in_journal_do_not_fail_ci_gate(time: str) -> None:
     file = parse("\n".join(lines))
     assert ([query.indices for query in file.queries], list_failures(file)) == ([("shop",)], [])
     assert list_failures(parse(f"{time} h1 shop[9]: sent BODY"))
+
+
+@pytest.mark.parametrize(
+    ("path", "is_compared"),
+    [("shop,logs/_search", False), ("shop,logs/_search?ignore_unavailable=true", True), ("shop,l*,-a/_search", True)],
+)
+def test_search_is_not_compared_without_all_indices_that_it_requires(path: str, is_compared: bool) -> None:
+    catalog = IndexCatalog()
+    catalog.add(IndexMetadata("shop", {}, {}))
+    router = QueryRouter(catalog, {"shop"}, StoredObjects(ClusterObjects()), NOW)
+    (query,) = parse(f"GET {path}").queries
+    assert (router.route_query(query) is not None) == is_compared

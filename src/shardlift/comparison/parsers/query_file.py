@@ -30,6 +30,7 @@ from shardlift.comparison.parsers.unused_parts import (
     has_duplicate_keys,
     is_request_part_name,
     mentions_search,
+    normalize_name,
 )
 from shardlift.comparison.parsers.variables import has_path_variable, has_variable
 from shardlift.model.comparison import Origin, Query
@@ -40,6 +41,7 @@ _BULK_ACTIONS = frozenset({"index", "create", "update", "delete"})
 _SEARCH_OPERATIONS = frozenset({
     "search", "paginated-search", "scroll-search", "composite-agg", "submit-async-search", "vector-search",
 })  # fmt: skip
+_WRITE_OPERATIONS = ("create", "put", "update", "delete", "reindex")  # prefixes; their bodies can contain queries
 _OPERATION_LISTS = (
     "operations", "operation", "challenges", "test_procedures", "schedule", "parallel", "tasks", "requests", "stream",
 )  # fmt: skip
@@ -222,8 +224,9 @@ def _find_operation_problem(operation: str, entry: JsonEntry) -> Skip | None:
     if has_path_variable(operation):
         return Skip.VARIABLE
     if operation not in _SEARCH_OPERATIONS:
-        is_custom_search = operation.casefold().endswith(("search", "count")) and "body" in entry.value
-        return Skip.UNUSED_PART if is_custom_search else Skip.NOT_A_SEARCH
+        is_write = operation.startswith(_WRITE_OPERATIONS)
+        has_search = not is_write and mentions_search(json.dumps(entry.value.get("body")))
+        return Skip.UNUSED_PART if has_search or normalize_name(operation) == "search" else Skip.NOT_A_SEARCH
     is_external = "param-source" in entry.value or operation == "vector-search"
     return entry.problem or (Skip.EXTERNAL_BODY if is_external else None)
 

@@ -26,10 +26,9 @@ _JOURNAL_PREFIX = re.compile(
     r"(?:[\w.]{2,6} [ \d]\d \d\d:[\d:.]{5,12}|(?:\w{3} )?\d{4}-\d\d-\d\d[T ][\d:.+Z-]{8,22}(?: [\w+-]{3,5})?"
     r"|\d{10}\.\d{6}|\[[ \d]{5,12}\.\d{6}\]) (?:[\w.-]{1,255} )?[\w.@()/-]{1,100}(?:\[\d{1,10}\])?:(?: |$)"
 )
-# The separators and explanations that `journalctl` adds, and systemd's messages in the `cat` mode.
+# The separators and explanations that `journalctl` adds.
 _JOURNAL_LINE = re.compile(
     r"-- (?:Boot \w{32} --|Reboot --|No entries --|(?:Logs begin|Journal begins) at )|\u2591\u2591"
-    r"|(?:Start|Stopp)(?:ing|ed) (?:[\w@.-]{1,100}\.service|OpenSearch|Elasticsearch)|[\w@.-]{1,100}\.service: "
 )
 _TYPES = re.compile(r'\btypes(?:\[{1,2}|="\[)[\\"]{0,4}([\w.-]{1,255})')
 _SEARCH_LOGGER = re.compile(r"(?:i\.s\.s|search\.slowlog)\.(?:query|fetch)|search_(?:request_)?slowlog|search_type\[")

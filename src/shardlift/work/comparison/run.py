@@ -49,7 +49,7 @@ SANDBOX_TTL_S = 600
 _CAPTURED_MAX = 500
 _PER_SHAPE_MAX = 3
 _POLL_S, _IDLE_FACTOR = 0.1, 4  # the factor is idle seconds per second spent listing the cluster's searches
-_NO_INDEX = "none of its indices was copied"
+_NO_INDEX = "it needs an index that was not copied"
 _REHEARSE = "The sandbox may be the cause. A check with --rehearse tests the node's real configuration and metadata."
 
 
