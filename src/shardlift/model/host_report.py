@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from datetime import date
 
 from shardlift.model.finding import Finding
+from shardlift.model.home_files import HomeChanges
 from shardlift.model.host_programs import MissingPrograms
 from shardlift.model.image import EngineKind, Version
 from shardlift.model.observation import ObservedPlugin
@@ -121,6 +122,7 @@ class HostReport:
     `build_dates`: the build date of the staged release, if the release list lacks it. Only one host is asked.
     `untried`: files modified since the engine last started.
     `linked`: settings files that are symbolic links.
+    `home_changes`: the operator's files in the engine's home. None for a restart, and for a Compose service.
     `package_lock`: the process that holds the package database lock.
     `cannot_empty`: the cause and remedy if the host agent would refuse to clear the node's data.
     `cannot_restore`: the cause and remedy if the running version is no longer installed, and a revert, rejection or
@@ -173,4 +175,5 @@ class HostReport:
     diffs: tuple[str, ...] = ()
     rolling_findings: tuple[Finding, ...] = ()
     publishes_port: bool = False
+    home_changes: HomeChanges | None = None
     setting_files: Mapping[str, str] = field(default_factory=dict)

@@ -141,8 +141,6 @@ def test_all_methods_install_with_same_result(
         host = AwkwardHost(rack, name, kind, version, settings)
         host.create(adds_plugin=upgrade is not upgrade_with_playbook)
         for fault in faults:
-            if (upgrade, kind, fault) == (upgrade_with_agent, "rpm", PackageFault.KILLED_AFTER_UNPACKING):
-                continue  # the agent does not recognize a package that the database lists twice
             host.inject(fault)
             assert not upgrade(host), (upgrade, fault)
             assert not host.run("find /usr/bin -name '*.real'"), f"{upgrade} failed before {fault}"
@@ -154,10 +152,6 @@ def test_all_methods_install_with_same_result(
     with ThreadPoolExecutor() as threads:
         agent, script, *playbook = threads.map(run_method, HOSTS, methods)
 
-    if kind == "deb" and PackageFault.KILLED_BEFORE_UNPACKING in faults:
-        # A known difference: the agent loses the hold, because apt-mark reads the state from before dpkg was killed.
-        assert agent["package"] == [f"install ok installed {TARGET}"]
-        agent["package"] = script["package"]
     locked = [TARGET, f"opensearch-0:{TARGET}-1.*", f"opensearch-dashboards-0:{version}-1.*"]
     assert agent["package"] == ([f"hold ok installed {TARGET}"] if kind == "deb" else locked)
     assert agent["starts"] == ["1"]

@@ -6,9 +6,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from shardlift.hosts.agent.systemd import InstallationOutcome
 from shardlift.hosts.ssh.driver import RemoteHosts
 from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
+from shardlift.model.home_files import HomeChanges
 from tests.support.clusters.observations import CLUSTER
 
 
@@ -19,7 +21,11 @@ class FakeAgent:
     """
 
     def __init__(self, **responses: list[object]) -> None:
-        self.responses = responses
+        self.responses = {
+            "find_home_changes": [HomeChanges()],
+            "finish_configuration": [InstallationOutcome()],
+            **responses,
+        }
         self.retrying_agent = self
         self.calls: list[tuple[str, ...]] = []
         self.options: list[dict[str, object]] = []  # the keyword arguments of each call in `calls`

@@ -82,14 +82,16 @@ def create_fake_cluster(
     *,
     settings: Mapping[str, object] | None = None,
     prepare: str = "",
+    releases: Path | None = None,
 ) -> BooksCluster:
     """Create the cluster on the first `count` hosts, from saved disks. `directory` receives its certificates.
 
     `prepare` is a script that runs on each host before the first start. It can use `$home` and `$releases`.
+    `releases` replaces the default directory of packages and archives.
     """
     books = BooksCluster(rack, directory, hosts=HOSTS[:count])
     home = "/opt/opensearch" if kind == "archive" else "/usr/share/opensearch"
-    preamble = f"set -e\nreleases=/srv/share/{build_fake_releases().name} home={home}\n"
+    preamble = f"set -e\nreleases=/srv/share/{(releases or build_fake_releases()).name} home={home}\n"
     script = preamble + _SCRIPT.format(install=_INSTALL[kind])
     saved = _build_installed_disks(books, script, {**books.discovery_settings, **(settings or {})})
     shutil.copytree(saved / "certs", directory / "certs")

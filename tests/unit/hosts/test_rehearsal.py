@@ -59,7 +59,6 @@ async def test_upgrade_writes_same_files_as_rehearsal(tmp_path: Path, kind: str,
         read_backup_file=[lambda _key, _unit, name: custom.get(name)],
         read_default_config=[read_packaged_file],
         rehearse_start=[Rehearsal(starts=True)],
-        finish_configuration=[()],
     )
     await nodes.inspect_hosts([NODE], NEW)
     await nodes.restore_config(NODE, NEW, key="task-1")
@@ -87,7 +86,6 @@ async def test_only_files_kept_by_package_manager_are_rewritten(tmp_path: Path, 
         read_config_file=[lambda _unit, name: {"jvm.options": present}.get(name)],
         read_backup_file=[lambda _key, _unit, name: {"jvm.options": b"-Xmx4g\n"}.get(name)],
         read_default_config=[lambda *args: b"-Xmx1g\n-Dnew=1\n" if str(NEW.version) in args else None],
-        finish_configuration=[()],
     )
     await nodes.restore_config(NODE, NEW, key="task-1")
     # Inspecting the host refreshes the package index, which can take a minute while the node is down.
@@ -189,7 +187,6 @@ async def test_archive_install_merges_custom_log4j_config_with_new_defaults(tmp_
         read_default_config=[
             lambda *args: b"layout = %s\nstatus = error\n" % (b"new" if str(NEW.version) in args else b"old")
         ],
-        finish_configuration=[()],
     )
     await nodes.restore_config(NODE, NEW, key="task-1")
     assert [args[-1] for args in agent.calls if args[0] == "write_config_file"] == [

@@ -132,7 +132,6 @@ async def test_new_package_defaults_are_read_before_node_stops(tmp_path: Path) -
         read_default_config=[lambda _unit, _package, version, _name: new if version == str(NEW.version) else current],
         read_backup_file=[current],
         read_config_file=[lambda _unit, name: current if name == "jvm.options" else None],
-        finish_configuration=[()],
     )
     await nodes.prepare_image(NEW)
     agent.calls.clear()

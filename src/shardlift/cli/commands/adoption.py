@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -156,6 +156,7 @@ def inspect(
                     f"{file} until {_format_date(end_s)}" for file, end_s in host["certificates"].items()
                 ),
                 "edited": ", ".join(host["edited"]) or "nothing",
+                "engine files": _format_home_changes(host.get("home_changes")),
                 "drop-ins": ", ".join(host["drop_ins"]) or "none",
                 "extra plugins": ", ".join(host["extra_plugins"]) or "none",
                 "missing programs": ", ".join(host.get("missing_programs", ["unknown"]))
@@ -169,6 +170,15 @@ def inspect(
 
 def _print_diagnosis_hint(down: list[str], diagnose: str) -> None:
     print_notice(advise("no response from {}. To find out why, run `{}`", format_names(down), diagnose))
+
+
+def _format_home_changes(changes: dict[str, Any] | None) -> str:
+    if changes is None:  # older servers omit it
+        return "unchecked"
+    if changes["unchecked"]:
+        return f"unchecked: {changes['unchecked']}"
+    files = ", ".join(f"{file['name']} ({file['change']})" for file in changes["files"])
+    return f"{files} and {changes['omitted']} more" if changes["omitted"] else files or "unchanged"
 
 
 def _format_date(end_s: float | None) -> str:

@@ -121,6 +121,7 @@ class DriverOperations:
         parts = parts or ["no settings had to change"]
         if restored.kept:
             parts.append(f"changed files carried over: {', '.join(restored.kept)}")
+        parts += restored.notes
         return StepResult(
             f"Restored the configuration: {'; '.join(parts)}.",
             {"translated": list(restored.translated), "kept": list(restored.kept), "diffs": list(diffs)},

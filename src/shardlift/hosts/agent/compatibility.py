@@ -36,6 +36,7 @@ _FEATURES = (
     (6, "resolve a variable in the settings", "variable"),
     (7, "read the deprecation log", "deprecation-log"),
     (7, "read the build date of a package", "staged-jar"),
+    (7, "find and keep changed engine files", "changed-files stage-trust-store"),
 )
 REQUIREMENTS = {verb: (protocol, purpose) for protocol, purpose, verbs in _FEATURES for verb in verbs.split()}
 """The first protocol version that safely supports each verb, and the verb's purpose. Unlisted verbs need version 1."""

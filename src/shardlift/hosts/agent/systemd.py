@@ -23,6 +23,7 @@ from shardlift.hosts.agent.compatibility import (
     OutdatedAgentError,
     read_protocol_version,
 )
+from shardlift.hosts.agent.home_files import describe_carried_files, parse_home_changes
 from shardlift.hosts.agent.last_start import TAIL_LINES, explain_log_tail, explain_sandbox_failure, explain_unit_failure
 from shardlift.hosts.agent.moves import MoveAgent
 from shardlift.hosts.agent.node import (
@@ -36,6 +37,7 @@ from shardlift.hosts.agent.node import (
 from shardlift.hosts.agent.programs import MissingProgramsError, find_missing_programs
 from shardlift.hosts.protocol import CompletedCommand, Host, HostUnreachableError
 from shardlift.model import HostReport, InstalledPackage, Rehearsal
+from shardlift.model.home_files import HomeChanges
 from shardlift.model.host_programs import Purpose
 from shardlift.model.host_report import PasswordSource
 from shardlift.releases.build_dates import parse_jar_build_date
@@ -50,7 +52,7 @@ test "$(sha256sum <"$1.$$" | cut -c 1-64)" = "$2" && mv "$1.$$" "$1" || exit 1""
 PARTS = """head files arguments unit configured_paths next_start systemd guard data_entries data_paths staging sources
     installation packages deb rpm archive plugins keystore configuration restore_configuration restore install_job tidy
     moves spare settle kept kept_release running last_start metadata sandbox_environment rehearsal rollback_rehearsal
-    ask sandbox evidence diagnosis deprecation_log main"""
+    ask sandbox evidence diagnosis home_files trust_store deprecation_log main"""
 _OVERRIDES_FILE = ".shardlift-overrides"  # as in shell/sandbox_environment.sh
 _NOTE_LINE_MAX = 2000  # as in shell/guard.sh
 _SECONDS_PER_UNIT = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
@@ -100,6 +102,18 @@ class Installation:
     remedy: str
     output: tuple[str, ...]
     incomplete: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class InstallationOutcome:
+    """What an installation did with the operator's files.
+
+    `proposed`: the package's own versions of edited configuration files, which it has placed next to them.
+    `notes`: messages about the files in the engine's home directory.
+    """
+
+    proposed: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()
 
 
 @dataclass(slots=True)
@@ -177,6 +191,14 @@ class HostAgent(MoveAgent):
 
     async def fetch_installed_package(self, unit: str) -> InstalledPackage:
         return _parse_installed_package(AgentResponse(await self._call("installed", unit)))
+
+    async def find_home_changes(self, unit: str, manifest: bytes = b"") -> HomeChanges:
+        """Compare the engine's home directory with its package, or with the `manifest` of its archive. Read-only."""
+        return parse_home_changes(AgentResponse(await self._call("changed-files", unit, stdin=manifest, timeout_s=600)))
+
+    async def stage_trust_store(self, unit: str) -> bool:
+        """Stage the original of a changed JDK trust store. Return True if its package must be staged first."""
+        return bool(AgentResponse(await self._call("stage-trust-store", unit, timeout_s=600)).get_rows("lacks"))
 
     async def require_restorable(self, unit: str, running: str) -> None:
         """Raise DriverError if the programs or plugins of the running version cannot be restored.
@@ -334,13 +356,10 @@ class HostAgent(MoveAgent):
             incomplete=bool(response.get_value("incomplete")),
         )
 
-    async def finish_configuration(self, key: str, unit: str) -> tuple[str, ...]:
-        """Mark the configuration as complete, which allows the engine to be started again.
-
-        If operators have edited a configuration file, the package places its own version next to it. Returns those new
-        files.
-        """
-        return AgentResponse(await self._call("finish", key, unit)).get_values("proposed")
+    async def finish_configuration(self, key: str, unit: str) -> InstallationOutcome:
+        """Mark the configuration as complete, which allows the engine to be started again."""
+        response = AgentResponse(await self._call("finish", key, unit))
+        return InstallationOutcome(response.get_values("proposed"), tuple(describe_carried_files(response)))
 
     async def start_revert(self, key: str, unit: str) -> bool:
         """Start reverting the node. Return False if the old version was already restored and failed to start.

@@ -35,6 +35,7 @@ from shardlift.hosts.protocol import (
 )
 from shardlift.hosts.relocation.transport_certificates import list_transport_certificates
 from shardlift.hosts.ssh.discovery_config import read_unit_discovery
+from shardlift.hosts.ssh.original_release import OriginalReleases
 from shardlift.hosts.ssh.rehearsal import UnitRehearser, rehearse_from_rollback_data, run_upgrade_rehearsal
 from shardlift.hosts.ssh.sandbox import UnitSandbox
 from shardlift.hosts.ssh.startup_settings import read_unit_settings
@@ -78,6 +79,7 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         self._hosts = {node.address: node for node in self._nodes}
         self._defaults: dict[tuple[str, Version, str], bytes] = {}  # packaged default files, by node
         self._kinds: dict[str, str] = {}  # deb, rpm or archive, by node
+        self._originals = OriginalReleases(self._catalog, self._images)
         self._host_locks = defaultdict[str, asyncio.Lock](asyncio.Lock)  # one installation per host at a time
 
     async def inspect_hosts(self, nodes: Collection[Node], rehearse: Image | None = None) -> Mapping[str, HostReport]:
@@ -87,7 +89,9 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         async def inspect_node(node: Node) -> HostReport:
             with track_activity(node.name, "reading its installation and package repositories"):
                 seen = await self.agent_of(node.address).inspect_host(self.get_unit(node))
-            report = replace(seen, sendable=self._images.extras.list_files(str(self.get_release(node).engine)))
+                seen = replace(seen, sendable=self._images.extras.list_files(str(self.get_release(node).engine)))
+                changes = await self._originals.find_changes(self.agent_of(node.address), seen)
+            report = replace(seen, home_changes=changes)
             if self._is_version_replaced(node, report.installed):
                 async with host_locks[node.address]:
                     problem = await self._find_restore_problem(node, report.installed, rehearse=rehearse is not None)
@@ -265,6 +269,7 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         async def prepare_host(node: Node) -> None:
             try:
                 await self._stage_release(image, node)
+                await self._stage_originals(image, node)
             except HostUnreachableError:
                 raise
             except DriverError:  # the hosts have not been checked yet, so report a missing program first
@@ -299,6 +304,32 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
             # The host may have to decompress the whole release for these files. No stopped node should wait for that.
             for name in _DEFAULTS if kind == "archive" else (JVM_OPTIONS_FILE,):
                 await self._read_default_config(node, image.version, name)
+
+    async def _stage_originals(self, image: Image, node: Node) -> None:
+        """Stage what the agent needs of the installed release to identify the operator's files and certificates."""
+        agent = self.get_agent(node)
+        unit = self.get_unit(node)
+        installed = await agent.fetch_installed_package(unit)
+        if installed.package != image.engine or installed.version == str(image.version):
+            return
+        if installed.kind == "archive":
+            await self._originals.stage_archive(agent, installed)
+            return
+        with suppress(OutdatedAgentError):  # the check reports the files as unchecked
+            if await agent.stage_trust_store(unit) and await self._stage_installed_package(node, installed):
+                await agent.stage_trust_store(unit)
+
+    async def _stage_installed_package(self, node: Node, installed: InstalledPackage) -> bool:
+        """Stage the package, or return False if it is available nowhere, which the check reports."""
+        is_added = self._images.extras.find(f"{installed.package}:{installed.version}", installed.kind) is not None
+        if (
+            not is_added
+            and installed.version not in (await self.get_agent(node).inspect_host(self.get_unit(node))).offered
+        ):
+            return False
+        with track_activity(node.name, f"downloading {installed.package}:{installed.version} for its trust store"):
+            await self.stage_package(node, installed.kind, installed.package, installed.version)
+        return True
 
     async def stage_package(self, node: Node, kind: str, package: str, version: str) -> None:
         """Download a package on the host. If that fails, upload the copy that the operator added to Shardlift."""
@@ -449,9 +480,11 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         try:
             changes = await self._write_config_changes(node, image, key)
         finally:  # also if a file needs the operator's decision, because they must be able to start the engine
-            proposed = await self.get_agent(node).finish_configuration(key, self.get_unit(node))
-        kept = tuple(name.removesuffix(end) for name in proposed for end in _NEW_CONFIG_SUFFIXES if name.endswith(end))
-        return summarize_changes(changes, kept)
+            outcome = await self.get_agent(node).finish_configuration(key, self.get_unit(node))
+        kept = tuple(
+            name.removesuffix(end) for name in outcome.proposed for end in _NEW_CONFIG_SUFFIXES if name.endswith(end)
+        )
+        return replace(summarize_changes(changes, kept), notes=outcome.notes)
 
     async def _write_config_changes(self, node: Node, image: Image, key: str) -> list[ConfigChange]:
         """Write all files that need a change, and return the changes."""

@@ -193,6 +193,22 @@ class AdoptedAnswer(Document):
     )
 
 
+class HomeFileDocument(Document):
+    """A file in the engine's home directory that differs from the release."""
+
+    name: str = Field(description="Path relative to the home directory")
+    change: str = Field(description="changed, added or linked")
+    copied: bool = Field(description="Whether an upgrade keeps a copy")
+
+
+class HomeChangesDocument(Document):
+    """The differences between the engine's home directory and its release."""
+
+    files: list[HomeFileDocument] = Field(description="Up to 200 files, without configuration, data, logs and plugins")
+    omitted: int = Field(description="Number of further files")
+    unchecked: str = Field(description="Why the differences are unknown; empty if they are known")
+
+
 class HostDocument(Document):
     """The host of one node: how the engine is installed, and what could affect an upgrade."""
 
@@ -210,6 +226,7 @@ class HostDocument(Document):
     start_timeout_s: float | None = Field(description="Start timeout of the systemd unit; null for none")
     config: str = Field(description="Directory of the configuration")
     edited: list[str] = Field(description="Configuration files of the package that operators have edited")
+    home_changes: HomeChangesDocument | None = Field(description="Changed and added engine files; null for Compose")
     drop_ins: list[str] = Field(description="Drop-ins of the systemd unit")
     certificates: Annotated[dict[str, float | None], BeforeValidator(dict)] = Field(
         description="Certificates and their expiry in seconds since the epoch; null if unreadable"

@@ -14,6 +14,10 @@ deb_list_files() { dpkg-query -L "${kind#* }"; }
 
 deb_list_configuration() { dpkg-query -W -f '${Conffiles}\n' "${kind#* }" | awk 'NF && $3 != "obsolete" { print $1, $2 }'; }
 
+deb_manifest() {
+    { deb_list_files | sed 's/^/- /' && dpkg-query --control-show "${kind#* }" md5sums | sed -E 's, +(\.?/)?, /,'; } | relative_manifest
+}
+
 deb_unpackaged() { # one query for all files, because each is slow
     local owned file
     owned=$(readlink -f -- "$@" | xargs -d '\n' dpkg-query -S 2>/dev/null | sed 's/.*: //')
@@ -30,7 +34,7 @@ deb_inspect() {
     inspect_package
 }
 
-deb_read_default() { dpkg-deb --fsys-tarfile "$(staged_file deb)" | tar -xOf - --occurrence=1 "./etc/$package/$1"; }
+deb_read_default() { deb_read_file "$(staged_file deb)" "/etc/$package/$1"; }
 
 deb_default_data_path() { echo "/var/lib/$product"; }
 deb_unpack() { unpack_package "$1"; }
@@ -49,6 +53,8 @@ deb_size() { dpkg-deb -f "$1" Installed-Size | awk '{ printf "%.0f", $1 * 1024 }
 
 deb_extract() { dpkg-deb -x "$1" .; } # FILE
 
+deb_read_file() { dpkg-deb --fsys-tarfile "$1" | tar -xOf - --occurrence=1 ".$2"; } # FILE PATH
+
 deb_installer() { echo dpkg --force-confold -i; }
 
 deb_verify() { dpkg --verify "$package"; }
@@ -63,7 +69,8 @@ deb_lock_files() { printf '%s\n' "$DPKG_DATABASE/lock-frontend" "$DPKG_DATABASE/
 
 deb_hold() { apt-mark hold "$package" >/dev/null; }
 
-deb_move_hold() { deb_hold; } # dpkg has removed it
+# dpkg has removed the hold. If dpkg was killed, apt-mark would read the earlier state, and change nothing.
+deb_move_hold() { echo "$package hold" | dpkg --set-selections; }
 
 deb_unhold() { apt-mark unhold "${kind#* }" >/dev/null; }
 

@@ -113,7 +113,7 @@ REPLACE='cd "$1" && { test ! -L "$2" || test -f "$2" -a -r "$2"; } && rm -f ".$2
 if test "$(sha256sum <".$2.new" | cut -c 1-64)" != "$3"; then
     rm -f ".$2.new" && echo "the content is incomplete" && exit 1
 fi
-eval "$4" && sync ".$2.new" && mv -f ".$2.new" "$2"'
+eval "$4" && sync ".$2.new" && mv -f ".$2.new" "./$2"'
 
 write_file() { # SHA256
     need_backup

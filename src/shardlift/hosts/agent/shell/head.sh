@@ -11,8 +11,11 @@
 #     variable UNIT NAME                    the value of a variable that the settings file or the unit's command refers to
 #     process UNIT                          whether the engine runs
 #     installed UNIT                        package and version, and the engine version that the next start would run
+#     changed-files UNIT                    what differs from the release in the engine's home; for an archive, standard
+#                                           input lists the original files
 #     plugins UNIT                          plugins, and whether the package contains them
 #     stage PACKAGE VERSION                 download and verify a package, from the host's own source
+#     stage-trust-store UNIT                if the JDK's trust store was changed, stage the original, or name the package that has it
 #     staged PACKAGE VERSION                what is here of a release: deb, rpm or tar, and names of plugins
 #     staged-jar PACKAGE VERSION            the first 4 KiB of a staged release's engine JAR, which contain its build date
 #     receive PACKAGE VERSION FILE PART     store standard input as this part (16 MiB) of such a file; parts count from 0
@@ -67,7 +70,7 @@
 #                                           keep, which then save VERSION; or `restorable UNIT`, which fails if a part of it is lost
 #     log UNIT LINES                        last lines of the engine's log and of the journal
 #     last-start UNIT                       what systemd, the kernel, the JVM and the engine have recorded about the last start
-#     deprecation-log UNIT                  the last 2 MiB of the deprecation log that the running engine has open
+#     deprecation-log UNIT                  the end of the deprecation log that the running engine has open
 #     engine-units                          the units that run an engine, including stopped ones
 #     diagnose UNIT                         the unit's state, installation and settings, and the metadata in its data paths
 #     index-states UNIT SKIP                the metadata of its indices, after the first SKIP

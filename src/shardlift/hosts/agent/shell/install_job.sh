@@ -66,7 +66,9 @@ run_installation() { # as the job. `incomplete` exists while the node may have a
 install_release() {
     test ! -e "$task/analyzer" || systemctl stop "$ANALYZER" # it runs the programs that change now
     watch_configuration
+    has_files_of_version || set_aside_home_files
     installation install || exit
+    has_files_of_version || carry_trust_store
     record_installed_files
     remove_demo_certificates
     ! needs_new_keystore || upgrade_keystore || echo "the keystore stays as it is"
@@ -103,4 +105,5 @@ finish() {
     # The new version is back after the way back: the old one has refused.
     test ! -e "$task/$unit/reverted" || mv "$task/$unit/reverted" "$task/$unit/refused"
     test ! -e "$task/$unit/proposed" || while read -r one; do put proposed "$one"; done <"$task/$unit/proposed"
+    report_carried_files
 }

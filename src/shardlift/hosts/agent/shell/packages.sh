@@ -88,6 +88,7 @@ set_aside_security_configuration() { # OpenSearch 1 has it among its programs, s
 replace_package() {
     test -e "$task/held" || ! installation is_held || installed_version | durable "$task/held"
     set_aside_security_configuration
+    unlink_jdk
     guard_settings
     is_saved_version || hide_keystore
     (run_installer) && return
@@ -145,12 +146,17 @@ is_package_intact() { # After a power failure, the package database can be ahead
     local removed
     is_installed || return
     removed=$(sed 's,.*,/&,' "$task/$unit/removed" 2>/dev/null)
-    ! installation verify 2>/dev/null | grep -E '^(missing|..5)' | grep -F " $home/" | grep -qvF "${removed:-//}"
+    ! installation verify 2>/dev/null | grep -E '^(missing|..5)' | grep -F " $home/" | without_saved_changes |
+        grep -qvF "${removed:-//}"
 }
 
 restore_package() {
-    is_package_intact || replace_package >/dev/null
+    if ! is_package_intact; then
+        set_aside_later_changes
+        replace_package >/dev/null
+    fi
     finish_package
+    restore_home_files
     test ! -e "$(saved_state)/was-held" || installation is_held || hold_package
     set_aside_added_plugins
     replace_plugins "$home"

@@ -2,7 +2,7 @@
 # Reverting a failed node, rejecting a canary and rolling back all use them, and differ only in the data: a revert
 # leaves it, a rejection empties it (data_paths.sh), and a rollback restores it (kept.sh).
 #
-# TASK/UNIT has config.tar, version, engine, plugins, removed, installed-files, and an archive of each extra plugin.
+# TASK/UNIT has config.tar, version, engine, plugins, removed, installed-files, home/, and an archive of each extra plugin.
 # `saved_state` has names, entries, link, files/ and was-held. A backup by an earlier agent can lack any of these five,
 # and installed-files. `preinstalled` has the directory of a newer archive that the operator had already linked.
 REPLACED=/var/lib/shardlift-replaced # only the operator deletes it
@@ -21,6 +21,7 @@ save_installation() { # everything but config.tar and the programs, which only r
     as_engine ls -A "$home/" >"$state/entries"
     within "$conf" find . >"$state/names" 2>/dev/null
     for plugin in $(extra_plugins); do save_plugin "$plugin"; done
+    save_home_files
     mkdir "$state/files"
     unit_files | grep -v "^$conf/" | roots_files | while read -r file; do
         mkdir -p "$state/files${file%/*}" && cp -pLT -- "$file" "$state/files$file" || exit

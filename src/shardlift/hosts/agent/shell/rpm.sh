@@ -1,6 +1,9 @@
 # --- installation type: rpm, with rpm and dnf or dnf5
 
-rpm_owner() { rpm -qf --qf '%{NAME}' "$1" 2>/dev/null; } # FILE
+rpm_owner() { # FILE. After an interruption, two versions own it.
+    local found
+    found=$(rpm -qf --qf '%{NAME} ' "$1" 2>/dev/null) && echo "${found%% *}"
+}
 
 rpm_version() { rpm -q --qf '%{VERSION}\n' "${kind#* }" | sort -V | tail -n 1; }
 
@@ -16,6 +19,8 @@ rpm_list_configuration() {
     rpm -q --qf '[%{FILENAMES} %{FILEDIGESTS} %{FILEFLAGS:fflags}\n]' "${kind#* }" | awk '$3 ~ /c/ { print $1, $2 }'
 }
 
+rpm_manifest() { rpm -q --qf '[%{FILEDIGESTS} %{FILENAMES}\n]' "${kind#* }" | sed 's/^0* /- /' | relative_manifest; }
+
 rpm_unpackaged() {
     local file
     for file; do rpm_owner "$(readlink -f -- "$file")" >/dev/null || printf '%s\n' "$file"; done
@@ -27,8 +32,7 @@ rpm_keeps_other_files() { :; }
 rpm_is_held() { grep -qsE "^([0-9]+:)?$package-|^name *= *\"$package\"" $VERSION_LOCKS; }
 
 rpm_read_default() {
-    rpm -qpl "$(staged_file rpm)" | grep -qxF "/etc/$package/$1" &&
-        rpm2cpio "$(staged_file rpm)" | cpio -i --quiet --to-stdout "./etc/$package/$1"
+    rpm -qpl "$(staged_file rpm)" | grep -qxF "/etc/$package/$1" && rpm_read_file "$(staged_file rpm)" "/etc/$package/$1"
 }
 
 rpm_inspect() { inspect_package; }
@@ -101,6 +105,8 @@ rpm_identify() { rpm -qp --qf '%{NAME} %{VERSION}' "$1"; } # FILE
 rpm_size() { rpm -qp --qf '%{SIZE}' "$1" 2>/dev/null; } # FILE
 
 rpm_extract() { rpm2cpio "$1" | cpio -idm --quiet; } # FILE
+
+rpm_read_file() { rpm2cpio "$1" | cpio -i --quiet --to-stdout ".$2"; } # FILE PATH
 
 rpm_installer() { echo rpm -U --oldpackage --replacepkgs; }
 

@@ -42,6 +42,14 @@ explain() { # OUTPUT: end with the cause if another program holds a lock, or a d
     fail "a disk is full: $full" "free 2 GiB there, then try again"
 }
 
+signing_key_location() {
+    local keys=https://artifacts.opensearch.org/publickeys
+    case ${package-} in
+    elasticsearch*) echo "; the vendor's key is at https://artifacts.elastic.co/GPG-KEY-elasticsearch" ;;
+    opensearch) echo "; the vendor's key is at $keys/opensearch-release.pgp for 3.x, and at $keys/opensearch.pgp for earlier versions" ;;
+    esac
+}
+
 source_problem() { # OUTPUT of `refresh`: end with the cause if a source of the package does not work
     need_dnf
     explain "$1"
@@ -50,8 +58,8 @@ source_problem() { # OUTPUT of `refresh`: end with the cause if a source of the 
     key=$(printf '%s\n' "$lines" | grep -m 1 -oE '(NO_PUBKEY|EXPKEYSIG|REVKEYSIG|BADSIG) [0-9A-F]+' ||
         printf '%s\n' "$lines" |
         grep -m 1 -iE "not signed|signatures were invalid|couldn't be verified|GPG|OpenPGP|signing key")
-    test -z "$key" || fail "this host does not trust the signature of its package repository: $key" \
-        "install the vendor's current signing key, then run: $update"
+    test -z "$key" || fail "this host does not trust the signature of its package repository: $key$(signing_key_location)" \
+        "install the vendor's current signing key where the repository's signed-by= or gpgkey= points, then run: $update"
     cause=$(printf '%s\n' "$lines" | grep -m 1 -i fail || printf '%s\n' "$lines" | head -n 1)
     fail "this host cannot reach its package repository: ${cause#*: }" "repair the repository or the network, then run: $update"
 }

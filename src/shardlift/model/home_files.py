@@ -1,0 +1,60 @@
+"""The files that the operator has changed or added in an engine's home directory."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+TRUST_STORE = "jdk/lib/security/cacerts"
+# As in the host agent's home_files.sh and restore.sh.
+COPY_MIB_MAX, COPY_FILES_MAX = 64, 200
+COPIES_DIR = "/var/lib/shardlift-replaced"
+
+
+class TrustStoreState(StrEnum):
+    """How the bundled JDK's trust store differs from the release.
+
+    `LINKED`: it is a link to a file outside the home directory.
+    `OTHER_JDK`: the operator has replaced the JDK, or linked one of the directories that contain the store.
+    `INACCESSIBLE`: it has changed, and the host agent cannot list or replace it.
+    """
+
+    UNKNOWN = "unknown"
+    UNCHANGED = "unchanged"
+    CHANGED = "changed"
+    LINKED = "linked"
+    OTHER_JDK = "other-jdk"
+    INACCESSIBLE = "inaccessible"
+
+
+@dataclass(frozen=True, slots=True)
+class HomeFile:
+    """A file that differs from the release.
+
+    `name`: relative to the home directory.
+    `change`: changed, added or linked.
+    `copied`: whether an upgrade keeps a copy.
+    `restorable`: whether the host agent can also write that copy back.
+    """
+
+    name: str
+    change: str
+    copied: bool = True
+    restorable: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class HomeChanges:
+    """The differences between a home directory and its release, without configuration, data, logs and plugins.
+
+    `omitted`: the number of further files, which get no copy.
+    `has_original`: whether the release's own trust store is available, which shows the added certificates.
+    `unchecked`, `remedy`: why the differences are unknown, and what to do about it. Both are empty if they are known.
+    """
+
+    files: tuple[HomeFile, ...] = ()
+    omitted: int = 0
+    trust_store: TrustStoreState = TrustStoreState.UNKNOWN
+    has_original: bool = False
+    unchecked: str = ""
+    remedy: str = ""

@@ -1,0 +1,135 @@
+"""The rule about the operator's files in the engine's home directory."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from dataclasses import replace
+
+from shardlift.model import Finding, HostReport
+from shardlift.model.home_files import (
+    COPIES_DIR,
+    COPY_FILES_MAX,
+    COPY_MIB_MAX,
+    TRUST_STORE,
+    HomeChanges,
+    HomeFile,
+    TrustStoreState,
+)
+from shardlift.planning.rules.rule_input import RuleInput, warns
+from shardlift.planning.rules.scope import UPGRADES, RuleStage, rule
+from shardlift.text.formatting import format_names, pluralize
+from shardlift.text.quoting import command, to_printable
+from shardlift.text.remedy import advise
+
+_FILES_SHOWN = 10
+
+
+def _has_home_changes(rule_input: RuleInput) -> bool:
+    return any(report.home_changes is not None for report in rule_input.hosts.values())
+
+
+@rule(RuleStage.PLAN | RuleStage.HOSTS, kinds=UPGRADES, verified_if=_has_home_changes)
+def engine_files_unchanged(rule_input: RuleInput) -> Iterator[Finding]:
+    """With `--ssh` or `--here`: no file in the engine's home directory was changed or added.
+
+    An upgrade replaces the engine's files, including the bundled JDK and its trust store. Shardlift keeps a copy of
+    yours, and carries added certificates over. The rule only warns, also if it cannot check the files. It ignores
+    configuration, data, logs and plugins. See `shardlift docs hosts#changed-engine-files`.
+    """
+    nodes = defaultdict[Finding, list[str]](list)
+    for node in rule_input.nodes_to_stop:
+        host = rule_input.hosts.get(node.name)
+        if host and host.home_changes and host.installed.version != str(rule_input.image.version):
+            for finding in _check_home(host, host.home_changes):
+                nodes[finding].append(node.name)
+    for finding, names in nodes.items():
+        yield replace(finding, subject=format_names(names))
+
+
+def _check_home(host: HostReport, changes: HomeChanges) -> Iterator[Finding]:
+    if changes.unchecked:
+        yield warns(
+            reason="the engine's files are unchecked, so the upgrade may drop your changes, such as a private CA",
+            evidence=changes.unchecked,
+            remedy=advise("{}; or, if you have added certificates, {}", changes.remedy, _advise_manual_import(host)),
+        )
+        return
+    if changes.files:
+        yield _report_files(host, changes)
+    if obstacle := _find_certificate_obstacle(host, changes):
+        remedy = _advise_manual_import(host)
+        if changes.trust_store is TrustStoreState.CHANGED:
+            remedy = advise("add that release to Shardlift (`shardlift image add FILE`); or {}", remedy)
+        yield warns(
+            reason="certificates that you added to the JDK cannot be carried over", evidence=obstacle, remedy=remedy
+        )
+
+
+def _find_certificate_obstacle(host: HostReport, changes: HomeChanges) -> str:
+    release = f"{host.installed.package} {host.installed.version}"
+    match changes.trust_store:
+        case TrustStoreState.CHANGED if not changes.has_original:
+            return f"without the original {release}, Shardlift cannot tell your certificates from the JDK's"
+        case TrustStoreState.OTHER_JDK:
+            return f"{host.home}/jdk is linked or has been replaced, and the upgrade installs the bundled JDK there"
+        case TrustStoreState.INACCESSIBLE:
+            return f"the host agent cannot list or replace {host.home}/{TRUST_STORE}"
+        case _:
+            return ""
+
+
+def _report_files(host: HostReport, changes: HomeChanges) -> Finding:
+    files = sorted(changes.files, key=lambda file: (file.name != TRUST_STORE, file.copied))
+    details = [f"{to_printable(file.name)}: {_describe_outcome(file, host, changes)}" for file in files[:_FILES_SHOWN]]
+    total = len(files) + changes.omitted
+    if total > len(details):
+        details.append(f"and {total - len(details)} more")
+    remedy = "after the upgrade, repeat the changes that you still need"
+    if total == 1 and files[0].name == TRUST_STORE:
+        remedy = "after the upgrade, test the connections that need your certificates"
+    if uncopied := total - sum(file.copied for file in files):
+        remedy = (
+            f"back up {pluralize(uncopied, 'file')} yourself, because Shardlift copies at most {COPY_FILES_MAX} "
+            f"readable files and {COPY_MIB_MAX} MiB; {remedy}"
+        )
+    return warns(
+        reason="files in the engine's home directory were changed or added",
+        evidence=f"{pluralize(total, 'file')} in {host.home}; the upgrade keeps copies in {COPIES_DIR}",
+        details=details,
+        remedy=remedy,
+    )
+
+
+def _describe_outcome(file: HomeFile, host: HostReport, changes: HomeChanges) -> str:
+    is_package = host.installed.kind != "archive"
+    if file.name == TRUST_STORE and not _find_certificate_obstacle(host, changes):
+        is_link = changes.trust_store is TrustStoreState.LINKED
+        outcome = "the new JDK gets the same link" if is_link else "added certificates will be carried over"
+    elif file.change == "added":
+        outcome = "stays in place" if is_package else "will not be copied to the new release"
+    else:
+        outcome = "will be replaced"
+    if not file.copied:
+        outcome += " (no copy)"
+    elif is_package and file.change != "added" and not file.restorable:
+        outcome += " (a rollback cannot restore it)"
+    return f"{file.change}, {outcome}"
+
+
+def _advise_manual_import(host: HostReport) -> str:
+    keytool = f"{host.home}/jdk/bin/keytool"
+    store = f"{host.home}/{TRUST_STORE}"
+    return advise(
+        "before the upgrade, list the aliases on the host with `{}` and export each of yours with `{}`; afterwards, "
+        "import each with `{}` and restart the node",
+        command("sudo {} -list -keystore {} -storepass changeit", keytool, store),
+        command(
+            "sudo {} -exportcert -alias ALIAS -file /root/ALIAS.crt -keystore {} -storepass changeit", keytool, store
+        ),
+        command(
+            "sudo {} -importcert -noprompt -alias ALIAS -file /root/ALIAS.crt -keystore {} -storepass changeit",
+            keytool,
+            store,
+        ),
+    )

@@ -1,0 +1,115 @@
+"""Tests for how the host agent finds, saves and restores the operator's files in the engine's home directory."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+
+import pytest
+
+from shardlift.hosts.agent.home_files import parse_home_changes
+from shardlift.hosts.agent.node import AgentResponse
+from shardlift.hosts.ssh.original_release import read_original_archive
+from shardlift.model.home_files import COPY_FILES_MAX, COPY_MIB_MAX, TRUST_STORE, HomeChanges, TrustStoreState
+from tests.support.fake_hosts.agent_shell import AgentShell, open_agent_shell
+
+pytestmark = pytest.mark.slow
+
+SETUP = """
+kind='archive ' product=opensearch package=opensearch prefix=OPENSEARCH unit=os.service format=archive version=2.19.4
+home=$HOST/engine conf=$home/settings key=task-1 task=$STATE/tasks/task-1 PACKAGES=$HOST/staged
+mkdir -p $task/$unit; cd $home
+as_engine() { "$@"; }
+describe() { :; }
+likely_data_paths() { echo "$home/disk [1]"; }
+"""
+# In these tests, a store is the output of `keytool -list -rfc`. tests/real/hosts uses the real program.
+_KEYTOOL = "#!/bin/sh\ncat store\n"
+
+
+def format_entry(alias: str, encoded: str) -> str:
+    header = f"Alias name: {alias}\nCreation date: Jun 24, 2025\nEntry type: trustedCertEntry\n\n"
+    return f"{header}-----BEGIN CERTIFICATE-----\n{encoded}\r\nAA==\n-----END CERTIFICATE-----\n\n"
+
+
+@pytest.fixture
+def host() -> Iterator[AgentShell]:
+    with open_agent_shell() as shell:
+        shell.stub_program("sync", "true")
+        for name in ("bin/env", "lib/opensearch-2.19.4.jar", "jdk/release", "plugins/extra/a.jar", "config/a.yml"):
+            shell.write(f"engine/{name}", "original\n")
+        shell.write("engine/jdk/bin/keytool", _KEYTOOL, 0o755)
+        shell.write(f"engine/{TRUST_STORE}", format_entry("vendor", "VVVV"))
+        shutil.make_archive(str(shell.directory / "release"), "tar", shell.directory, "engine")
+        original = read_original_archive(shell.directory / "release.tar")
+        assert original
+        shell.write("staged/opensearch-2.19.4.manifest", original.manifest.decode())
+        shell.write("staged/opensearch-2.19.4.cacerts", original.trust_store.decode())
+        yield shell
+
+
+def find_changes(host: AgentShell, script: str = ":") -> HomeChanges:
+    return parse_home_changes(
+        AgentResponse(host.run(f"{SETUP} {script}; read_manifest | report_changed_files").encode())
+    )
+
+
+def test_files_of_running_node_and_plugins_are_ignored(host: AgentShell) -> None:
+    directories = ("data", "logs", "settings", "disk [1]", "plugins/extra", "bin/extra", "previous-version")
+    for name in ("java_pid1.hprof", "hs_err_pid1.log", "config/a.yml", *(f"{path}/a.jar" for path in directories)):
+        host.write(f"engine/{name}", "new")
+    assert find_changes(host) == HomeChanges(trust_store=TrustStoreState.UNCHANGED, has_original=True)
+
+
+def test_limits_prefer_changed_files_and_count_the_rest(host: AgentShell) -> None:
+    assert host.run("echo $COPY_BYTES_MAX $COPY_FILES_MAX") == f"{COPY_MIB_MAX * 2**20} {COPY_FILES_MAX}\n"
+    for name, size in (("bin/env", 90), ("a", 5), ("b", 6), ("c", 7)):
+        host.write(f"engine/{name}", "x" * size)
+    limits = "COPY_BYTES_MAX=100 COPY_FILES_MAX=3"
+    changes = find_changes(host, limits)
+    assert [(file.name, file.copied) for file in changes.files] == [("bin/env", True), ("a", True), ("b", False)]
+    assert changes.omitted == 1
+    copy = "save_home_files; set_aside_home_files; cd $REPLACED/$key$home; find . -type f | sort"
+    assert host.run(f"{SETUP} {limits}; {copy}").split() == ["./a", "./bin/env"]
+
+
+def test_unusual_files_are_restored_or_reported_without_copy(host: AgentShell) -> None:
+    odd = "lib/own/-a  b\\n*$x"
+    host.write(f"engine/{odd}", "mine", 0o750)
+    host.write("engine/two\nlines", "mine")
+    host.write("engine/unreadable", "mine", 0)
+    copied = {file.name: file.copied for file in find_changes(host, "mkfifo pipe; ln -s nowhere link").files}
+    assert copied == {odd: True, "link": True, "two?lines": False, "unreadable": False}
+    assert host.run(f"{SETUP} save_home_files; rm -r link lib/own; restore_home_files; readlink link") == "nowhere\n"
+    restored = host.directory / "engine" / odd
+    assert (restored.read_text(), restored.stat().st_mode & 0o777) == ("mine", 0o750)
+
+
+def test_only_added_certificates_are_selected_and_only_with_matching_original(host: AgentShell) -> None:
+    entries = {"renamed": "VVVV", "older [jdk]": "OOOO", "my ca": "MMMM", "twice": "MMMM"}
+    host.write(f"engine/{TRUST_STORE}", "".join(format_entry(*entry) for entry in entries.items()))
+    select = f"{SETUP} save_home_files; cat $task/$unit/home/certificates 2>/dev/null || echo unknown"
+    assert host.run(select) == "MMMMAA== my ca\n"
+    host.write("staged/opensearch-2.19.4.cacerts", format_entry("different build", "DDDD"))
+    assert host.run(select) == "unknown\n"
+
+
+@pytest.mark.parametrize(
+    ("script", "state"),
+    [
+        ("echo 25 >jdk/release", TrustStoreState.OTHER_JDK),
+        ("mv jdk/lib/security ..; ln -s $HOST/security jdk/lib", TrustStoreState.OTHER_JDK),
+        (f"mv {TRUST_STORE} ..; ln -s $HOST/cacerts {TRUST_STORE}", TrustStoreState.LINKED),
+        (f"mv {TRUST_STORE} lib; ln -s $home/lib/cacerts {TRUST_STORE}", TrustStoreState.INACCESSIBLE),
+        (f"echo encrypted >{TRUST_STORE}", TrustStoreState.INACCESSIBLE),
+    ],
+)
+def test_trust_store_is_classified(host: AgentShell, script: str, state: TrustStoreState) -> None:
+    assert find_changes(host, script).trust_store is state
+
+
+@pytest.mark.parametrize("linked", ["jdk", TRUST_STORE])
+def test_certificates_are_not_imported_through_link_of_new_release(host: AgentShell, linked: str) -> None:
+    host.write(f"engine/{TRUST_STORE}", format_entry("mine", "MMMM"))
+    install = f"save_home_files; set_aside_home_files; mv {linked} ../target; ln -s $HOST/target {linked}"
+    assert "uncarried" in host.run(f"{SETUP} {install}; carry_trust_store; report_carried_files")

@@ -1,0 +1,32 @@
+"""Tests that an upgrade keeps the operator's engine files and certificates. Only the engine is fake."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from shardlift.model.home_files import COPIES_DIR
+from tests.support.real_hosts.books import VERSION
+from tests.support.real_hosts.bundled_jdks import PATCH
+from tests.support.real_hosts.changed_homes import add_archives, create_changed_homes
+from tests.support.real_hosts.operators import start_operator_session
+from tests.support.real_hosts.rack import Rack
+
+
+@pytest.mark.parametrize("kind", ["deb", *(pytest.param(kind, marks=pytest.mark.long) for kind in ("rpm", "archive"))])
+def test_upgrade_carries_certificate_and_rollback_restores_files(
+    kind: str, rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    homes = create_changed_homes(rack, tmp_path, kind)
+    before = homes.record_files()
+    with start_operator_session(homes.books, fast_home, monkeypatch) as operator:
+        add_archives(fast_home, kind, VERSION, PATCH)
+        listed = "files jdk/lib/security/cacerts (changed), bin/opensearch-env (changed), lib/my own.jar (added) "
+        assert listed in operator.run("cluster", "inspect", "books")
+        operator.run("upgrade", "books", "--to", PATCH, "--downtime", "--no-rehearse", "--watch")
+        assert homes.list_aliases() == {"private", f"vendor-{PATCH}"}
+        assert homes.run(f"tail -n 1 {COPIES_DIR}/*{homes.path}/bin/opensearch-env") == "# mine\n"
+        homes.run(f"rm -r {COPIES_DIR}")  # the rollback has its own copy
+        operator.run("task", "rollback", "books", "--yes", "--watch")
+    assert homes.record_files() == before
