@@ -26,6 +26,7 @@ from shardlift.model import (
 from shardlift.model.authentication import AuthenticationMethod
 from shardlift.model.deprecation_log import DeprecationLog
 from shardlift.model.discovery import DiscoveryConfig
+from shardlift.model.home_files import HomeChanges, HomeFile
 from shardlift.model.host_programs import MissingPrograms
 from shardlift.model.readiness import DataMount
 from shardlift.planning.rules.rule_input import RuleInput
@@ -174,6 +175,9 @@ WARNS: dict[str, RuleInput] = {
     "no_open_searches": make_rule_input(readiness=Readiness(open_searches={NAMES[0]: 3})),
     "no_deprecated_requests": make_rule_input(
         deprecation_logs={NAMES[0]: DeprecationLog(problem="the log has an unknown layout", remedy="read it")}
+    ),
+    "engine_files_unchanged": make_rule_input(
+        hosts={NAMES[0]: replace(HOST, home_changes=HomeChanges((HomeFile("bin/opensearch-env", "changed"),)))}
     ),
     "dangling_indices": make_rule_input(dangling=("ghost",)),
     "way_back_permitted": make_rule_input(lacking=("cluster:admin/snapshot/restore",)),

@@ -192,6 +192,9 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "compatibility.build_install_command": VerifiedRemedy(
         2, f"{_HOSTS}test_printed_commands_install_agent_and_sudoers_rule"
     ),
+    "home_files._advise_manual_import": VerifiedRemedy(
+        3, "long/hosts/test_engine_files.py::test_printed_commands_carry_certificate_without_original_release"
+    ),
     "host_programs.advise_installation": VerifiedRemedy(
         1,
         "long/hosts/test_missing_programs.py::test_missing_programs_block_only_the_tasks_that_need_them",
