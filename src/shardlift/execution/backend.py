@@ -10,10 +10,12 @@ from typing import Protocol
 
 from shardlift.config.settings import Settings
 from shardlift.engine.protocol import Engine
+from shardlift.hosts.kinds import CREATED_KINDS
 from shardlift.hosts.protocol import Hosts, Provisioner
 from shardlift.load_balancers.factory import open_load_balancer
 from shardlift.load_balancers.protocol import LoadBalancer
 from shardlift.model import Cluster, Image, NewHost, Simulation, TrafficHook
+from shardlift.releases.references import add_known_releases
 from shardlift.system.clock import Clock
 
 
@@ -50,6 +52,10 @@ class ClusterBackend(ABC):
     def list_images(self) -> tuple[Image, ...]:
         """Return all images in order of preference."""
         return self.catalog.list_images()
+
+    def list_releases(self, cluster: Cluster) -> tuple[Image, ...]:
+        """Return the candidates for a cluster's targets and hops. Only a created cluster is limited to the catalog."""
+        return self.list_images() if cluster.driver in CREATED_KINDS else add_known_releases(self.list_images())
 
     def get_image(self, ref: str) -> Image:
         """Return an image by its ID, display name or `engine:version`. Raises NotFoundError."""

@@ -8,6 +8,7 @@ day.
 from __future__ import annotations
 
 from collections.abc import Coroutine, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, TypeVar
 
@@ -23,6 +24,7 @@ from shardlift.model.requests import Intent
 from shardlift.model.task import Preparation
 from shardlift.planning.rules.registry import check_hosts
 from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.releases.dates import needs_build_date
 from shardlift.text.formatting import format_names
 from shardlift.text.remedy import advise, join_remedies
 
@@ -41,11 +43,24 @@ async def fetch_host_reports(hosts: Hosts, cluster: Cluster, image: Image, inten
     if intent.policy.is_operator_managed:
         return {}
     if intent.kind is TaskKind.UPGRADING:
-        return await (hosts.inspect_hosts if intent.rehearse else hosts.preview_upgrade)(cluster.nodes, image)
+        reports = await (hosts.inspect_hosts if intent.rehearse else hosts.preview_upgrade)(cluster.nodes, image)
+        return await _add_build_date(hosts, cluster, image, reports)
     # A node that moves is not restarted on its current host.
     staying = [node for node in cluster.nodes if node.name in (intent.chosen or ()) and node.name not in intent.hosts]
     reports = await hosts.inspect_startup(staying)
     return {name: replace(report, scripted=bool(intent.policy.script)) for name, report in reports.items()}
+
+
+async def _add_build_date(
+    hosts: Hosts, cluster: Cluster, image: Image, reports: Mapping[str, HostReport]
+) -> Mapping[str, HostReport]:
+    """Add the build date of the staged image to one host's report, if the release list lacks it."""
+    node = next((node for node in cluster.nodes if node.name in reports and node.image_id != image.id), None)
+    if node is not None and needs_build_date(image.engine, image.version):
+        with suppress(DriverError):  # `version_hop_allowed` then reports that the order is unchecked
+            if built := await hosts.read_build_date(node, image):
+                return {**reports, node.name: replace(reports[node.name], build_dates={image.version: built})}
+    return reports
 
 
 async def add_discovery_configs(hosts: Hosts, rule_input: RuleInput) -> RuleInput:

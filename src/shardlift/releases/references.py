@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from functools import cache
 
 from shardlift.model import EngineKind, Image, Version
 from shardlift.model.values.releases import is_release_match
@@ -27,21 +28,28 @@ def parse_release_reference(reference: str) -> Image | None:
     )  # fmt: skip
 
 
-def resolve_release_reference(reference: str, images: Iterable[Image]) -> Image | None:
+def add_known_releases(images: Sequence[Image]) -> tuple[Image, ...]:
+    """Return the release list of adopted clusters: the catalog's `images`, followed by all other known releases."""
+    listed = {image.reference for image in images}
+    return (*images, *(image for image in _list_known_images() if image.id not in listed))
+
+
+def resolve_release_reference(reference: str, images: Sequence[Image], running: Iterable[str] = ()) -> Image | None:
     """Resolve a release reference to an image, preferring one in `images`. Return None if it cannot be resolved.
 
-    A partial version, or `latest`, selects the newest known release that matches.
+    A partial version, or `latest`, selects the newest match in the release list. The references in `running` also
+    count, so that it selects no downgrade for a cluster that is newer than the list.
     """
-    match = _REFERENCE.fullmatch(reference)
-    if match is None:
+    if not _REFERENCE.fullmatch(reference):
         return None
-    if match[2].count(".") != 2:  # noqa: PLR2004
-        line = [
-            release
-            for release in list_known_releases(EngineKind(match[1]))
-            if is_release_match(reference, f"{match[1]}:{release}")
-        ]
-        if not line:
-            return None
-        reference = f"{match[1]}:{max(line)}"
-    return next((image for image in images if image.reference == reference), None) or parse_release_reference(reference)
+    if exact := parse_release_reference(reference):
+        return next((image for image in images if image.reference == reference), exact)
+    releases = (*add_known_releases(images), *filter(None, map(parse_release_reference, running)))
+    matches = (image for image in releases if is_release_match(reference, image.reference))
+    return max(matches, key=lambda image: image.version, default=None)
+
+
+@cache
+def _list_known_images() -> tuple[Image, ...]:
+    references = (f"{engine}:{version}" for engine in EngineKind for version in list_known_releases(engine))
+    return tuple(filter(None, map(parse_release_reference, references)))

@@ -161,9 +161,10 @@ class RealBackend(ClusterBackend):
     def get_target_image(self, cluster: Cluster, ref: str) -> Image:
         """Resolve a target image. Adopted clusters can also use releases that are not in the catalog."""
         named = self.catalog.normalize_reference(ref, cluster.engine)
-        return (
-            not get_cluster_type(cluster.driver).created and resolve_release_reference(named, self.list_images())
-        ) or self.get_image(named)
+        if get_cluster_type(cluster.driver).created:
+            return self.get_image(named)
+        running = (node.image_id for node in cluster.nodes)
+        return resolve_release_reference(named, self.list_images(), running) or self.get_image(named)
 
 
 def _replace_hostname(url: str, names: Mapping[str, str]) -> str:

@@ -254,7 +254,7 @@ class Service(Subsystems):
     @needs_permission(Permission.SEE)
     def list_direct_targets(self, cluster: Cluster) -> tuple[Image, ...]:
         """Return the images that the cluster can be upgraded to in a single hop."""
-        images = self.backend.list_images()
+        images = self.backend.list_releases(cluster)
         return tuple(
             image
             for kind in ("same", "cross", "cross-engine")

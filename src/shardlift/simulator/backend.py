@@ -51,6 +51,10 @@ class SimBackend(ClusterBackend):
     def list_images(self) -> tuple[Image, ...]:
         return self._images
 
+    def list_releases(self, cluster: Cluster) -> tuple[Image, ...]:
+        del cluster
+        return self._images
+
     def get_target_image(self, cluster: Cluster, ref: str) -> Image:
         del cluster
         return self.get_image(ref)

@@ -21,7 +21,7 @@ from shardlift.model import (
 )
 from shardlift.model.downtime import find_downtime_end, is_in_downtime
 from shardlift.monitoring.monitor import FRESH_S, READ_WAIT_S, STALE_S, ClusterReading
-from shardlift.planning.paths.upgrade_path import find_upgrade_path
+from shardlift.planning.paths.upgrade_path import find_reachable_releases
 from shardlift.planning.snapshots import SnapshotCoverage, summarize_snapshot_coverage
 from shardlift.service.service import Service
 from shardlift.service.tasks.upgrade_types import filter_upgrade_targets
@@ -191,10 +191,11 @@ class _ReleaseCache:
 
     def find_latest_target(self, cluster: Cluster) -> Image | None:
         """Return the latest release of the cluster's engine that a single upgrade can reach."""
-        key = cluster.engine, cluster.version, cluster.image_id, frozenset(node.image_id for node in cluster.nodes)
+        image_ids = frozenset(node.image_id for node in cluster.nodes)
+        key = cluster.driver, cluster.engine, cluster.version, cluster.image_id, image_ids
         if key not in self._newer:
             targets = (
-                *filter_upgrade_targets(cluster, "cross", self._images),
+                *filter_upgrade_targets(cluster, "cross", self._service.backend.list_releases(cluster)),
                 *filter_upgrade_targets(cluster, "same", self._images),
             )
             self._newer[key] = max(targets, key=lambda image: image.version, default=None)
@@ -243,12 +244,12 @@ def list_reachable_releases(service: Service, cluster: Cluster) -> list[tuple[Im
 
     The latest release of the cluster's own engine comes first.
     """
-    images = service.backend.list_images()
-    start = (cluster.engine, cluster.version)
+    images = service.backend.list_releases(cluster)
+    paths = find_reachable_releases((cluster.engine, cluster.version), images)
     direct = {image.id for image in service.list_direct_targets(cluster)}
     releases: dict[str, tuple[Image, int]] = {}
     for image in images:  # the most recommended image of a release comes first
-        hops = 1 if image.id in direct else len(find_upgrade_path(start, image, images))
+        hops = 1 if image.id in direct else len(paths.get((image.engine, image.version), ()))
         if image.id in direct or hops > 1:
             releases.setdefault(image.reference, (image, hops))
     return sorted(

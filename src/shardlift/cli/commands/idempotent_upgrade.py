@@ -5,6 +5,7 @@ It skips clusters that already run the target version, and attaches to upgrades 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 
 from shardlift.cli.commands.tasks import show_started_task
@@ -18,11 +19,13 @@ from shardlift.cli.display.watch import follow_task
 from shardlift.cli.display.watch_cluster import follow_upgrade_path_in_group
 from shardlift.errors import BusyError, RefusedError
 from shardlift.model import TaskStatus
+from shardlift.model.values.releases import normalize_release
 from shardlift.text.formatting import format_names, format_release
 from shardlift.text.quoting import command
 from shardlift.text.remedy import read_remedy
 
 Start = Callable[[Sequence[str]], CommandResult]
+_PARTIAL_VERSION = re.compile(r"(?:[a-z]+:)?(?:latest|\d+(?:\.\d+)?)")
 
 
 def upgrade_if_needed(
@@ -33,6 +36,8 @@ def upgrade_if_needed(
     Raises RefusedError before starting any upgrade if a cluster requires an operator's decision.
     """
     states = _fetch_upgrade_states(session.get_client(), refs, image)
+    if _PARTIAL_VERSION.fullmatch(normalize_release(image)) and any(state["state"] == "reached" for state in states):
+        print_notice(f"--to {image} covers only the releases that Shardlift knows; update it to find newer ones")
     try:
         return _attach_to_or_start_upgrade(session, states, start, watch=watch, as_json=as_json)
     except BusyError:  # a concurrent run of the same job may have started it

@@ -31,17 +31,21 @@ def complete_snapshot_name(context: typer.Context, incomplete: str) -> list[str]
 
 
 def complete_target_version(context: typer.Context, incomplete: str) -> list[str]:
-    """Return the matching catalog versions, limited to the cluster's engine if the cluster is known."""
+    """Return the matching versions, limited to those that the cluster can use if the cluster is known."""
+    from shardlift.hosts.kinds import CREATED_KINDS  # noqa: PLC0415 - as below
     from shardlift.images.catalog import ImageCatalog  # noqa: PLC0415 - slow to import, and only needed after Tab
+    from shardlift.releases.references import add_known_releases  # noqa: PLC0415 - as above
 
-    engines = _query_database(
-        context, "SELECT engine FROM cluster WHERE ? IN (name, id)", _get_cluster_argument(context)
-    )
+    cluster = _get_cluster_argument(context)
+    engines = _query_database(context, "SELECT engine FROM cluster WHERE ? IN (name, id)", cluster)
+    drivers = _query_database(context, "SELECT driver FROM cluster WHERE ? IN (name, id)", cluster)
     try:
         with impersonate_owner(_get_state_dir()):
             images = ImageCatalog(_get_state_dir() / "images").list_images()
     except OSError:
         return []
+    if not any(driver in CREATED_KINDS for driver in drivers):
+        images = add_known_releases(images)
     versions = sorted({image.version for image in images if not engines or image.engine in engines})
     return _filter_by_prefix(map(str, versions), incomplete)
 

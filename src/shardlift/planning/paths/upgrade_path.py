@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections import deque
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from shardlift.model import EngineKind, Image, ObservedIndex, PlannedHop, Version
-from shardlift.planning.paths.versions import find_index_incompatibility, find_upgrade_problem
+from shardlift.planning.paths.versions import find_index_incompatibility, is_upgrade_supported
 
 Release = tuple[EngineKind, Version]
 
@@ -45,36 +46,35 @@ def choose_next_release(running: Collection[Release], images: Iterable[Image]) -
     return newest[0], max(reached, default=newest[1])
 
 
+def find_reachable_releases(start: Release, images: Collection[Image]) -> dict[Release, tuple[Image, ...]]:
+    """Return the shortest upgrade path to each release that has one."""
+    return dict(_iter_paths(start, images))
+
+
 def _find_shortest_path(start: Release, goal: Image, stops: Collection[Image]) -> tuple[Image, ...]:
-    """Find the shortest upgrade path by breadth-first search.
-
-    Only the last hop may lead to a different image of the same release.
-    """
-    paths: dict[Release, tuple[Image, ...]] = {start: ()}
-    visited = {start}
-    while paths:
-        ending = [path for release, path in paths.items() if _can_upgrade(release, goal)]
-        if ending:
-            return (*max(ending, key=_rank_path), goal)
-        onward: dict[Release, tuple[Image, ...]] = {}
-        for release, path in paths.items():
-            for stop in stops:
-                reached = (stop.engine, stop.version)
-                if reached not in visited and _can_upgrade(release, stop):
-                    longer = (*path, stop)
-                    onward[reached] = max(longer, onward.get(reached, longer), key=_rank_path)
-        visited |= onward.keys()
-        paths = onward
-    return ()
+    """Only the last hop may lead to a different image of the same release."""
+    return next(((*path, goal) for release, path in _iter_paths(start, stops) if _can_upgrade(release, goal)), ())
 
 
-def _rank_path(path: tuple[Image, ...]) -> tuple[tuple[bool, Version], ...]:
+def _iter_paths(start: Release, stops: Collection[Image]) -> Iterator[tuple[Release, tuple[Image, ...]]]:
+    """Yield each reachable release with its best path, in order of preference, by breadth-first search."""
     # OpenSearch succeeds Elasticsearch, although its version numbers start over.
-    return tuple((image.engine is EngineKind.OPENSEARCH, image.version) for image in path)
+    newest_first = sorted(stops, key=lambda stop: (stop.engine is EngineKind.OPENSEARCH, stop.version), reverse=True)
+    unreached = {
+        (stop.engine, stop.version): stop
+        for stop in newest_first
+        if stop.engine is not start[0] or stop.version > start[1]
+    }
+    queue = deque[tuple[Release, tuple[Image, ...]]]([(start, ())])
+    while queue:
+        at, path = queue.popleft()
+        yield at, path
+        reached = [release for release, stop in unreached.items() if _can_upgrade(at, stop)]
+        queue.extend((release, (*path, unreached.pop(release))) for release in reached)
 
 
 def _can_upgrade(release: Release, image: Image) -> bool:
-    return find_upgrade_problem(*release, image.engine, image.version) is None
+    return is_upgrade_supported(*release, image.engine, image.version)
 
 
 def plan_hops(start: Release, path: Sequence[Image], indices: Iterable[ObservedIndex]) -> tuple[PlannedHop, ...]:

@@ -62,30 +62,45 @@ _EARLIER_BREAKING = {
 _FIRST_IN_ORDER = 8
 
 
+def is_upgrade_supported(engine: EngineKind, version: Version, to_engine: EngineKind, to_version: Version) -> bool:
+    """Return whether a rolling upgrade between the two versions is supported."""
+    for source, low, high in _get_sources(to_engine, to_version):
+        if source is engine and low <= version < high:
+            is_downgrade = engine is to_engine and to_version < version
+            return not is_downgrade and not is_out_of_order(engine, version, to_engine, to_version)
+    return False
+
+
 def find_upgrade_problem(
     engine: EngineKind, version: Version, to_engine: EngineKind, to_version: Version
 ) -> str | None:
     """Return the reason why a rolling upgrade between the two versions is unsupported, or None."""
+    if is_upgrade_supported(engine, version, to_engine, to_version):
+        return None
     if engine is to_engine and to_version < version:
         return f"{to_version} is older than {version}, and an older engine cannot read data written by a newer one"
-    major = to_version.major
-    minor = to_version.minor
-    sources = _SOURCES.get((to_engine, major, minor)) or _SOURCES.get((to_engine, major))
-    if sources is None:
-        return f"Shardlift does not support {to_engine} {major}"
-    if (
-        requires_release_order(engine, version, to_engine, to_version)
-        and find_release_order(_ES, version, to_version, {}) is ReleaseOrder.OUT_OF_ORDER
-    ):
+    sources = _get_sources(to_engine, to_version)
+    if not sources:
+        return f"Shardlift does not support {to_engine} {to_version.major}"
+    if is_out_of_order(engine, version, to_engine, to_version):
         days = f"{find_release_date(_ES, to_version) or 'earlier'}", f"{find_release_date(_ES, version) or 'later'}"
         return (
             f"Elastic released {to_version} ({days[0]}) before {version} ({days[1]}), and does not support this upgrade"
         )
-    for source, low, high in sources:
-        if source is engine and low <= version < high:
-            return None
     allowed = " or ".join(f"{source} {low} or later, before {high}" for source, low, high in sources)
     return f"{to_engine} {to_version} requires {allowed}; the cluster runs {engine} {version}"
+
+
+def _get_sources(engine: EngineKind, version: Version) -> tuple[tuple[EngineKind, Version, Version], ...]:
+    return _SOURCES.get((engine, version.major, version.minor)) or _SOURCES.get((engine, version.major), ())
+
+
+def is_out_of_order(engine: EngineKind, version: Version, to_engine: EngineKind, to_version: Version) -> bool:
+    """Return whether the release list proves that the target was released too early."""
+    return (
+        requires_release_order(engine, version, to_engine, to_version)
+        and find_release_order(engine, version, to_version, {}) is ReleaseOrder.OUT_OF_ORDER
+    )
 
 
 def requires_release_order(engine: EngineKind, version: Version, to_engine: EngineKind, to_version: Version) -> bool:

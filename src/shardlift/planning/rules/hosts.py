@@ -16,8 +16,9 @@ from shardlift.planning.advice.system_indices import (
     is_system_index,
 )
 from shardlift.planning.paths.rebuild_obstacles import advise_write_block
-from shardlift.planning.paths.versions import find_index_incompatibility, find_upgrade_problem
+from shardlift.planning.paths.versions import find_index_incompatibility, find_upgrade_problem, is_out_of_order
 from shardlift.planning.rules.next_start import check_host_environment
+from shardlift.planning.rules.release_order import advise_later_release, check_release_order
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_host_reports, rule
 from shardlift.releases.built_in_plugins import is_built_in_plugin
@@ -76,13 +77,14 @@ def target_differs(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
-@rule(RuleStage.PLAN, kinds=UPGRADES)
+@rule(RuleStage.PLAN | RuleStage.HOSTS, kinds=UPGRADES)
 def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
     """Each running version can be upgraded directly to the target.
 
     Otherwise the master would reject the node, but only after its old engine has stopped. `shardlift docs
     paths#allowed-hops` lists the supported hops and the alternatives. The rule warns if neither Shardlift nor a host
-    knows the target release.
+    knows the target release. For an Elasticsearch release that Shardlift does not know, the build dates of the node and
+    the package decide whether the target is the older release. The rule warns if the dates are missing or too close.
     """
     seen = {(node.engine, node.version) for node in rule_input.seen.nodes}
     for engine, version in sorted(seen):
@@ -95,6 +97,8 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
                 evidence=reason,
                 remedy=_advise_other_hop(rule_input, engine, version),
             )
+        else:
+            yield from check_release_order(rule_input, engine, version)
 
     yield from _check_release_known(rule_input)
     candidates = [node.name for node in rule_input.seen.nodes if node.unfinished]
@@ -128,6 +132,8 @@ def _advise_other_hop(rule_input: RuleInput, engine: EngineKind, version: Versio
         )
     if engine is target.engine is EngineKind.ELASTICSEARCH and (target.version.major, target.version.minor) == (9, 0):
         return advise("choose 9.1 or later (`shardlift image list`), because only 8.18 can be upgraded to 9.0")
+    if is_out_of_order(engine, version, target.engine, target.version):
+        return advise_later_release(version)
     return advise(
         "run `shardlift upgrade CLUSTER --to IMAGE`, which finds an upgrade path with several hops; or choose a "
         "different target (`shardlift image list`)"

@@ -28,7 +28,7 @@ from shardlift.planning.paths.rebuild_forecast import RebuildInput
 from shardlift.planning.paths.upgrade_path import choose_next_release
 from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.releases.references import resolve_release_reference
+from shardlift.releases.references import add_known_releases, resolve_release_reference
 from shardlift.service.clusters.discovery import build_observed_cluster
 from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade
 from shardlift.system.clock import SystemClock
@@ -110,12 +110,13 @@ def _resolve_upgrade(backend: ClusterBackend, name: str, seen: Observation, requ
 
     A bare version such as `3.4` refers to the engine that the cluster runs. It does not have to be in the catalog.
     """
-    catalog = backend.list_images()
-    engine, latest = choose_next_release({(node.engine, node.version) for node in seen.nodes}, catalog)
+    releases = add_known_releases(backend.list_images())
+    running = {f"{node.engine}:{node.version}" for node in seen.nodes}
+    engine, latest = choose_next_release({(node.engine, node.version) for node in seen.nodes}, releases)
 
     def find_image(ref: str) -> Image:
         named = backend.catalog.normalize_reference(ref, engine)
-        return resolve_release_reference(named, catalog) or backend.get_image(named)
+        return resolve_release_reference(named, releases, running) or backend.get_image(named)
 
     def get_image_id(node: ObservedNode) -> str:  # Nodes that already run the target need no upgrade.
         return target.id if (node.engine, node.version) == (target.engine, target.version) else ""
@@ -124,7 +125,7 @@ def _resolve_upgrade(backend: ClusterBackend, name: str, seen: Observation, requ
     cluster = build_observed_cluster(
         name, seen.nodes, detect_zone_attribute(seen.settings, seen.nodes), seen.at, get_image_id
     )
-    return ResolvedUpgrade(request, cluster, target, find_hops(cluster, target, via, catalog))
+    return ResolvedUpgrade(request, cluster, target, find_hops(cluster, target, via, releases))
 
 
 async def _check_hop(

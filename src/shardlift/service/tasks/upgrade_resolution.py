@@ -56,12 +56,12 @@ def resolve_images(backend: ClusterBackend, cluster: Cluster, request: UpgradeRe
 
     A request without an image selects the latest version within one hop.
     """
-    catalog = backend.list_images()
-    target = backend.get_target_image(cluster, request.image or choose_default_target(cluster, catalog))
+    releases = backend.list_releases(cluster)
+    target = backend.get_target_image(cluster, request.image or choose_default_target(cluster, releases))
     if request.upgrade_type is not None:
-        require_upgrade_type(cluster, target, request.upgrade_type, catalog)
+        require_upgrade_type(cluster, target, request.upgrade_type, backend.list_images())
     via = [backend.get_target_image(cluster, ref) for ref in request.via]
-    return ResolvedUpgrade(request, cluster, target, find_hops(cluster, target, via, catalog))
+    return ResolvedUpgrade(request, cluster, target, find_hops(cluster, target, via, releases))
 
 
 def validate_group(clusters: Sequence[Cluster]) -> None:

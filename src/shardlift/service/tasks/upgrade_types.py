@@ -11,7 +11,7 @@ from shardlift.errors import UsageError
 from shardlift.hosts.protocol import Driver, Hosts, Provisioner
 from shardlift.model import Cluster, EngineKind, Image, Policy, Strategy, Version
 from shardlift.planning.paths.upgrade_path import choose_next_release
-from shardlift.planning.paths.versions import find_upgrade_problem
+from shardlift.planning.paths.versions import is_upgrade_supported
 from shardlift.releases.references import parse_release_reference
 from shardlift.text.remedy import advise
 
@@ -28,7 +28,7 @@ def get_upgrade_type(cluster: Cluster, image: Image) -> str:
 
 
 def filter_upgrade_targets(cluster: Cluster, upgrade_type: str, images: Sequence[Image]) -> tuple[Image, ...]:
-    """Return the catalog images that are valid targets for the upgrade type, in catalog order."""
+    """Return the images that are valid targets for the upgrade type, in the given order."""
     releases = _get_node_releases(cluster, images)
     return tuple(
         image
@@ -36,7 +36,7 @@ def filter_upgrade_targets(cluster: Cluster, upgrade_type: str, images: Sequence
         if get_upgrade_type(cluster, image) == upgrade_type
         and any(node.image_id != image.id for node in cluster.nodes)
         and (upgrade_type != "same" or _is_newer(image, cluster, images))
-        and all(find_upgrade_problem(*release, image.engine, image.version) is None for release in releases)
+        and all(is_upgrade_supported(*release, image.engine, image.version) for release in releases)
     )
 
 
