@@ -22,7 +22,7 @@ import structlog
 
 from shardlift.background.notifications import post_signed_request
 from shardlift.config.state_dir import PRIVATE_FILE_MODE
-from shardlift.errors import ShardliftError
+from shardlift.errors import ShardliftError, UsageError
 from shardlift.service.service import Service
 from shardlift.store.audit import AuditRow
 from shardlift.store.audit_chain import serialize_audit_record
@@ -78,7 +78,7 @@ class AuditExporter:
             return False
         try:
             await self._deliver_batch(batch)
-        except (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError) as error:
+        except (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError, UsageError) as error:
             pause = timedelta(seconds=min(_BACKOFF_S * 2 ** self._failures[channel], _MAX_BACKOFF_S))
             self._failures[channel] += 1
             _log.warning("audit_export_delayed", channel=channel, error=str(error)[:200] or type(error).__name__)

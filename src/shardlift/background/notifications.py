@@ -22,7 +22,7 @@ from shardlift.background.apprise_channel import create_apprise_receivers, send_
 from shardlift.background.traces import is_tracing_enabled, send_trace
 from shardlift.config.settings import Settings
 from shardlift.config.text_files import decode_text, read_file_or_stdin
-from shardlift.errors import NotFoundError, ShardliftError
+from shardlift.errors import NotFoundError, ShardliftError, UsageError
 from shardlift.model import Cluster, StepStatus, Task, TaskStatus, WaitKind
 from shardlift.model.wait import CANARY_INCIDENTS, CONNECTION_PROBLEM
 from shardlift.service.service import Service
@@ -216,14 +216,19 @@ async def post_signed_request(settings: Settings, url: str, body: bytes, content
 def _read_signing_secret(file: str) -> bytes:
     """Read the webhook signing secret from a file.
 
-    A printable text secret is re-encoded as UTF-8. A binary secret is not re-encoded.
+    A printable text secret is re-encoded as UTF-8. A binary secret is not re-encoded. Raises UsageError if the file
+    is unreadable or empty, because anyone can sign with an empty key.
     """
-    content = read_file_or_stdin(file, "SHARDLIFT_NOTIFY_SECRET_FILE")
+    field = "SHARDLIFT_NOTIFY_SECRET_FILE"
+    content = read_file_or_stdin(file, field)
     try:
         text = decode_text(content)
     except ValueError:
         return content.strip()
-    return (text.encode() if "".join(text.split()).isprintable() else content).strip()
+    visible = "".join(text.split())
+    if not visible.strip("\0"):  # HMAC pads its key with zeros
+        raise UsageError(f"{field} is an empty file: {file}", field=field, value=file, remedy="write a secret to it")
+    return (text.encode() if visible.isprintable() else content).strip()
 
 
 def _send_email(settings: Settings, content: Mapping[str, Any]) -> None:

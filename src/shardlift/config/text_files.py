@@ -11,7 +11,6 @@ from shardlift.errors import UsageError
 
 TEXT_MAX_BYTES = 1 << 20
 _BOM_ENCODINGS = {
-    codecs.BOM_UTF8: "utf-8-sig",
     codecs.BOM_UTF32_LE: "utf-32",  # must precede UTF-16, whose mark is a prefix of this one
     codecs.BOM_UTF32_BE: "utf-32",
     codecs.BOM_UTF16_LE: "utf-16",
@@ -24,16 +23,24 @@ def decode_text(content: bytes, comment: str | None = None) -> str:
 
     `comment` is the format's comment marker. Comments may be in any ASCII-compatible encoding.
     """
-    for mark, encoding in _BOM_ENCODINGS.items():
-        if content.startswith(mark):
-            return _decode_bytes(content, encoding)
-    if len(content) > 1 and not any(content[1::2]):
-        return _decode_bytes(content, "utf-16-le")
-    if len(content) > 1 and not any(content[::2]):
-        return _decode_bytes(content, "utf-16-be")
+    if encoding := "utf-8-sig" if content.startswith(codecs.BOM_UTF8) else detect_wide_encoding(content):
+        return _decode_bytes(content, encoding)
     return "".join(
         _decode_line(number, line, comment) for number, line in enumerate(content.splitlines(keepends=True), 1)
     )
+
+
+def detect_wide_encoding(content: bytes) -> str | None:
+    """Return the codec for UTF-16 or UTF-32 text, or None for other content."""
+    for mark, encoding in _BOM_ENCODINGS.items():
+        if content.startswith(mark):
+            return encoding
+    if len(content) > 1 and any(content):  # after logrotate's copytruncate, a file can start with zeros
+        if not any(content[1::2]):
+            return "utf-16-le"
+        if not any(content[::2]):
+            return "utf-16-be"
+    return None
 
 
 def parse_toml(content: bytes) -> dict[str, Any]:

@@ -16,7 +16,7 @@ from shardlift.engine.transport import ResponseTooLargeError, Transport, find_ht
 from shardlift.errors import ConnectionProblem, EngineError, ShardliftError, UsageError
 from shardlift.model import Access, SshAccess
 from shardlift.model.values.addresses import format_host_port, format_url_with_port
-from shardlift.system.pem import convert_to_pem, load_pem_cert_chain
+from shardlift.system.pem import convert_to_pem, load_pem_cas, load_pem_cert_chain
 from shardlift.system.tls import create_default_tls_context
 from shardlift.text.diagnose_hints import build_host_diagnose_command
 from shardlift.text.remedy import advise
@@ -50,8 +50,8 @@ def create_tls_context(access: Access) -> ssl.SSLContext | None:
 
 def _load_ca_certificates(context: ssl.SSLContext, pem: str) -> None:
     try:
-        context.load_verify_locations(cadata=convert_to_pem(pem.encode()))
-    except (ssl.SSLError, ValueError) as error:
+        load_pem_cas(context, convert_to_pem(pem.encode()))
+    except ValueError as error:
         raise UsageError(
             f"the CA file has no usable certificate: {_describe_error(error)}",
             field="--ca",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import re
 import ssl
 from tempfile import NamedTemporaryFile
@@ -12,9 +13,14 @@ from cryptography.hazmat.primitives.serialization import Encoding, pkcs7
 from shardlift.config.text_files import decode_text
 from shardlift.text.quoting import command
 
-_BLOCK = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----((?:(?!-----BEGIN ).)*?)-----END \1-----", re.DOTALL)
+_BLOCK = re.compile(r"-----BEGIN ([A-Z0-9 #]+)-----((?:(?!-----BEGIN ).)*?)-----END \1-----", re.DOTALL)
 _DER = b"\x30"
 _PKCS12 = b"\x02\x01\x03"  # the PKCS#12 version field, right after the header
+_JAVA_KEYSTORES = (b"\xfe\xed\xfe\xed", b"\xce\xce\xce\xce")  # JKS and JCEKS
+_SIGNED_DATA = bytes.fromhex("06092a864886f70d010702")  # the content type of PKCS#7, right after the header
+_TRUSTED = "TRUSTED CERTIFICATE"  # OpenSSL's format: a certificate, followed by its trusted and rejected uses
+_CERTIFICATE_LABELS = {"CERTIFICATE", "X509 CERTIFICATE", "PKCS7", "PKCS #7 SIGNED DATA", "CMS"}
+_LINE_LENGTH = 64
 
 
 def convert_to_pem(content: bytes, name: str = "FILE") -> str:
@@ -29,9 +35,43 @@ def convert_to_pem(content: bytes, name: str = "FILE") -> str:
     blocks = [_normalize_block(*match.groups()) for match in _BLOCK.finditer(text)]
     if not blocks and content.startswith(_DER):  # `openssl s_client -showcerts` output can also start with this byte
         return _convert_der(content, name)
+    if content.startswith(_JAVA_KEYSTORES):
+        raise ValueError("it is a Java keystore, so you must export the certificate with keytool")
     if not blocks:
         raise ValueError("it has no -----BEGIN CERTIFICATE----- line")
     return "".join(blocks)
+
+
+def load_pem_cas(context: ssl.SSLContext, pem: str) -> None:
+    """Trust the certificates in normalized PEM. Raises ValueError if it has none, or an invalid one."""
+    blocks = list(_BLOCK.finditer(pem))
+    certificates = "".join(f"{block[0]}\n" for block in blocks if block[1] in {"CERTIFICATE", _TRUSTED})
+    if not certificates:
+        raise ValueError(f"it contains only {', '.join(sorted({block[1] for block in blocks})) or 'an empty bundle'}")
+    try:
+        if _TRUSTED not in certificates:
+            context.load_verify_locations(cadata=certificates)
+            return
+        # OpenSSL reads trust settings only from a file. They must apply, because a bundle can list a CA to reject it.
+        with NamedTemporaryFile("w", suffix=".pem") as file:
+            file.write(certificates)
+            file.flush()
+            context.load_verify_locations(file.name)
+    except ssl.SSLError:
+        raise ValueError("one of its certificates is corrupt") from None
+
+
+def remove_trust_settings(pem: str) -> str:
+    """Convert the trusted certificates in normalized PEM to plain ones. Never trust the result as a list of CAs."""
+
+    def convert(block: re.Match[str]) -> str:
+        if block[1] != _TRUSTED:
+            return block[0]
+        der = base64.b64decode(block[2])
+        header_bytes = 2 + (int.from_bytes(der[1:2]) & 0x7F)  # a certificate's length needs DER's long form
+        return ssl.DER_cert_to_PEM_cert(der[: header_bytes + int.from_bytes(der[2:header_bytes])]).rstrip()
+
+    return _BLOCK.sub(convert, pem)
 
 
 def load_pem_cert_chain(context: ssl.SSLContext, pem: str, key: str = "") -> None:
@@ -40,7 +80,7 @@ def load_pem_cert_chain(context: ssl.SSLContext, pem: str, key: str = "") -> Non
     Python can read keys only from files, so this uses temporary files that only the current user can open.
     """
     with NamedTemporaryFile("w", suffix=".pem") as cert_file, NamedTemporaryFile("w", suffix=".pem") as key_file:
-        cert_file.write(pem)
+        cert_file.write(remove_trust_settings(pem))
         cert_file.flush()
         key_file.write(key or pem)
         key_file.flush()
@@ -48,13 +88,21 @@ def load_pem_cert_chain(context: ssl.SSLContext, pem: str, key: str = "") -> Non
 
 
 def _normalize_block(kind: str, body: str) -> str:
-    lines = "\n".join(line.strip() for line in body.strip().splitlines())
-    if kind == "PKCS7":
-        certificates = pkcs7.load_pem_pkcs7_certificates(
-            f"-----BEGIN {kind}-----\n{lines}\n-----END {kind}-----\n".encode()
-        )
-        return "".join(_encode_pem(cert) for cert in certificates)
-    return f"-----BEGIN {kind}-----\n{lines}\n-----END {kind}-----\n"
+    body = body.replace("\\r", "").replace("\\n", "\n")  # copied from JSON or an environment file
+    if "Proc-Type:" in body:  # the headers of an encrypted key
+        lines = [line.strip() for line in body.strip().splitlines()]
+    else:
+        encoded = "".join(body.split())
+        try:
+            der = base64.b64decode(encoded, validate=True)
+        except ValueError:
+            raise ValueError(f"its {kind} block is not valid base64") from None
+        if kind in _CERTIFICATE_LABELS:
+            if _SIGNED_DATA in der[:20]:  # some CAs label a PKCS#7 chain as a certificate
+                return "".join(map(_encode_pem, pkcs7.load_der_pkcs7_certificates(der)))
+            kind = "CERTIFICATE"
+        lines = [encoded[at : at + _LINE_LENGTH] for at in range(0, len(encoded), _LINE_LENGTH)]
+    return "\n".join((f"-----BEGIN {kind}-----", *lines, f"-----END {kind}-----\n"))
 
 
 def _convert_der(content: bytes, name: str) -> str:

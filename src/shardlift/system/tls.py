@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat,
 from shardlift.config.settings import Settings
 from shardlift.config.text_files import read_file_or_stdin
 from shardlift.errors import UsageError
-from shardlift.system.pem import convert_to_pem, load_pem_cert_chain
+from shardlift.system.pem import convert_to_pem, load_pem_cas, load_pem_cert_chain, remove_trust_settings
 from shardlift.text.quoting import command
 from shardlift.text.remedy import advise
 
@@ -114,22 +114,28 @@ def create_client_tls_context(settings: Settings) -> ssl.SSLContext:
     context = create_default_tls_context()
     if settings.tls_ca_file:
         path = Path(settings.tls_ca_file)
-        _load_certificate(path, _CA)
-        context.load_verify_locations(cadata=convert_to_pem(path.read_bytes()))
+        try:
+            load_pem_cas(context, convert_to_pem(read_file_or_stdin(path, _CA), str(path)))
+        except ValueError as error:
+            raise _make_certificate_error(path, _CA, error) from None
     return context
 
 
-def _load_certificate(path: Path, field: str = _CERT) -> x509.Certificate:
-    content = read_file_or_stdin(path, field)
+def _load_certificate(path: Path) -> x509.Certificate:
+    content = read_file_or_stdin(path, _CERT)
     try:
-        return x509.load_pem_x509_certificates(convert_to_pem(content, str(path)).encode())[0]
+        return x509.load_pem_x509_certificates(remove_trust_settings(convert_to_pem(content, str(path))).encode())[0]
     except (ValueError, IndexError) as error:
-        raise UsageError(
-            f"{path} contains no PEM certificate: {error}",
-            field=field,
-            value=str(path),
-            remedy=f"set {field} to a file that contains -----BEGIN CERTIFICATE-----",
-        ) from None
+        raise _make_certificate_error(path, _CERT, error) from None
+
+
+def _make_certificate_error(path: Path, field: str, error: Exception) -> UsageError:
+    return UsageError(
+        f"{path} contains no PEM certificate: {error}",
+        field=field,
+        value=str(path),
+        remedy=f"set {field} to a file that contains -----BEGIN CERTIFICATE-----",
+    )
 
 
 def _load_private_key(path: Path) -> PrivateKeyTypes:

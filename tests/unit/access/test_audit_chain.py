@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import bz2
 import gzip
+import lzma
 import re
 import sqlite3
 from collections.abc import Callable
@@ -234,3 +236,22 @@ def test_verify_command_reads_rotated_files(
         assert result["message"] == wording
     code, result, _ = shardlift("audit", "verify", str(fast_home / "missing"), "--json")
     assert (code, result["field"], result["value"]) == (2, "FILE", str(fast_home / "missing"))
+
+
+@pytest.mark.slow
+def test_verify_command_detects_encoding_and_compression_from_content(shardlift, fast_home: Path) -> None:
+    text, file = "\r\n".join(asyncio.run(_create_sample_export(fast_home))), fast_home / "AUDIT.GZ"
+
+    def verify(content: bytes) -> tuple[int, int | str]:
+        file.write_bytes(content)
+        code, result, _ = shardlift("audit", "verify", str(file), "--json")
+        return code, result.get("records") or result["field"]
+
+    for encoding in ("utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"):
+        assert verify(text.encode(encoding)) == (0, 9), encoding
+    assert verify(bytes(100) + text.encode()) == (0, 9)
+    for module in (gzip, bz2, lzma):
+        packed = module.compress(text.encode("utf-16"))
+        assert verify(packed) == (0, 9), module
+        assert verify(packed[:-20]) == verify(packed[:10] + b"\xff" * 99) == (2, "FILE"), module
+    assert verify(b"\x28\xb5\x2f\xfd" + bytes(20)) == (2, "FILE")  # zstd

@@ -123,6 +123,15 @@ async def test_signing_secret_is_independent_of_file_encoding(
     assert WebhookReceiver.got[-1][1] == f"sha256={hmac.new(key, b'{}', hashlib.sha256).hexdigest()}"
 
 
+@pytest.mark.parametrize("saved", [b"", b" \n", "".encode("utf-8-sig"), "\r\n".encode("utf-16"), bytes(33)])
+async def test_nothing_is_signed_with_empty_secret(fast_home: Path, receiver: str, saved: bytes) -> None:
+    (fast_home / "secret").write_bytes(saved)
+    settings = Settings(home=fast_home, notify_secret_file=str(fast_home / "secret"))
+    with pytest.raises(UsageError) as raised:
+        await post_signed_request(settings, receiver, b"{}", "application/json")
+    assert raised.value.field == "SHARDLIFT_NOTIFY_SECRET_FILE"
+
+
 async def test_new_notification_prunes_expired_ones(fast_home: Path, receiver: str) -> None:
     """Without pruning, a long-running server would store notifications forever."""
     async with open_api(fast_home, notify_url=receiver) as api:

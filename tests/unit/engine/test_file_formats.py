@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from shardlift.cli.options.credentials import build_cluster_access, build_ssh_credentials
+from shardlift.cli.options.tokens import parse_api_key
 from shardlift.config.text_files import decode_text, parse_secret
 from shardlift.engine.access import create_tls_context
 from shardlift.errors import UsageError
@@ -178,7 +179,12 @@ def test_ca_certificate_is_read_in_all_supported_formats(tmp_path: Path, ca: Cer
         "DER": certificate.public_bytes(Encoding.DER),
         "PKCS#7": pkcs7.serialize_certificates([certificate], Encoding.DER),
         "PKCS#7 as PEM": pkcs7.serialize_certificates([certificate], Encoding.PEM),
+        "one line": pem.replace("\n", " ").encode(),
+        "JSON": json.dumps({"ca": pem.replace("\n", "\r\n")}).encode(),
+        "an old label": pem.replace("CERTIFICATE", "X509 CERTIFICATE").encode(),
     }
+    for label in ("CERTIFICATE", "CMS", "PKCS #7 SIGNED DATA"):
+        forms[label] = forms["PKCS#7 as PEM"].replace(b" PKCS7", f" {label}".encode())
     for name, content in forms.items():
         assert convert_to_pem(content) == pem, name
     assert convert_to_pem((pem.rstrip("\n") + second).encode()) == pem + second
@@ -219,3 +225,20 @@ def test_server_accepts_concatenated_pem_files_from_windows(ca: CertificateAutho
     files.key.write_text(files.key.read_text(), "utf-16")
     assert validate_tls_files(files, "127.0.0.1", NOW) == ()
     assert isinstance(create_server_tls_context(files), ssl.SSLContext)
+
+
+def test_unusable_ca_file_is_explained(ca: CertificateAuthority, wording) -> None:
+    pem = ca.file.read_text()
+    lines = pem.splitlines(keepends=True)
+    for content in (ca.issue_certificate().key.read_text(), "".join(lines[:2] + lines[3:]), pem.replace("MII", "M…")):
+        with pytest.raises(UsageError) as raised:
+            create_tls_context(Access(("https://node:9200",), ca_pem=content))
+        assert raised.value.message == wording
+    with pytest.raises(ValueError, match="Java keystore"):
+        convert_to_pem(bytes.fromhex("feedfeed00000002"))
+
+
+@pytest.mark.parametrize("content", [b"", b'""', b"id1:\n", b":", b'{"encoded": ""}', b'{"id": "id1", "api_key": ""}'])
+def test_empty_api_key_is_rejected(content: bytes) -> None:
+    with pytest.raises(UsageError, match="is empty"):
+        parse_api_key(content, "key.txt", "--api-key-file")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gzip
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 from pathlib import Path
@@ -13,6 +12,7 @@ import typer
 from shardlift.cli.commands.clusters import Project
 from shardlift.cli.connection.session import get_api_client
 from shardlift.cli.display.output import AsJson, print_json, print_notice, print_result, print_table
+from shardlift.config.log_files import open_log_file
 from shardlift.config.text_files import TEXT_MAX_BYTES
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.text.formatting import format_timestamp
@@ -56,7 +56,7 @@ def list_(
 def verify(
     context: typer.Context,
     files: Annotated[
-        list[Path] | None, typer.Argument(metavar="[FILE]...", help="Exported files, oldest first. May be gzipped.")
+        list[Path] | None, typer.Argument(metavar="[FILE]...", help="Exported files, oldest first. May be compressed.")
     ] = None,
     as_json: AsJson = False,
 ) -> None:
@@ -95,16 +95,15 @@ def verify(
 
 def _read_lines(files: Sequence[Path]) -> Iterator[str]:
     for file in files:
-        opened = gzip.open if file.suffix == ".gz" else open
         try:
-            with opened(file, "rt", encoding="utf-8", errors="replace") as source:
+            with open_log_file(file, "utf-8") as source:
                 while line := source.readline(TEXT_MAX_BYTES):
                     if len(line) == TEXT_MAX_BYTES:
                         raise OSError(f"it has a line longer than {TEXT_MAX_BYTES} characters")  # noqa: TRY301
                     yield line
-        except (OSError, EOFError) as error:
+        except OSError as error:
             raise UsageError(
-                f"cannot read {file}: {getattr(error, 'strerror', None) or error}",
+                f"cannot read {file}: {error.strerror or error}",
                 field="FILE",
                 value=str(file),
                 remedy="specify the file named by SHARDLIFT_AUDIT_FILE, or one from a syslog server",

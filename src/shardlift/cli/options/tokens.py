@@ -25,6 +25,8 @@ def parse_api_key(content: bytes, file: str, field: str) -> str:
         key = f"{response['id']}:{response['api_key']}"
     else:
         raise _make_secret_error(file, field, "it is JSON without `encoded`, or `id` and `api_key`")
+    if key.startswith(":") or key.endswith(":"):
+        raise _make_secret_error(file, field, "its ID or its key is empty")
     return base64.b64encode(key.encode()).decode() if ":" in key else key
 
 
