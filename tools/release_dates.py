@@ -89,8 +89,8 @@ def main() -> None:
         built = fetch_build_dates(MavenContext(repo_cache=_CACHE), engine, known)
         releases = add_dates(known, built=built, published=published)
         lines += format_table(engine, releases)
-        print(f"{engine}, added:", *sorted(releases.keys() - known.keys()) or ["none"])
-        print(f"{engine}, still missing:", *list_gaps(releases) or ["none"])
+        print(f"{engine}, added:", *sorted(releases.keys() - known.keys()))
+        print(f"{engine}, still missing:", *list_gaps(releases))
     _RESULT.write_text("\n".join(lines) + "\n")
 
 

@@ -80,6 +80,9 @@ def test_reindex_leaves_indices_of_elastic_to_their_own_migrations(shardlift, re
 
 def test_9_0_is_not_reached_through_8_19(shardlift):
     with serve_stack("7.17.29") as url:
+        route = shardlift("check", url, "--to", "9.0.8", "--json")[1]["route"]
+    assert [hop["to"] for hop in route["hops"]] == ["elasticsearch:8.18.8", "elasticsearch:9.0.8"]
+    with serve_stack("8.19.0") as url:
         code, report, _ = shardlift("check", url, "--to", "9.0.8", "--json")
     assert (code, report.get("route")) == (3, None)
     assert any("9.1 or later" in finding["remedy"] for finding in report["findings"])

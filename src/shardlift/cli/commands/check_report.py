@@ -23,10 +23,15 @@ def build_cluster_report(client: NativeApiClient, ref: str, check: Document, pat
     return merge_upgrade_path(check, path) | {
         "cluster": cluster["name"],
         "running": [f"{cluster['engine']}:{cluster['version']}"],
-        "target": client.get("images", check["image_id"])["reference"],
+        "target": fetch_release_reference(client, check["image_id"]),
         "nodes": len(cluster["nodes"]),
         "refused": [],
     }
+
+
+def fetch_release_reference(client: NativeApiClient, image_id: str) -> str:
+    """Return an image's `engine:version`. For a release that is not in the catalog, that is its ID."""
+    return image_id if ":" in image_id else str(client.get("images", image_id)["reference"])
 
 
 def merge_upgrade_path(check: Document, path: Document | None) -> Document:

@@ -11,7 +11,7 @@ from typing import Annotated
 
 import typer
 
-from shardlift.cli.commands.check_report import build_cluster_report, write_report
+from shardlift.cli.commands.check_report import build_cluster_report, fetch_release_reference, write_report
 from shardlift.cli.commands.groups import OtherClusters, SnapshotFirst, upgrade_group
 from shardlift.cli.commands.idempotent_upgrade import upgrade_if_needed
 from shardlift.cli.commands.tasks import show_started_task
@@ -236,7 +236,7 @@ def _print_check_result(
         reason = "the target requires more than one upgrade" if path else "there is nothing to upgrade"
         sheet.text(f"The exit code is 3, because {reason}.")
     if (shown["ok"] and (path or result["plan"])) or result.get("downtime_forecast"):
-        target = body.get("image") or client.get("images", result["image_id"])["reference"]
+        target = body.get("image") or fetch_release_reference(client, result["image_id"])
         policy = body["policy"] | {"by_hand": get_cluster_type(cluster["driver"]).by_hand}
         if result.get("downtime_forecast"):
             body, policy = body | {"strategy": None, "batch_size": 1}, policy | {"downtime": True, "canary": None}

@@ -10,6 +10,7 @@ from pydantic import BaseModel, Field
 
 from shardlift.access.permissions import Permission, authorize_as
 from shardlift.model import Image
+from shardlift.releases.references import add_known_releases
 from shardlift.server.auth.callers import Caller
 from shardlift.server.bodies import parse_native_body
 from shardlift.server.docs import build_body_spec
@@ -67,8 +68,11 @@ async def list_images(caller: CallerDep) -> StoredImagePage:
 @router.get("/{image}", summary="An engine image")
 @authorize_as(Permission.READ)
 async def show_image(caller: CallerDep, image: ImageRef) -> StoredImageDocument:
-    """Return an engine image, or 404 if it is not in the catalog."""
-    return (await _build_image_documents(caller, [caller.service.backend.get_image(image)]))[0]
+    """Return an engine image, or 404 if it is neither in the catalog nor the ID of a known release."""
+    backend = caller.service.backend
+    # Clients look up the default target of a check here, which need not be in the catalog.
+    known = next((release for release in add_known_releases(backend.list_images()) if release.id == image), None)
+    return (await _build_image_documents(caller, [known or backend.get_image(image)]))[0]
 
 
 @router.post("", summary="Adds an image to the catalog", status_code=201, openapi_extra=build_body_spec(AddImageBody))
