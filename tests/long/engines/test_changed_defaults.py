@@ -111,7 +111,8 @@ def create_indices(node: httpx.Client, source: str) -> None:
 
 
 def check_by_url(home: Path, node: httpx.Client, target: str) -> list[dict[str, Any]]:
-    output = run_cli_command(home, "check", str(node.base_url), "--to", target, "--downtime", "--json")
+    """Return the rule's findings. The check fails, because a single node cannot do a rolling upgrade."""
+    output = run_cli_command(home, "check", str(node.base_url), "--to", target, "--json", code=3)
     return [finding for finding in json.loads(output)["findings"] if finding["rule"] == "defaults_unchanged"]
 
 
@@ -187,3 +188,13 @@ def test_printed_advice_keeps_old_behavior(source: str, target: str) -> None:
         restore_defaults(node, without_restart)
         new_behavior = run_probes(node, without_restart)
         assert set(new_behavior.values()) == {False}, new_behavior
+
+
+def test_check_by_url_reports_each_hop_of_path() -> None:
+    target = "elasticsearch:9.5.3"
+    with run_node("elasticsearch:7.17.29", target) as (home, node):
+        node.put("/books", json={"settings": {"number_of_replicas": 0}}).raise_for_status()
+        output = run_cli_command(home, "check", str(node.base_url), "--to", target, code=3)
+    log_progress(output)
+    assert output.count("[defaults_unchanged]") == 2
+    assert output.index("action.destructive_requires_name") < output.index("index.mapping.exclude_source_vectors")

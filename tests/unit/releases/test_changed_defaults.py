@@ -54,3 +54,8 @@ def test_later_releases_support_each_kept_setting() -> None:
         for setting in kept & RECORDING[source].keys():
             assert setting in RECORDING[target], target
             assert find_removed_setting(setting, *parse_release(target)) is None
+
+
+def test_limits_are_raised_instead_of_disabled() -> None:
+    """A release that introduces a limit usually stops treating -1 as unlimited, even if it accepts that value."""
+    assert [entry.setting for entry in load_reviewed_defaults() if (entry.keep or "").startswith("-")] == []
