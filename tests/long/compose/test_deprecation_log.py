@@ -23,7 +23,6 @@ def search_and_check(project, target):
     with project.open_client() as client:
         client.post("/_search", json=SEARCH, headers={"X-Opaque-Id": "billing"}).raise_for_status()
     (finding,) = check()
-    print(project.run("check", NAME, "--to", target, "--downtime"))
     return finding["details"]
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 
-from tests.support.cli_process import run_cli_command
 from tests.support.engine.deprecated_requests import PRIVATE_TERM, RULE, SEARCH, list_reported_fields
 from tests.support.real_hosts.default_elasticsearch import TARGET, create_default_cluster
 from tests.support.real_hosts.default_operator import adopt_with_printed_account, fetch_findings
@@ -17,7 +16,12 @@ def test_range_with_from_and_to_is_reported_before_elasticsearch_9(rack, tmp_pat
     request = "books", "--to", TARGET, "--downtime"
     with adopt_with_printed_account(books, fast_home, monkeypatch) as operator:
         books.request("PUT", "/shop", {"settings": {"number_of_replicas": 0}}).raise_for_status()
-        assert RULE not in fetch_findings(fast_home, "check", *request)
+        assert set(fetch_findings(fast_home, "check", *request)) == {
+            "bootstrap_over",
+            "defaults_unchanged",
+            "deprecations_resolved",  # the test archive lacks the deprecation API
+            "latest_patch_first",
+        }
 
         books.request("POST", "/shop/_search", SEARCH).raise_for_status()
         findings = fetch_findings(fast_home, "check", *request)
@@ -25,7 +29,6 @@ def test_range_with_from_and_to_is_reported_before_elasticsearch_9(rack, tmp_pat
         assert PRIVATE_TERM not in json.dumps(findings)
 
         printed = operator.run("upgrade", *request, "--watch")
-        print(printed)
         assert "- Deprecated field [from] used" in printed
         response = books.request("POST", "/shop/_search", SEARCH)
         assert (response.status_code, "[from]" in response.text) == (400, True)
@@ -36,8 +39,7 @@ def test_disabled_or_unreadable_log_is_reported_and_remedy_enables_it(rack, fast
     export_credentials(books, monkeypatch)
     adopt_over_ssh(books, fast_home)
     check = "check", "books", "--to", "3.4.0", "--downtime"
-    print(run_cli_command(fast_home, *check))
-    assert RULE not in fetch_findings(fast_home, *check)
+    assert set(fetch_findings(fast_home, *check)) == {"bootstrap_over", "defaults_unchanged", "logins_tested"}
 
     def restart():
         rack.run("h1", "sudo systemctl restart opensearch")
@@ -51,10 +53,8 @@ def test_disabled_or_unreadable_log_is_reported_and_remedy_enables_it(rack, fast
     method, path, body = printed.split(" ", 2)
     books.request(method, f"/{path}", json.loads(body)).raise_for_status()
     books.request("POST", "/_search", SEARCH).raise_for_status()
-    print("AFTER", fetch_findings(fast_home, *check).get(RULE))
-    restart()
-    books.request("POST", "/_search", SEARCH).raise_for_status()
     assert list_reported_fields(fetch_findings(fast_home, *check)[RULE]["details"]) == ["include"]
+    restart()
 
     rack.run("h1", "sudo sh -c 'chmod 0 /var/log/opensearch/*_deprecation.json'")  # root could still read it
     assert "cannot read /var/log/opensearch/" in fetch_findings(fast_home, *check)[RULE]["evidence"]
