@@ -69,7 +69,7 @@ def record_cluster(state_dir: Path) -> None:
     with run_adopted_cluster(state_dir, "prod", len(HOSTS)) as cluster:
         check = f"check {cluster.url} --to 3.4 --user admin --ca {cluster.ca}"
         write_sample("upgrade.md", "check", capture_screen(state_dir, check).replace(str(cluster.ca), "root-ca.pem"))
-        capture_screen(state_dir, "upgrade prod --to 3.4 --backup-check --no-rehearse --watch --until approval")
+        capture_screen(state_dir, "upgrade prod --to 3.4 --snapshot --no-rehearse --watch --until approval")
         write_sample("upgrade.md", "canary", capture_screen(state_dir, "status prod"))
         for host in HOSTS:
             cluster.rack.run(host, "echo 'http.compresion: true' | sudo tee -a /etc/opensearch/opensearch.yml")

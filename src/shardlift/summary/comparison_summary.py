@@ -19,6 +19,7 @@ from shardlift.model import Cluster, Image
 from shardlift.model.comparison import (
     SOURCES,
     Comparison,
+    CopiedIndex,
     Difference,
     Omission,
     Origin,
@@ -137,15 +138,13 @@ def _iter_comparison_facts(comparison: Comparison, outcome: Outcome) -> Iterator
         yield Fact(
             "Queries", _format_source_counts({SOURCES[key]: count for key, count in outcome.compared.items()}) or "None"
         )
-    for snapshot in dict.fromkeys(index.snapshot for index in outcome.copied):
-        copied = [index for index in outcome.copied if index.snapshot == snapshot]
-        share = format_document_share(sum(index.documents for index in copied), sum_total_documents(copied))
-        description = f"{format_names([index.index for index in copied])}: {share}"
-        if snapshot:
-            yield Fact(f"From {snapshot}", description, "This also verifies that the snapshot can be restored")
-        else:
-            yield Fact("Sample", description, "A sample contains no segments from older versions")
-    if any(index.snapshot and index.documents < (index.total_documents or 0) for index in outcome.copied):
+    if restored := [index for index in outcome.copied if index.snapshot]:
+        snapshots = format_names(sorted({index.snapshot for index in restored}))
+        description = f"{_describe_copies(restored)}, from {snapshots}"
+        yield Fact("Snapshot", description, "This also verifies that the snapshot can be restored")
+    if sampled := [index for index in outcome.copied if not index.snapshot]:
+        yield Fact("Sample", _describe_copies(sampled), "A sample contains no segments from older versions")
+    if any(index.documents < (index.total_documents or 0) for index in restored):
         yield Fact("Snapshot age", "The cluster has received documents since the snapshot")
     if outcome.notes:
         yield Fact("Note", as_message(". ".join(outcome.notes[:_SHOWN])), warns=True)
@@ -158,6 +157,11 @@ def _iter_comparison_facts(comparison: Comparison, outcome: Outcome) -> Iterator
     if not outcome.changed_defaults:  # otherwise, the views list them
         yield Fact("Changed defaults", "Not compared" if outcome.changed_defaults is None else "None")
     yield Fact("Not tested", "Capacity, client libraries, and queries that Shardlift has not seen")
+
+
+def _describe_copies(copied: Sequence[CopiedIndex]) -> str:
+    share = format_document_share(sum(index.documents for index in copied), sum_total_documents(copied))
+    return f"{format_names([index.index for index in copied])}: {share}"
 
 
 def _build_skipped_fact(label: str, omitted: Sequence[Omission], prefix: str = "") -> Fact:

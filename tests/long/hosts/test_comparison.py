@@ -141,6 +141,10 @@ async def test_known_differences_are_found_in_sample_and_snapshot(
             if "file" in difference["queries"] and difference["breaks"]
         ] == [[1]]
         assert comparison["compared"]["file"] == 4
+        coverage = comparison["coverage"]
+        assert coverage["total_documents"] >= coverage["documents"] >= 12_200
+        assert "no snapshot repository" in coverage["obstacles"][0]
+        assert coverage["command"].startswith("shardlift compare"), "it adds shop-next, and cannot take a snapshot"
         assert find_files_with_secret(fast_home, tmp_path) == ["own.txt"]
 
         await asyncio.to_thread(shop.take_snapshot, books)
