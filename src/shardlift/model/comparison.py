@@ -16,6 +16,7 @@ from shardlift.model.defaults import ChangedDefault
 _RESULT_AFFECTING_SETTINGS = (
     "search.max_buckets", "search.allow_expensive_queries", "search.concurrent_segment_search.", "script.",
     "search.aggs.", "indices.query.", "indices.id_field_data.", "indices.analysis.", "node.store.allow_mmap",
+    "search.query.max_query_string_length",
 )  # fmt: skip
 
 
