@@ -10,6 +10,7 @@ from shardlift.model.comparison import APPLICATION, Comparison, CopiedIndex, Dat
 from shardlift.model.job import Job
 from shardlift.text.formatting import pluralize
 from shardlift.text.quoting import command
+from shardlift.text.remedy import quote_shell_argument
 
 _QUERIES_AND_OBJECTS = APPLICATION - {Source.DOCUMENTS}
 _FILE_PLACEHOLDER = "FILE"
@@ -94,15 +95,14 @@ def _get_copies(comparison: Comparison) -> tuple[CopiedIndex, ...]:
 def build_compare_command(cluster: str, comparison: Comparison) -> str:
     """Return the command that repeats a comparison. Show it together with `explain_file_placeholder`."""
     options = {
-        "--to": comparison.target.partition(":")[2],
         "--indices": ",".join(comparison.patterns),
         "--queries": comparison.file_digest and (comparison.file_path or _FILE_PLACEHOLDER),
         "--fail-on": ",".join(comparison.fail_on),
         "--listen": "" if comparison.listen_s is None else f"{comparison.listen_s:.0f}s",
         "--on": comparison.node if comparison.is_node_requested else "",
     }
-    arguments = (command("{} {}", name, value) for name, value in options.items() if value)
-    return " ".join((command("shardlift compare {}", cluster), *arguments))
+    arguments = (f"{name} {quote_shell_argument(value)}" for name, value in options.items() if value)
+    return " ".join((command("shardlift compare {} --to {}", cluster, comparison.target.partition(":")[2]), *arguments))
 
 
 def build_completion_command(cluster: str, comparison: Comparison) -> str:
