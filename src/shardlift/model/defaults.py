@@ -20,7 +20,12 @@ class ChangedDefault:
 
     @property
     def description(self) -> str:
-        new = self.new or "empty"
-        values = f"new setting, {new}" if self.old is None else f"was {self.old or 'empty'}, becomes {new}"
+        new = _format_value(self.new)
+        values = f"new setting, {new}" if self.old is None else f"was {_format_value(self.old)}, becomes {new}"
         change = f"{self.setting} ({values})"
         return f"{change}: {self.effect}" if self.effect else change
+
+
+def _format_value(value: str) -> str:
+    """Format a value for display. A list gets spaces, so that it can wrap."""
+    return f"[{value.replace(',', ', ')}]" if "," in value else value or "empty"

@@ -116,6 +116,11 @@ def check_by_url(home: Path, node: httpx.Client, target: str) -> list[dict[str, 
     return [finding for finding in json.loads(output)["findings"] if finding["rule"] == "defaults_unchanged"]
 
 
+def append_settings(home: Path, *lines: str) -> None:
+    (file,) = home.glob("nodes/*/*/config/*search.yml")
+    file.write_text(file.read_text() + "".join(f"{line}\n" for line in lines))
+
+
 def follow_advice(home: Path, node: httpx.Client, advice: str) -> None:
     (option,) = parse_remedy_options(advice)
     for method, path, body in option.requests:
@@ -125,8 +130,7 @@ def follow_advice(home: Path, node: httpx.Client, advice: str) -> None:
         pairs = advice.partition(" in your index templates")[0].rpartition(" set ")[2].split(" and ")
         template = {"index_patterns": ["new-*"], "settings": dict(pair.split(" to ") for pair in pairs)}
         node.put(f"/_template/kept-{len(node.get('/_template').json())}", json=template).raise_for_status()
-    (file,) = home.glob("nodes/*/*/config/*search.yml")
-    file.write_text(file.read_text() + "".join(f"{line}\n" for line in extract_shell_commands(advice)))
+    append_settings(home, *extract_shell_commands(advice))
     if "restart the nodes" in advice:
         run_cli_command(home, "restart", "small", "--downtime", "--watch", timeout_s=_TIMEOUT_S)
 
@@ -178,6 +182,8 @@ def test_printed_advice_keeps_old_behavior(source: str, target: str) -> None:
             follow_advice(home, node, before)
         for remaining in check_by_url(home, node, target):
             assert "PUT" not in remaining["remedy"].partition(_AFTERWARDS)[0]
+        if source.startswith("elasticsearch:6"):  # otherwise, 7 waits for cluster bootstrapping after a full restart
+            append_settings(home, "discovery.type: single-node")
         run_cli_command(home, "upgrade", "small", "--to", target, "--downtime", "--watch", timeout_s=_TIMEOUT_S)
         for _, _, afterwards in stages:
             follow_advice(home, node, afterwards)

@@ -48,7 +48,8 @@ def test_comparison_lists_changed_defaults_and_passes_gate(
     print(*(change["description"] for change in changes), sep="\n")
     recorded = {change.setting for change in diff_defaults(*(load_recording()[name] for name in _RECORDED[engine]))}
     core = {change["setting"] for change in changes if not change["setting"].startswith("plugins.")}
-    assert core == recorded - _EXPLICIT[engine].keys()
+    # The recorded nodes set their transport port, and the sandbox sets its discovery type.
+    assert core - {"transport.port"} == recorded - {"discovery.type", *_EXPLICIT[engine]}
     assert (changes[0]["setting"], bool(changes[0]["effect"])) == (_FIRST[engine], True)
     assert comparison["gate"]["passed"]
     assert _FIRST[engine] in (tmp_path / "report.html").read_text()
