@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -13,9 +16,18 @@ import shardlift
 
 
 def use_outdated_release_list(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make the commands that a test starts run the copy."""
+    """Make new interpreters run the copy. Commands from the fork server are unaffected."""
     copy = shutil.copytree(Path(shardlift.__file__).parent, directory / "src" / "shardlift")
     dates = copy / "releases" / "dates.toml"
     lines = dates.read_text().splitlines(keepends=True)
     dates.write_text("".join(line for line in lines if max(re.findall(r"= (\d{4})-", line), default="") < "2025"))
     monkeypatch.setenv("PYTHONPATH", str(copy.parent), prepend=os.pathsep)
+
+
+def fetch_hop_findings(home: Path, *words: str, code: int = 0) -> list[dict[str, str]]:
+    """Run a command in a new interpreter, and return the findings of `version_hop_allowed`."""
+    argv = sys.executable, "-m", "shardlift", *words, "--json"
+    environment = os.environ | {"SHARDLIFT_HOME": str(home)}
+    result = subprocess.run(argv, env=environment, capture_output=True, text=True, timeout=600, check=False)
+    assert result.returncode == code, result.stdout + result.stderr
+    return [finding for finding in json.loads(result.stdout)["findings"] if finding["rule"] == "version_hop_allowed"]

@@ -6,18 +6,18 @@ from tests.support.compose import images
 from tests.support.compose.examples import start_elasticsearch
 from tests.support.compose.projects import NAME
 from tests.support.engine.secured import UPGRADE_ACCOUNT
-from tests.support.outdated_releases import use_outdated_release_list
+from tests.support.outdated_releases import fetch_hop_findings, use_outdated_release_list
 
 
 def test_image_that_was_built_before_running_release_is_refused(project, tmp_path_factory, monkeypatch):
     for version in ("8.19.21", "9.2.4"):
         images.build_minimal_engine(project.docker, f"elasticsearch:{version}")
     start_elasticsearch(project, "8.19.21", "data")
-    use_outdated_release_list(tmp_path_factory.mktemp("outdated"), monkeypatch)
     project.adopt("--user", UPGRADE_ACCOUNT[0])
+    use_outdated_release_list(tmp_path_factory.mktemp("outdated"), monkeypatch)
 
     upgrade = "upgrade", NAME, "--to", "9.2.4", "--downtime", "--no-rehearse"
-    (finding,) = project.list_findings(*upgrade, rule="version_hop_allowed", code=3)
+    (finding,) = fetch_hop_findings(project.home, *upgrade, code=3)
 
-    assert finding.severity == "block"
-    assert finding.evidence == "8.19.21 was built on 2026-08-26; 9.2.4 was built on 2026-01-08"
+    assert finding["severity"] == "block"
+    assert finding["evidence"] == "8.19.21 was built on 2026-08-26; 9.2.4 was built on 2026-01-08"

@@ -7,12 +7,10 @@ from datetime import date
 
 from shardlift.hosts.agent.systemd import build_agent_script
 from shardlift.releases.build_dates import parse_jar_build_date
-from tests.support.outdated_releases import use_outdated_release_list
-from tests.support.real_hosts.default_operator import fetch_findings
+from tests.support.outdated_releases import fetch_hop_findings, use_outdated_release_list
 from tests.support.real_hosts.small_cluster import open_small_cluster
 from tests.support.real_hosts.upgrades import adopt_over_ssh, export_credentials
 
-_RULE = "version_hop_allowed"
 _STAGED = "/var/lib/shardlift-host/packages/elasticsearch-9.2.4"
 _FILES = {"deb": "repo-elastic/*9.2.4*.deb", "rpm": "rpm-elastic/*9.2.4.rpm", "tar": "archives/*9.2.4*.tar.gz"}
 
@@ -20,13 +18,13 @@ _FILES = {"deb": "repo-elastic/*9.2.4*.deb", "rpm": "rpm-elastic/*9.2.4.rpm", "t
 def test_order_is_unchecked_until_package_is_downloaded(rack, fast_home, tmp_path, monkeypatch):
     books = open_small_cluster(rack, "elasticsearch", 1)
     export_credentials(books, monkeypatch)
-    use_outdated_release_list(tmp_path, monkeypatch)
     adopt_over_ssh(books, fast_home)
+    use_outdated_release_list(tmp_path, monkeypatch)
     check = "check", "books", "--to", "8.19.0", "--downtime"
 
-    finding = fetch_findings(fast_home, *check)[_RULE]
+    (finding,) = fetch_hop_findings(fast_home, *check)
     assert (finding["severity"], "2025-06-19" in finding["evidence"]) == ("warn", True)
-    assert _RULE not in fetch_findings(fast_home, *check, "--rehearse")
+    assert not fetch_hop_findings(fast_home, *check, "--rehearse")
 
     rack.run("h1", f"cat >agent && sudo mkdir -p $(dirname {_STAGED})", build_agent_script())
     for kind, file in _FILES.items():
