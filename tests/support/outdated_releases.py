@@ -13,14 +13,17 @@ from pathlib import Path
 import pytest
 
 import shardlift
+from tests.support.cli_process import run_cli_command
 
 
-def use_outdated_release_list(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make new interpreters run the copy. Commands from the fork server are unaffected."""
+def use_outdated_release_list(directory: Path, monkeypatch: pytest.MonkeyPatch, *keep: str) -> None:
+    """Make new interpreters run the copy, which also knows the versions in `keep`."""
+    run_cli_command(directory, "--version")  # starts the fork server, which later tests share, with the current list
     copy = shutil.copytree(Path(shardlift.__file__).parent, directory / "src" / "shardlift")
     dates = copy / "releases" / "dates.toml"
     lines = dates.read_text().splitlines(keepends=True)
-    dates.write_text("".join(line for line in lines if max(re.findall(r"= (\d{4})-", line), default="") < "2025"))
+    recent = {line for line in lines if max(re.findall(r"= (\d{4})-", line), default="") >= "2025"}
+    dates.write_text("".join(line for line in lines if line not in recent or line.split('"')[1] in keep))
     monkeypatch.setenv("PYTHONPATH", str(copy.parent), prepend=os.pathsep)
 
 

@@ -1,4 +1,4 @@
-"""The order of releases that are newer than Shardlift, from a real node and a real image."""
+"""The order of releases that are newer than Shardlift, from a real image."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ def test_image_that_was_built_before_running_release_is_refused(project, tmp_pat
         images.build_minimal_engine(project.docker, f"elasticsearch:{version}")
     start_elasticsearch(project, "8.19.21", "data")
     project.adopt("--user", UPGRADE_ACCOUNT[0])
-    use_outdated_release_list(tmp_path_factory.mktemp("outdated"), monkeypatch)
+    # The minimal build of Elasticsearch 8 has no `GET /`, so this node cannot report its date.
+    use_outdated_release_list(tmp_path_factory.mktemp("outdated"), monkeypatch, "8.19.21")
 
     upgrade = "upgrade", NAME, "--to", "9.2.4", "--downtime", "--no-rehearse"
     (finding,) = fetch_hop_findings(project.home, *upgrade, code=3)
