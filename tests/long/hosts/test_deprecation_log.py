@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+from tests.support.cli_process import run_cli_command
 from tests.support.engine.deprecated_requests import PRIVATE_TERM, RULE, SEARCH, list_reported_fields
 from tests.support.real_hosts.default_elasticsearch import TARGET, create_default_cluster
 from tests.support.real_hosts.default_operator import adopt_with_printed_account, fetch_findings
@@ -41,12 +42,9 @@ def test_disabled_or_unreadable_log_is_reported_and_remedy_enables_it(rack, fast
     check = "check", "books", "--to", "3.4.0", "--downtime"
     assert set(fetch_findings(fast_home, *check)) == {"bootstrap_over", "defaults_unchanged", "logins_tested"}
 
-    def restart():
-        rack.run("h1", "sudo systemctl restart opensearch")
-        books.wait_until_ready()
-
     rack.run("h1", "sudo sed -i '/^logger.deprecation.level/s/=.*/= warn/' /etc/opensearch/log4j2.properties")
-    restart()
+    rack.run("h1", "sudo systemctl restart opensearch")
+    books.wait_until_ready()
     books.request("POST", "/_search", SEARCH).raise_for_status()
     assert "[include]" not in rack.run("h1", "sudo sh -c 'cat /var/log/opensearch/*_deprecation.json'")
     (printed,) = fetch_findings(fast_home, *check)[RULE]["commands"]
@@ -54,7 +52,12 @@ def test_disabled_or_unreadable_log_is_reported_and_remedy_enables_it(rack, fast
     books.request(method, f"/{path}", json.loads(body)).raise_for_status()
     books.request("POST", "/_search", SEARCH).raise_for_status()
     assert list_reported_fields(fetch_findings(fast_home, *check)[RULE]["details"]) == ["include"]
-    restart()
 
     rack.run("h1", "sudo sh -c 'chmod 0 /var/log/opensearch/*_deprecation.json'")  # root could still read it
     assert "cannot read /var/log/opensearch/" in fetch_findings(fast_home, *check)[RULE]["evidence"]
+
+    rack.run("h1", "sudo sh -c 'chmod 640 /var/log/opensearch/*_deprecation.json'")
+    run_cli_command(fast_home, "upgrade", *check[1:], "--no-rehearse", "--watch")  # the target accepts the setting
+    assert (
+        books.request("GET", "/_cluster/settings?flat_settings").json()["persistent"] == json.loads(body)["persistent"]
+    )
