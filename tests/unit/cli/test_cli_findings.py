@@ -10,6 +10,7 @@ from shardlift.cli.display.findings import add_findings
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console
 from shardlift.model import Finding
+from shardlift.server.web.rendering import get_template_environment
 from shardlift.summary.check_summary import build_check_verdict, list_other_warnings
 from tests.support.clusters.samples import IMAGE, make_cluster
 from tests.support.remedies.remedy_parser import extract_shell_commands, parse_remedy_options
@@ -98,3 +99,15 @@ def test_verdict_counts_duplicate_findings_as_one_issue(wording) -> None:
     ).sentence
     assert "3" in sentence.split()
     assert sentence == wording
+
+
+def test_details_of_merged_findings_get_one_line_each(capsys) -> None:
+    details = {"n1": ["first", "forged\n- line"], "n2": ["first", "second"]}
+    print_findings([make_finding("a", node) | {"details": lines} for node, lines in details.items()])
+    assert capsys.readouterr().out.splitlines()[3:6] == ["    - first", r"    - forged\n- line", "    - second"]
+
+
+def test_web_ui_lists_details_as_text() -> None:
+    finding = Finding.from_dict(make_finding("a", "n1") | {"details": ["<b>`x`"]})
+    page = get_template_environment().from_string('{% import "parts.html" as parts %}{{ parts.evidence(finding) }}')
+    assert "<li>&lt;b&gt;`x`</li>" in page.render(finding=finding.as_dict())

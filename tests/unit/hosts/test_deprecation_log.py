@@ -13,7 +13,11 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 
+from shardlift.engine.calls import ROOT
+from shardlift.engine.transport import Transport
 from shardlift.hosts.compose.deprecation_log import CONSOLE_LINES_MAX, READ_CONSOLE, summarize_console
 from shardlift.hosts.deprecation_log.reading import LOG_BYTES_MAX, find_period_start, summarize_log_file
 from shardlift.hosts.deprecation_log.redaction import redact_client, redact_message
@@ -64,10 +68,20 @@ def test_message_has_its_last_time_and_latest_clients():
     assert (use.logged_at, use.clients) == (datetime(2027, 1, 6, 10, tzinfo=UTC), ("job6", "job5", "job4"))
 
 
-@pytest.mark.parametrize("fields", [{_CLIENT: "shardlift"}, {"elasticsearch.elastic_product_origin": "kibana"}])
-def test_requests_of_shardlift_and_kibana_are_omitted(fields):
-    log = summarize(make_line(**fields))
-    assert (log.uses, log.problem) == ((), "")
+async def test_requests_of_shardlift_and_kibana_are_omitted():
+    lines = [make_line(**{"elasticsearch.elastic_product_origin": "kibana"})]
+
+    async def log_request(request):
+        lines.append(make_line(**{_CLIENT: request.headers.get("X-Opaque-Id")}))
+        return web.json_response({})
+
+    async with RawTestServer(log_request) as server:
+        transport = Transport({"a": str(server.make_url(""))}, request_timeout_s=60)
+        await transport.send("a", ROOT, timeout_s=60, wait_s=None)
+        await transport.close()
+
+    log = summarize("".join(lines))
+    assert (len(lines), log.uses, log.problem) == (2, (), "")
 
 
 @pytest.mark.parametrize(("age_days", "uptime_days", "count"), [(30, 1, 1), (200, 201, 1), (200, 100, 0)])
