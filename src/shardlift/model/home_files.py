@@ -49,12 +49,13 @@ class HomeChanges:
 
     `omitted`: the number of further files, which get no copy.
     `has_original`: whether the release's own trust store is available, which shows the added certificates.
+    None if that depends on a download.
     `unchecked`, `remedy`: why the differences are unknown, and what to do about it. Both are empty if they are known.
     """
 
     files: tuple[HomeFile, ...] = ()
     omitted: int = 0
     trust_store: TrustStoreState = TrustStoreState.UNKNOWN
-    has_original: bool = False
+    has_original: bool | None = None
     unchecked: str = ""
     remedy: str = ""

@@ -56,7 +56,13 @@ def find_changes(host: AgentShell, script: str = ":") -> HomeChanges:
 
 def test_files_of_running_node_and_plugins_are_ignored(host: AgentShell) -> None:
     directories = ("data", "logs", "settings", "disk [1]", "plugins/extra", "bin/extra", "previous-version")
-    for name in ("java_pid1.hprof", "hs_err_pid1.log", "config/a.yml", *(f"{path}/a.jar" for path in directories)):
+    for name in (
+        "java_pid1.hprof",
+        "securityadmin_demo.sh",
+        "hs_err_pid1.log",
+        "config/a.yml",
+        *(f"{path}/a.jar" for path in directories),
+    ):
         host.write(f"engine/{name}", "new")
     assert find_changes(host) == HomeChanges(trust_store=TrustStoreState.UNCHANGED, has_original=True)
 
@@ -78,11 +84,23 @@ def test_unusual_files_are_restored_or_reported_without_copy(host: AgentShell) -
     host.write(f"engine/{odd}", "mine", 0o750)
     host.write("engine/two\nlines", "mine")
     host.write("engine/unreadable", "mine", 0)
-    copied = {file.name: file.copied for file in find_changes(host, "mkfifo pipe; ln -s nowhere link").files}
-    assert copied == {odd: True, "link": True, "two?lines": False, "unreadable": False}
-    assert host.run(f"{SETUP} save_home_files; rm -r link lib/own; restore_home_files; readlink link") == "nowhere\n"
+    copied = {file.name: file.copied for file in find_changes(host, "mkfifo pipe; ln -s nowhere bin/link").files}
+    assert copied == {odd: True, "bin/link": True, "two?lines": False, "unreadable": False}
+    assert (
+        host.run(f"{SETUP} save_home_files; rm -r bin/link lib/own; restore_home_files; readlink bin/link")
+        == "nowhere\n"
+    )
     restored = host.directory / "engine" / odd
     assert (restored.read_text(), restored.stat().st_mode & 0o777) == ("mine", 0o750)
+
+
+def test_temporary_files_neither_fail_backup_nor_return(host: AgentShell) -> None:
+    host.write("engine/tmp/later", "")
+    scan = "list_changes() { printf 'added restorable tmp/%s\\n' gone later; }"
+    script = (
+        "save_home_files; set_aside_home_files; rm tmp/later; restore_home_files; ls tmp; ls $REPLACED/$key$home/tmp"
+    )
+    assert host.run(f"{SETUP} {scan}; {script}") == "later\n"
 
 
 def test_only_added_certificates_are_selected_and_only_with_matching_original(host: AgentShell) -> None:
@@ -92,6 +110,7 @@ def test_only_added_certificates_are_selected_and_only_with_matching_original(ho
     assert host.run(select) == "MMMMAA== my ca\n"
     host.write("staged/opensearch-2.19.4.cacerts", format_entry("different build", "DDDD"))
     assert host.run(select) == "unknown\n"
+    assert find_changes(host).has_original is False
 
 
 @pytest.mark.parametrize(

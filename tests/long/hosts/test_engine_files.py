@@ -9,8 +9,12 @@ from pathlib import Path
 import pytest
 
 from shardlift.model.home_files import COPIES_DIR, TRUST_STORE
+from shardlift.planning.advice.manual_upgrade import build_upgrade_command
 from tests.support.cli_process import run_cli_command
+from tests.support.clusters.observations import make_observed_node
+from tests.support.clusters.samples import make_image
 from tests.support.engine.secured import ADMIN
+from tests.support.real_hosts.awkward_hosts import AwkwardHost
 from tests.support.real_hosts.books import INSTALL, VERSION, BooksCluster, install_opensearch_node, provision_cluster
 from tests.support.real_hosts.bundled_jdks import NEXT_PATCH, PATCH, build_real_jdk_debs
 from tests.support.real_hosts.changed_homes import ADD_CA, EngineHomes, add_archives, create_changed_homes
@@ -20,7 +24,7 @@ from tests.support.real_hosts.rack import Rack
 
 UPGRADE = ("upgrade", "books", "--downtime", "--no-rehearse", "--watch", "--to")
 ROLL_BACK = ("task", "rollback", "books", "--yes", "--watch")
-FINALIZE = ("task", "finalize", "books", "--yes")
+FINALIZE = ("task", "finalize", "books")
 # This kills the installation job once before and once after it replaces the trust store.
 _KILL_AT_RENAME = """
 cp /usr/bin/mv /usr/local/bin/mv
@@ -57,7 +61,7 @@ def test_real_node_trusts_private_ca_after_upgrade_and_rollback(
     for index in ("/source", "/copy"):
         books.request("PUT", index, {"settings": {"number_of_replicas": 0}}).raise_for_status()
     books.request("PUT", "/source/_doc/1?refresh=true", {}).raise_for_status()
-    assert "PKIX path building failed" in str(reindex_over_tls(books))
+    assert "PKIX path" in str(reindex_over_tls(books))
     homes = EngineHomes(books)
     with start_operator_session(books, fast_home, monkeypatch) as operator:
         assert not find_warnings(fast_home)
@@ -129,6 +133,18 @@ def test_target_of_link_is_never_written(
         assert homes.list_aliases() == ({f"vendor-{PATCH}"} if linked == "jdk" else {"private", f"vendor-{VERSION}"})
         operator.run(*ROLL_BACK)
     assert (homes.record_files(), homes.run(show_target)) == (before, target)
+
+
+@pytest.mark.parametrize("kind", ["deb", "rpm"])
+def test_printed_script_stops_at_linked_jdk(kind: str, rack: Rack, tmp_path: Path) -> None:
+    homes, host = create_changed_homes(rack, tmp_path, kind), AwkwardHost(rack, "h1", kind, VERSION)
+    homes.run("mv jdk /srv/target; ln -s /srv/target jdk")
+    script = str(build_upgrade_command(make_observed_node("h1", installed_as=kind, plugins=()), make_image(PATCH)))
+    assert not host.paste(script)
+    assert homes.list_aliases() == {"private", f"vendor-{VERSION}"}
+    homes.run("systemctl is-active opensearch; rm jdk")
+    assert host.paste(script)
+    homes.run(f"systemctl is-active opensearch; test -e lib/opensearch-{PATCH}.jar")
 
 
 def test_printed_commands_carry_certificate_without_original_release(

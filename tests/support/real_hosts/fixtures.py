@@ -15,6 +15,7 @@ import pytest
 
 from tests.support import needs
 from tests.support.diagnosis.package_node import build_early_elasticsearch_debs
+from tests.support.engine.unsecured_packages import build_unsecured_debs
 from tests.support.real_hosts.books import HOSTS, BooksCluster, open_books_cluster
 from tests.support.real_hosts.bundled_jdks import build_real_jdk_debs
 from tests.support.real_hosts.default_elasticsearch import build_default_debs
@@ -43,6 +44,7 @@ def run_test_hosts(*, full: bool = True) -> Iterator[Rack]:
         build_all_packages()
         build_early_elasticsearch_debs()
         build_patch_repository()
+        build_unsecured_debs()
         build_real_jdk_debs()
         install_earlier_releases()
         build_uutils_system()

@@ -40,10 +40,10 @@ def test_identical_hosts_share_warnings(case: str, wording) -> None:
     assert "\n\n".join("\n".join((one.reason, one.evidence, *one.details, one.remedy)) for one in findings) == wording
 
 
-async def test_outdated_agent_is_reported_as_unchecked(tmp_path: Path) -> None:
-    error = OutdatedAgentError("h1", "find files")
-    _, hosts = make_remote_hosts(tmp_path, inspect_host=[HOST], find_home_changes=[error])
-    (report,) = (await hosts.inspect_hosts([replace(CLUSTER.nodes[0], image_id="opensearch:2.19.4")])).values()
-    (finding,) = find_warnings(report.home_changes)
-    assert (finding.severity, finding.evidence) == (Severity.WARN, error.message)
-    assert get_commands(finding.remedy)[0].startswith("shardlift host agent")
+async def test_outdated_agents_are_reported_once_as_unchecked(tmp_path: Path) -> None:
+    errors = [OutdatedAgentError(name, "find files") for name in NAMES]
+    _, hosts = make_remote_hosts(tmp_path, inspect_host=[HOST], find_home_changes=errors)
+    reports = await hosts.inspect_hosts([replace(node, image_id="opensearch:2.19.4") for node in CLUSTER.nodes])
+    (changes,) = {report.home_changes for report in reports.values()}
+    (finding,) = find_warnings(changes)
+    assert (finding.severity, get_commands(finding.remedy)[0]) == (Severity.WARN, "shardlift host sudoers")

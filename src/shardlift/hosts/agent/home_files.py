@@ -19,7 +19,7 @@ def parse_home_changes(response: AgentResponse) -> HomeChanges:
         files=files,
         omitted=int(response.get_value("total")) - len(files),
         trust_store=TrustStoreState(response.get_value("trust_store")),
-        has_original=bool(response.get_value("original")),
+        has_original={"yes": True, "no": False}.get(response.get_value("original")),
     )
 
 

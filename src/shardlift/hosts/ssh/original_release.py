@@ -9,11 +9,13 @@ import asyncio
 import hashlib
 import tarfile
 import zipfile
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from pathlib import Path, PurePosixPath
 
 from shardlift.errors import DriverError, NotFoundError
+from shardlift.hosts.agent.compatibility import OutdatedAgentError
 from shardlift.hosts.agent.systemd import PART_BYTES, HostAgent
 from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.images.catalog import ImageCatalog
@@ -45,15 +47,21 @@ class OriginalReleases:
             return await self._compare(agent, report)
         except HostUnreachableError:
             raise
+        except OutdatedAgentError:
+            return HomeChanges(
+                unchecked="the installed host agent is too old to find and keep changed files",
+                remedy=advise("update it with the commands that `shardlift host sudoers` prints"),
+            )
         except DriverError as error:
-            return HomeChanges(unchecked=error.message, remedy=error.remedy or "fix that, and check again")
+            cause = error.message.removeprefix(f"{agent.host.name}: ")  # so that hosts can share a warning
+            return HomeChanges(unchecked=cause, remedy=error.remedy or "fix that, and check again")
 
     async def _compare(self, agent: HostAgent, report: HostReport) -> HomeChanges:
         installed = report.installed
         if installed.kind != "archive":
             changes = await agent.find_home_changes(report.unit)
             can_stage = installed.version in report.offered or (installed.version, installed.kind) in report.sendable
-            return replace(changes, has_original=True) if can_stage else changes
+            return replace(changes, has_original=can_stage) if changes.has_original is None else changes
         archive = await self._read_archive(installed)
         if archive is None:
             return HomeChanges(
@@ -65,7 +73,10 @@ class OriginalReleases:
 
     async def stage_archive(self, agent: HostAgent, installed: InstalledPackage) -> None:
         """Upload the manifest and the trust store of an installed archive, if Shardlift has that archive."""
-        if (archive := await self._read_archive(installed)) is None:
+        archive = None
+        with suppress(DriverError):  # the check reports the files as unchecked
+            archive = await self._read_archive(installed)
+        if archive is None:
             return
         for name, content in (("manifest", archive.manifest), ("cacerts", archive.trust_store)):
             await agent.upload_part(installed.package, installed.version, name, 0, content)
@@ -76,9 +87,10 @@ class OriginalReleases:
             image = self.catalog.find(f"{installed.package}:{installed.version}")
         except NotFoundError:
             return None
-        if not image.sha256 or not (path := self.images.get_archive_path(image)).is_file():
+        if not image.path and not self.images.is_pulled(image):  # a check downloads nothing
             return None
         async with self._reading:
+            path = await asyncio.to_thread(self.images.pull, image)
             try:
                 return await asyncio.to_thread(read_original_archive, path)
             except (OSError, EOFError, tarfile.TarError) as error:

@@ -116,6 +116,15 @@ class PackageInstallation:
         url = _PLUGIN_URLS[self.image.engine].format(name, self.image.version)
         return command("curl --fail --location --output {} {}", self.get_plugin_file(name), url)
 
+    def iter_jdk_link_check(self) -> Iterator[str]:
+        """Yield commands that fail if the operator has replaced the package's JDK directory with a link."""
+        yield comment("The package would overwrite the target of a linked JDK.")
+        yield command("jdk={}", f"{self.service.home}/jdk")
+        yield 'for link in "$jdk"{,/lib,/lib/security}; do'
+        yield 'test -L "$link" || continue'
+        yield f'! {self._build_file_listing()} | grep -qF "$link/" || fail "remove the link $link first"'
+        yield "done"
+
     def iter_download(self) -> Iterator[str]:
         """Yield the commands that download the package. dnf prompts before it trusts a new signing key."""
         if self.kind == "rpm":
@@ -231,8 +240,11 @@ class PackageInstallation:
             yield "fi"
         yield "$as_owner " * self.may_engine_own_home + 'rm -rf --one-file-system "$dir"'
 
+    def _build_file_listing(self) -> str:
+        return command("dpkg-query -L {}" if self.kind == "deb" else "rpm -ql {}", self.package)
+
     def _iter_removed_plugin_listing(self) -> Iterator[str]:
-        list_files = command("dpkg-query -L {}" if self.kind == "deb" else "rpm -ql {}", self.package)
+        list_files = self._build_file_listing()
         yield f'for plugin in $({list_files} | grep "opensearch/plugins/[^/]*$"); do'
         yield "test -e $plugin || basename $plugin"
         yield "done >>$progress/removed"

@@ -241,6 +241,7 @@ def _iter_canary_backup_commands(image: Image) -> Iterator[str]:
 
 def _iter_download_commands(node: ObservedNode, image: Image) -> Iterator[str]:
     installation = _plan_installation(node, image)
+    yield from installation.iter_jdk_link_check()
     yield from installation.iter_download()
     yield from map(installation.build_plugin_download, installation.list_downloaded_plugins(_list_added_plugins(node)))
 

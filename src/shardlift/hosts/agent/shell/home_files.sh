@@ -46,6 +46,7 @@ list_ignored_paths() { # print patterns for `find -path`
     local top path
     top=$(real_home)
     printf './%s\n' config data logs plugins .cache pid '*.pid' '*.log' '*.hprof' "$NEXT*" "$PREVIOUS*"
+    echo ./securityadmin_demo.sh # from OpenSearch's earlier demo installer
     {
         as_engine ls "$home/plugins" | sed 's,^,./bin/,'
         { echo "$conf" && likely_data_paths; paths logs; paths repo; setting "${prefix}_TMPDIR"; } | while IFS= read -r path; do
@@ -113,7 +114,13 @@ report_changed_files() { # standard input has the manifest of an archive
     put total "$(printf %s "$changes" | grep -c '')"
     printf '%s\n' "$changes" | grep -m $COPY_FILES_MAX . | while read -r change copy entry; do put file "$entry" "$change" "$copy"; done
     put trust_store "$(classify_trust_store)"
-    ! { find_original_store || find_original_package; } >/dev/null || put original yes
+    if find_original_store >/dev/null; then
+        put original yes
+    elif test -e "$(staged_file cacerts)"; then # the available package is a different build
+        put original no
+    elif find_original_package >/dev/null; then
+        put original yes
+    fi
 }
 
 # --- save
@@ -123,6 +130,7 @@ each_saved_change() { # FUNCTION: call it with COPY_PATH NAME KIND COPY, until i
     test -e "$task/$unit/home/changes" || return 0 # a backup by an earlier agent
     while IFS= read -r line; do
         change=${line%% *} line=${line#* } && copy=${line%% *} number=$((number + 1))
+        test ! -e "$task/$unit/home/$number.deleted" || continue
         "$1" "$task/$unit/home/$number" "${line#* }" "$change" "$copy" </dev/null || return
     done <"$task/$unit/home/changes"
 }
@@ -132,7 +140,7 @@ save_home_file() { # COPY_PATH NAME
         beside "$2" readlink -- "$home/$2" >"$1.link"
     else
         read_home_file "$2" >"$1" && beside "$2" stat -c '%u:%g %a' -- "$home/$2" >"$1.mode"
-    fi
+    fi || { ! beside "$2" test -e "$home/$2" && touch "$1.deleted"; } # a temporary file of the running node
 }
 
 save_home_files() {
@@ -197,8 +205,10 @@ create_home_directory() { # NAME
 restore_home_file() { # COPY_PATH NAME KIND COPY
     local owner mode
     test "$4" = restorable && ! is_as_saved "$1" "$2" || return 0
-    # An added file is lost only if the newer package had one with the same name.
-    test "$3" != added || ! beside "$2" test -e "$home/$2" -o -L "$home/$2" || return 0
+    if test "$3" = added; then # it is lost only if the newer package had a program file with the same name
+        case ${2%%/*} in agent | bin | jdk | lib | modules) ;; *) return 0 ;; esac
+        ! beside "$2" test -e "$home/$2" -o -L "$home/$2" || return 0
+    fi
     create_home_directory "$(dirname -- "$2")" || return
     if test -e "$1.link"; then
         restore_home_link "$1" "$2"
