@@ -195,6 +195,9 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "home_files._advise_manual_import": VerifiedRemedy(
         3, "long/hosts/test_engine_files.py::test_printed_commands_carry_certificate_without_original_release"
     ),
+    "host_commands.iter_jdk_link_check": VerifiedRemedy(
+        1, "long/hosts/test_engine_files.py::test_printed_script_stops_at_linked_jdk"
+    ),
     "host_programs.advise_installation": VerifiedRemedy(
         1,
         "long/hosts/test_missing_programs.py::test_missing_programs_block_only_the_tasks_that_need_them",
