@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -27,10 +28,15 @@ def use_outdated_release_list(directory: Path, monkeypatch: pytest.MonkeyPatch, 
     monkeypatch.setenv("PYTHONPATH", str(copy.parent), prepend=os.pathsep)
 
 
-def fetch_hop_findings(home: Path, *words: str, code: int = 0) -> list[dict[str, str]]:
-    """Run a command in a new interpreter, and return the findings of `version_hop_allowed`."""
+def run_in_new_interpreter(home: Path, *words: str, code: int = 0) -> Any:
+    """Run a command with `--json`, and return its result."""
     argv = sys.executable, "-m", "shardlift", *words, "--json"
     environment = os.environ | {"SHARDLIFT_HOME": str(home)}
     result = subprocess.run(argv, env=environment, capture_output=True, text=True, timeout=600, check=False)
     assert result.returncode == code, result.stdout + result.stderr
-    return [finding for finding in json.loads(result.stdout)["findings"] if finding["rule"] == "version_hop_allowed"]
+    return json.loads(result.stdout)
+
+
+def fetch_hop_findings(home: Path, *words: str, code: int = 0) -> list[dict[str, str]]:
+    findings = run_in_new_interpreter(home, *words, code=code)["findings"]
+    return [finding for finding in findings if finding["rule"] == "version_hop_allowed"]
