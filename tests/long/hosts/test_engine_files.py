@@ -139,7 +139,7 @@ def test_target_of_link_is_never_written(
 def test_printed_script_stops_at_linked_jdk(kind: str, rack: Rack, tmp_path: Path) -> None:
     homes, host = create_changed_homes(rack, tmp_path, kind), AwkwardHost(rack, "h1", kind, VERSION)
     homes.run("mv jdk /srv/target; ln -s /srv/target jdk")
-    script = str(build_upgrade_command(make_observed_node("h1", installed_as=kind, plugins=()), make_image(PATCH)))
+    script = str(build_upgrade_command(make_observed_node("data-1", installed_as=kind, plugins=()), make_image(PATCH)))
     assert not host.paste(script)
     assert homes.list_aliases() == {"private", f"vendor-{VERSION}"}
     homes.run("systemctl is-active opensearch; rm jdk")
