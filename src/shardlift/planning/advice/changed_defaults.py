@@ -49,8 +49,8 @@ def _iter_steps(entries: Sequence[ReviewedDefault], seen: Observation, engine: E
         yield advise("send {}", update)
     if values := select_values(SettingPlace.INDEX, SettingPlace.TEMPLATE):
         pairs = " and ".join(f"{key} to {value}" for key, value in values.items())
-        yield f"set {pairs} in your index templates"
+        yield f"set {pairs} in your index templates and create index requests"
     if values := select_values(SettingPlace.FILE):
         lines = [f"{key}: {value}" for key, value in values.items()]
-        quoted = Remedy(", ".join(f"`{line}`" for line in lines), lines)
+        quoted = join_remedies(", ", ("`" + Remedy(line, [line]) + "`" for line in lines))
         yield advise("add to each {}.yml that lacks the setting: {}", engine, quoted)

@@ -58,7 +58,7 @@ def defaults_unchanged(rule_input: RuleInput) -> Iterator[Finding]:
     if changes:
         yield warns(
             reason=f"{format_release(target.reference)} changes {pluralize(len(changes), 'default')} "
-            "that this cluster uses",
+            "that this cluster does not override",
             evidence="; ".join((f"the defaults of {oldest.version} and {target.version}", *_iter_gaps(rule_input))),
             details=tuple(change.description for change in changes),
             remedy=advise_keeping_defaults(list(changes.values()), seen, target),
