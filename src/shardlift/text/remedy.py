@@ -85,11 +85,13 @@ def split_at_commands(text: str, commands: Sequence[str]) -> Iterator[tuple[str,
 
 
 def list_findings(document: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Return the findings in an error or hop document, adding the `commands` of each one.
+    """Return the findings in an error or hop document, adding the `commands` and `details` of each one.
 
-    The server sends the commands in a separate list, because released clients reject unknown fields in these findings.
+    The server sends them in separate lists, because released clients reject unknown fields in these findings.
     """
     findings = document.get("findings") or ()
+    if details := document.get("finding_details"):
+        findings = [{**finding, "details": lines} for finding, lines in zip(findings, details, strict=True)]
     if (commands := document.get("commands")) is None:
         return list(findings)
     return [{**finding, "commands": [line for line in commands if line in finding["remedy"]]} for finding in findings]

@@ -203,4 +203,4 @@ def test_check_by_url_reports_each_hop_of_path() -> None:
         output = run_cli_command(home, "check", str(node.base_url), "--to", target, code=3)
     log_progress(output)
     assert output.count("[defaults_unchanged]") == 2
-    assert output.index("action.destructive_requires_name") < output.index("index.mapping.exclude_source_vectors")
+    assert output.index("- action.destructive_requires_name") < output.index("- index.mapping.exclude_source_vectors")

@@ -99,3 +99,8 @@ def test_check_and_refused_upgrade_list_same_commands(books):
     )
     assert finding["commands"] == ["shardlift snapshot create books"]
     assert books("upgrade", *arguments)[1]["commands"] == finding["commands"]
+
+
+def test_findings_of_hop_keep_their_details() -> None:
+    hop = {"findings": [{"remedy": "a"}, {"remedy": "b"}], "commands": [], "finding_details": [[], ["line"]]}
+    assert [finding["details"] for finding in list_findings(hop)] == [[], ["line"]]

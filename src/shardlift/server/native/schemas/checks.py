@@ -230,6 +230,10 @@ def _list_commands(findings: Sequence[Finding]) -> list[str]:
     return list(dict.fromkeys(line for finding in findings for line in finding.commands))
 
 
+def _list_details(findings: Sequence[Finding]) -> list[list[str]]:
+    return [list(finding.details) for finding in findings]
+
+
 def _count_nodes(plan: Plan | None) -> int | None:
     return None if plan is None else len(plan.nodes)
 
@@ -260,6 +264,9 @@ class HopReportDocument(Document):
     findings: list[BareFindingDocument] = make_nested_field("check.findings", "Findings that no earlier hop has")
     commands: Annotated[list[str], BeforeValidator(_list_commands)] = make_nested_field(
         "check.findings", "The commands and requests in their remedies"
+    )
+    finding_details: Annotated[list[list[str]], BeforeValidator(_list_details)] = make_nested_field(
+        "check.findings", "The `details` of each finding, in the same order"
     )
     plan: PlanDocument | None = make_nested_field("check.plan", "The plan; null if a finding blocks")
     forecast: ForecastDocument | None = make_nested_field("check.forecast", "Its dry run", default=None)
