@@ -5,8 +5,10 @@ The logs in tests/data were written by real engines running `slow_logs.SEARCHES`
 
 from __future__ import annotations
 
+import bz2
 import gzip
 import json
+import lzma
 import tracemalloc
 from pathlib import Path
 
@@ -148,7 +150,7 @@ def test_memory_use_does_not_grow_with_log_size(tmp_path: Path) -> None:
     assert measure_peak_bytes(4000) < 1.2 * measure_peak_bytes(1100)
 
 
-@pytest.mark.parametrize("pack", [bytes, gzip.compress])
+@pytest.mark.parametrize("pack", [bytes, gzip.compress, bz2.compress, lzma.compress])
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
 def test_common_encodings_and_gzip_are_supported(tmp_path: Path, encoding: str, pack) -> None:
     (file := tmp_path / "log").write_bytes(pack("\r\n".join(ENTRIES[:2]).encode(encoding)))
@@ -157,7 +159,7 @@ def test_common_encodings_and_gzip_are_supported(tmp_path: Path, encoding: str, 
 
 @pytest.mark.parametrize(
     ("content", "problem"),
-    [(gzip.compress(b"GET _count")[:-9], "corrupt gzip"), (b"GET _count\n" * 70_000, "more than 700")],
+    [(gzip.compress(b"GET _count")[:-9], "compressed data is corrupt"), (b"GET _count\n" * 70_000, "more than 700")],
     ids=["damaged", "large"],
 )
 def test_corrupt_or_oversized_file_is_rejected(tmp_path: Path, content: bytes, problem: str) -> None:

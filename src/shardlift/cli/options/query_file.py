@@ -5,11 +5,7 @@ The input is streamed, so memory use stays low even for a very large search slow
 
 from __future__ import annotations
 
-import codecs
-import gzip
-import io
 import re
-import zlib
 from collections.abc import Iterator
 from dataclasses import asdict
 from pathlib import Path
@@ -18,13 +14,13 @@ from typing import Any
 from shardlift.cli.display.output import print_notice
 from shardlift.comparison.parsers.entries import FILE_BYTES_MAX
 from shardlift.comparison.parsers.sampling import LogSampler, join_log_entries
+from shardlift.config.log_files import open_log_file
 from shardlift.errors import UsageError
 from shardlift.text.formatting import format_size
 
 _LINE_MAX = 4 << 20
 # In Western text, accented letters occur alone or in pairs, within words. Other scripts decode to longer runs.
 _ACCENTS = re.compile(rb"(?<=[A-Za-z])[\xc0-\xff][\xdf-\xff]?|[\xc0-\xff](?=[A-Za-z])")
-_GZIP = b"\x1f\x8b"
 
 
 def read_query_file(file: Path) -> dict[str, Any]:
@@ -41,10 +37,8 @@ def read_query_file(file: Path) -> dict[str, Any]:
             if other_bytes > FILE_BYTES_MAX:
                 problem = f"has more than {format_size(FILE_BYTES_MAX)} that are not slow log entries"
                 raise make_error(problem, "keep a few searches of each kind")
-    except (gzip.BadGzipFile, zlib.error, EOFError) as error:
-        raise make_error(f"is a corrupt gzip file: {error}", "copy it again") from None
     except OSError as error:
-        raise make_error(f"cannot be read: {error.strerror}", "specify a file with searches") from None
+        raise make_error(f"cannot be read: {error.strerror or error}", "specify a file with searches") from None
     sampling = {"gaps": list(sampler.gaps.items()), "skipped": [asdict(omission) for omission in sampler.omissions]}
     return {"queries": "\n".join(sampler.kept), **({"sampling": sampling} if sampler.gaps else {})}
 
@@ -52,21 +46,19 @@ def read_query_file(file: Path) -> dict[str, Any]:
 def _read_lines(file: Path) -> Iterator[tuple[str, int]]:
     """Yield a (line, size) pair for each line of the file.
 
-    The size is in bytes, or in characters for a UTF-16 file. Oversized lines are truncated.
+    The size is in bytes, or in characters for a UTF-16 or UTF-32 file. Oversized lines are truncated.
     """
     has_guessed = False
-    with file.open("rb") as raw:
-        source = gzip.GzipFile(fileobj=raw) if raw.peek(2).startswith(_GZIP) else raw
-        wide = source.peek(2).startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-        with io.TextIOWrapper(source, "utf-16" if wide else "latin-1", errors="replace") as text:
-            while line := text.readline(_LINE_MAX):
-                decoded, is_guess = (line, False) if wide else _decode_line(line.encode("latin-1"))
-                if is_guess and not has_guessed:
-                    has_guessed = True
-                    print_notice(f"{file} is not UTF-8; assuming Windows-1252 for accented letters", lead="note: ")
-                yield decoded.removesuffix("\n"), len(line)
-                while line and not line.endswith("\n"):
-                    line = text.readline(_LINE_MAX)
+    with open_log_file(file, "latin-1") as text:
+        wide = text.encoding != "latin-1"
+        while line := text.readline(_LINE_MAX):
+            decoded, is_guess = (line, False) if wide else _decode_line(line.encode("latin-1"))
+            if is_guess and not has_guessed:
+                has_guessed = True
+                print_notice(f"{file} is not UTF-8; assuming Windows-1252 for accented letters", lead="note: ")
+            yield decoded.removesuffix("\n"), len(line)
+            while line and not line.endswith("\n"):
+                line = text.readline(_LINE_MAX)
 
 
 def _decode_line(line: bytes) -> tuple[str, bool]:
