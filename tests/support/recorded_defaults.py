@@ -4,18 +4,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping
-from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
-from typing import Any
 
 from shardlift.comparison.defaults import diff_defaults
-from shardlift.model import ObservedHost, Readiness
 from shardlift.model.defaults import ChangedDefault
-from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.releases.changed_defaults import DEFAULTS_FILE, load_reviewed_defaults
 from shardlift.releases.data import load_toml_tables
-from tests.support.clusters.observations import NAMES, NEW, make_observed_node, make_rule_input
 from tests.support.removed_settings import parse_release
 
 Recording = Mapping[str, Mapping[str, str]]
@@ -68,25 +63,3 @@ def list_differences_without_warning(recording: Recording) -> set[str]:
 
 def load_minor_differences() -> set[str]:
     return {change for table in load_toml_tables(DEFAULTS_FILE, "minor") for change in table["changes"]}
-
-
-def make_hop_input(source: str, target: str, **changes: Any) -> RuleInput:
-    """Return the rule input for three nodes that set nothing, unless `changes` overrides that."""
-    engine, version = parse_release(source)
-    target_engine, target_version = parse_release(target)
-    fields: dict[str, Any] = {
-        "nodes": tuple(make_observed_node(name, str(version), engine=engine) for name in NAMES),
-        "image": replace(NEW, engine=target_engine, version=target_version),
-        "readiness": Readiness(hosts=tuple(ObservedHost(name, {}, 21, own_java=False) for name in NAMES)),
-    }
-    return make_rule_input(**fields | changes)
-
-
-def keep_old_defaults(rule_input: RuleInput) -> RuleInput:
-    """Return the input with explicit values for the defaults that OpenSearch 3 changes, for tests of other rules."""
-    seen = rule_input.seen
-    persistent = {**seen.settings.persistent, "search.concurrent_segment_search.mode": "none"}
-    depth = {"index.query.max_nested_depth": "2147483647"}
-    indices = tuple(replace(index, settings={**index.settings, **depth}) for index in seen.indices)
-    settings = replace(seen.settings, persistent=persistent)
-    return replace(rule_input, seen=replace(seen, settings=settings, indices=indices))

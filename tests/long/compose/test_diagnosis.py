@@ -9,7 +9,6 @@ from tests.support.compose.vendor_projects import EIGHT, SEVEN, write_elasticsea
 from tests.support.diagnosis.operator import assert_documents_on_version, summarize_node, write_documents
 from tests.support.diagnosis.projects import diagnose_without_changes, make_project_operator, recreate_until_failure
 from tests.support.engine.unsecured import unpack_unsecured_engine
-from tests.support.outdated_releases import run_in_new_interpreter, use_outdated_release_list
 
 ONE, TWO, THREE = "1.3.20", "2.19.4", "3.4.0"
 _SERVICE = f"""\
@@ -86,9 +85,7 @@ def test_diagnosis_suggests_revert_and_reindex_if_old_index_causes_restart_loop(
     assert project.read(".env") == f"VERSION={THREE}\n"
 
 
-def test_diagnosis_suggests_revert_and_two_upgrades_if_major_version_was_skipped(
-    project, tmp_path_factory, monkeypatch
-):
+def test_diagnosis_suggests_revert_and_two_upgrades_if_major_version_was_skipped(project):
     images.build_engine(project.docker, f"opensearch:{ONE}", unpack_unsecured_engine)
     images.build_engine(project.docker, "opensearch:2.19.6", unpack_unsecured_engine)  # the catalog's latest 2.x
     start_opensearch(project, ONE, {"search": ["discovery.type=single-node"]})
@@ -100,9 +97,7 @@ def test_diagnosis_suggests_revert_and_two_upgrades_if_major_version_was_skipped
     diagnosis = diagnose_without_changes(project)
 
     assert summarize_node(diagnosis["nodes"][0]) == ("back", f"opensearch:{ONE}", {"skipped_version", "old_index"})
-    use_outdated_release_list(tmp_path_factory.mktemp("outdated"), monkeypatch)  # no test archive after 2.19.6
-    operator = make_project_operator(project)
-    operator.follow(run_in_new_interpreter(operator.home, "diagnose", *operator.target, code=3)["steps"])
+    make_project_operator(project).follow(diagnosis["steps"])
     assert_recovered(project, THREE)
 
 

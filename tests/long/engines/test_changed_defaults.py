@@ -16,7 +16,7 @@ from shardlift.planning.advice.changed_defaults import advise_keeping_defaults
 from shardlift.releases.changed_defaults import ReviewedDefault, SettingPlace, load_reviewed_defaults
 from tests.support.cli_process import run_cli_command
 from tests.support.engine.cluster import clone_images_dir, create_engine_state_dir, log_progress
-from tests.support.recorded_defaults import make_hop_input
+from tests.support.planning.default_settings import make_hop_input
 from tests.support.remedies.remedy_parser import extract_shell_commands, parse_remedy_options
 from tests.support.removed_settings import parse_release
 

@@ -47,7 +47,7 @@ from tests.support.clusters.observations import (
     make_shard_copy,
     make_zone_migration_input,
 )
-from tests.support.recorded_defaults import keep_old_defaults
+from tests.support.planning.default_settings import keep_old_defaults
 
 ES = EngineKind.ELASTICSEARCH
 GREEN = ObservedHealth(Health.GREEN, 3, 2, 0, 0, 0, 0, timed_out=False)

@@ -12,7 +12,8 @@ from shardlift.model import ClusterSettings
 from shardlift.model.comparison import Reply, Request
 from shardlift.model.defaults import ChangedDefault
 from shardlift.work.comparison.defaults import RequestSender, fetch_changed_defaults
-from tests.support.recorded_defaults import load_recording, make_hop_input
+from tests.support.planning.default_settings import make_hop_input
+from tests.support.recorded_defaults import load_recording
 
 ES_7, ES_8, ES_9 = (f"elasticsearch:{version}" for version in ("7.17.29", "8.19.21", "9.5.3"))
 RECORDING = load_recording()

@@ -6,6 +6,7 @@ requests came from an anonymous client, from the client `billing`, and with Kiba
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import shlex
@@ -14,7 +15,6 @@ from pathlib import Path
 
 import pytest
 from aiohttp import web
-from aiohttp.test_utils import RawTestServer
 
 from shardlift.engine.calls import ROOT
 from shardlift.engine.transport import Transport
@@ -75,8 +75,8 @@ async def test_requests_of_shardlift_and_kibana_are_omitted():
         lines.append(make_line(**{_CLIENT: request.headers.get("X-Opaque-Id")}))
         return web.json_response({})
 
-    async with RawTestServer(log_request) as server:
-        transport = Transport({"a": str(server.make_url(""))}, request_timeout_s=60)
+    async with await asyncio.get_running_loop().create_server(web.Server(log_request), "127.0.0.1", 0) as server:
+        transport = Transport({"a": f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"}, request_timeout_s=60)
         await transport.send("a", ROOT, timeout_s=60, wait_s=None)
         await transport.close()
 

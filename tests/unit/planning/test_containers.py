@@ -23,7 +23,7 @@ from shardlift.store.hooks import encrypt_connection_settings
 from tests.support.clusters.adopted_nodes import NAMES as ADOPTED_NAMES
 from tests.support.clusters.adopted_nodes import AdoptableCluster, start
 from tests.support.clusters.observations import NAMES, make_observed_node, make_rule_input
-from tests.support.recorded_defaults import keep_old_defaults
+from tests.support.planning.default_settings import keep_old_defaults
 
 Command = Callable[..., tuple[int, Any, str]]
 

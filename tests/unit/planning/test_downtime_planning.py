@@ -54,7 +54,7 @@ from tests.support.clusters.observations import (
 )
 from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
 from tests.support.clusters.worlds import SimulationLab
-from tests.support.recorded_defaults import keep_old_defaults
+from tests.support.planning.default_settings import keep_old_defaults
 
 VIRTUAL_TIME = True
 Command = Callable[..., tuple[int, Any, str]]

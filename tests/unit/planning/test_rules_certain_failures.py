@@ -43,7 +43,7 @@ from tests.support.clusters.observations import (
     make_rule_input,
     make_shard_copy,
 )
-from tests.support.recorded_defaults import keep_old_defaults
+from tests.support.planning.default_settings import keep_old_defaults
 
 BLOCK, WARN = Severity.BLOCK, Severity.WARN
 ES = EngineKind.ELASTICSEARCH

@@ -13,7 +13,7 @@ from shardlift.planning.paths.upgrade_path import plan_hops
 from shardlift.planning.rules.changed_defaults import defaults_unchanged
 from shardlift.planning.rules.rule_input import RuleInput
 from tests.support.clusters.observations import NAMES, make_observed_index
-from tests.support.recorded_defaults import make_hop_input
+from tests.support.planning.default_settings import make_hop_input
 from tests.support.removed_settings import parse_release
 
 ES_6, ES_7, ES_8, ES_9 = (f"elasticsearch:{version}" for version in ("6.8.23", "7.17.29", "8.19.21", "9.5.3"))

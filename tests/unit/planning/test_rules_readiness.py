@@ -43,7 +43,7 @@ from tests.support.clusters.observations import (
     make_observed_node,
     make_rule_input,
 )
-from tests.support.recorded_defaults import keep_old_defaults
+from tests.support.planning.default_settings import keep_old_defaults
 
 MMAP = "index.store.hybrid.mmap.extensions"
 VALIDATE = "/_plugins/_security/api/validate"

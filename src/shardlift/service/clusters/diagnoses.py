@@ -19,7 +19,6 @@ from shardlift.model import Access, Cluster, SshAccess, TaskStatus
 from shardlift.model.access import ComposeProject
 from shardlift.planning.advice.connection import ACCESS_PROBLEMS, CONNECTION_PHRASES, advise_connection
 from shardlift.planning.advice.diagnose_commands import build_diagnose_command
-from shardlift.releases.references import add_known_releases
 from shardlift.service.clusters.discovery import add_host_access, validate_host
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import decrypt_connection_settings
@@ -114,7 +113,7 @@ class DiagnosisService:
 
         scope = DiagnosisScope(arguments, adoption_options, name)
         stamp = f"{self._clock.now():%Y%m%d-%H%M%S}"
-        return Examination(login, scope, stamp, add_known_releases(self._backend.list_images()), self._settings)
+        return Examination(login, scope, stamp, self._backend.list_images(), self._settings)
 
     async def _has_unfinished_task(self, cluster: Cluster) -> bool:
         _, newest = await self._store.list_tasks(cluster.id, limit=1)

@@ -125,7 +125,7 @@ def _resolve_upgrade(backend: ClusterBackend, name: str, seen: Observation, requ
     cluster = build_observed_cluster(
         name, seen.nodes, detect_zone_attribute(seen.settings, seen.nodes), seen.at, get_image_id
     )
-    return ResolvedUpgrade(request, cluster, target, find_hops(cluster, target, via, releases))
+    return ResolvedUpgrade(request, cluster, target, find_hops(cluster, target, via, backend.list_images(), releases))
 
 
 async def _check_hop(

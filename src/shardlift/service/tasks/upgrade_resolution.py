@@ -61,7 +61,7 @@ def resolve_images(backend: ClusterBackend, cluster: Cluster, request: UpgradeRe
     if request.upgrade_type is not None:
         require_upgrade_type(cluster, target, request.upgrade_type, backend.list_images())
     via = [backend.get_target_image(cluster, ref) for ref in request.via]
-    return ResolvedUpgrade(request, cluster, target, find_hops(cluster, target, via, releases))
+    return ResolvedUpgrade(request, cluster, target, find_hops(cluster, target, via, backend.list_images(), releases))
 
 
 def validate_group(clusters: Sequence[Cluster]) -> None:

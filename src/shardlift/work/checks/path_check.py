@@ -26,14 +26,20 @@ from shardlift.work.checks.threads import run_in_thread_if_large
 _FindingKey = tuple[str, str, str]
 
 
-def find_hops(cluster: Cluster, target: Image, via: Sequence[Image], catalog: Sequence[Image]) -> tuple[Image, ...]:
+def find_hops(
+    cluster: Cluster, target: Image, via: Sequence[Image], catalog: Sequence[Image], releases: Sequence[Image]
+) -> tuple[Image, ...]:
     """Return the target image of each hop.
 
-    The result is empty if the cluster already runs `target`, or if there is no upgrade path to it.
+    The result is empty if the cluster already runs `target`, or if there is no upgrade path to it. A path through
+    the catalog is preferred to an equally long one through other `releases`, because operators have mirrored or added
+    those images.
     """
     if target.id == cluster.image_id:
         return ()
-    return find_upgrade_path((cluster.engine, cluster.version), target, catalog, via)
+    start = cluster.engine, cluster.version
+    paths = (find_upgrade_path(start, target, images, via) for images in (catalog, releases))
+    return min(filter(None, paths), key=len, default=())
 
 
 def make_no_upgrade_path_error(cluster: Cluster, target: Image, via: Sequence[str]) -> RefusedError:
