@@ -86,3 +86,9 @@ def test_9_0_is_not_reached_through_8_19(shardlift):
         code, report, _ = shardlift("check", url, "--to", "9.0.8", "--json")
     assert (code, report.get("route")) == (3, None)
     assert any("9.1 or later" in finding["remedy"] for finding in report["findings"])
+
+
+def test_path_prefers_catalog_to_later_patch(shardlift):
+    with serve_stack("7.17.29") as url:
+        route = shardlift("check", url, "--to", "9.2.4", "--json")[1]["route"]
+    assert [hop["to"] for hop in route["hops"]] == ["elasticsearch:8.19.0", "elasticsearch:9.2.4"]
