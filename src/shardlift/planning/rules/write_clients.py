@@ -35,7 +35,11 @@ def write_clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
     signs = [name for name in names if name.rpartition("/")[2].startswith(_SHIPPERS)]
     if not signs and not rule_input.operated:
         return
-    evidence = f"shippers use {format_names(signs)}" if signs else "Shardlift cannot see what your clients send"
+    evidence = "Shardlift cannot see what your clients send"
+    if signs:
+        evidence = f"shippers use {format_names(signs)}"
+    elif rule_input.deprecation_logs:
+        evidence = "the deprecation log shows only recent requests"
     oldest = min(seen.nodes, key=lambda node: node.release)
     opensearch = target.engine is EngineKind.OPENSEARCH
     beats = f"for Beats 7.12 or older, set the cluster setting {OVERRIDE} to true"
