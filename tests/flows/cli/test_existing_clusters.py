@@ -308,7 +308,11 @@ def test_check_of_1000_nodes_needs_at_most_13_requests(shardlift) -> None:
     with serve_cluster(cluster) as url:
         code, report, err = shardlift("check", url, "--to", "opensearch:3.4.0", "--json")
     assert (code, report["nodes"], report["shards"]) == (0, 1000, 40_000), err
-    assert [finding["rule"] for finding in report["findings"]] == ["bootstrap_over", "jvm_options_fit"]
+    assert [finding["rule"] for finding in report["findings"]] == [
+        "bootstrap_over",
+        "defaults_unchanged",
+        "jvm_options_fit",
+    ]
     # On a busy machine, the cluster UUID is requested again from a node that failed to respond.
     others = [path for path, _ in cluster.requests if not path.endswith("filter_path=cluster_uuid")]
     assert len(others) <= 13, "\n".join(others)

@@ -92,7 +92,8 @@ def assert_output_is_safe(text: str, host: FakePackageHost) -> None:
     assert not re.findall(r"[^\n\u2500-\u25ff]", "".join(char for char in text if not char.isprintable()))
     assert "\n- n1: curl" not in text
     for path in re.findall(rf"\b{_METHODS} (\S+)", text):
-        assert "*" not in unquote(path) or "actions=" in path, path
+        is_constant = path == "*,-.*/_settings?preserve_existing=true&allow_no_indices=true"  # it contains no name
+        assert "*" not in unquote(path) or "actions=" in path or is_constant, path
     scripts, text = _SCRIPT.findall(text), _SCRIPT.sub("", text)
     own_lines = re.findall(r"^ {6}([a-z].*)$", text, re.MULTILINE)
     for line in (

@@ -4,13 +4,19 @@ from __future__ import annotations
 
 from contextlib import aclosing
 
+from shardlift.engine.calls import ROOT
+from shardlift.engine.readiness import parse_build_dates
+from tests.support.answers.recording import READER
 from tests.support.answers.scene_context import SceneContext
 
 _TERM_WITH_DELIMITERS = "a], source[b"
 
 
 async def scene_samples(stage: SceneContext) -> None:
-    """Sample documents from an index that requires scrolling and from one that is too small for it."""
+    """Sample documents from an index that requires scrolling and from one that is too small for it.
+
+    Also read the document counts and the build date.
+    """
     if not stage.facts.is_at_least("7.0.0"):
         return  # comparisons do not support older versions
     analysis = {"analyzer": {"plain": {"tokenizer": "standard", "filter": ["lowercase"]}}}
@@ -29,6 +35,9 @@ async def scene_samples(stage: SceneContext) -> None:
     for index, count in (("books", 30), ("films", 0)):
         async with aclosing(stage.comparer.samples.scroll_documents(index)) as pages:
             assert len({hit["_id"] async for page in pages for hit in page if "page" in hit["_source"]}) == count
+        assert await stage.comparer.samples.count_documents(index) == count
+    if not stage.facts.is_at_least("8.0.0", None):  # the later test archives lack `GET /`
+        assert parse_build_dates(await stage.transports[READER].request(ROOT)).keys() == {stage.facts.version}
 
 
 async def scene_searches(stage: SceneContext) -> None:

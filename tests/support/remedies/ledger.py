@@ -65,7 +65,7 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     ),
     # Requests printed by rules
     "changed_defaults._iter_steps": VerifiedRemedy(
-        2, "long/engines/test_changed_defaults.py::test_printed_advice_keeps_old_behavior"
+        3, "long/engines/test_changed_defaults.py::test_printed_advice_keeps_old_behavior"
     ),
     "availability.not_leaving": UnverifiedRemedy(1, _MODULE.format("x-pack-shutdown")),
     "availability.report_last_started_copies": VerifiedRemedy(2),

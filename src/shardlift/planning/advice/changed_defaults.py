@@ -43,9 +43,12 @@ def _iter_steps(entries: Sequence[ReviewedDefault], seen: Observation, engine: E
         yield advise("send {}", request("PUT _cluster/settings", body={"persistent": values}))
     if values := select_values(SettingPlace.INDEX):
         # Names with a leading dot belong to the engine or a plugin, except for the backing indices of data streams.
-        has_streams = any(index.name.startswith(".ds-") for index in seen.indices)
-        indices = "*,-.*,.ds-*,-.ds-.*" if has_streams else "*,-.*"
-        update = request(f"PUT {indices}/_settings?preserve_existing=true&allow_no_indices=true", body=values)
+        if any(index.name.startswith(".ds-") for index in seen.indices):
+            update = request(
+                "PUT *,-.*,.ds-*,-.ds-.*/_settings?preserve_existing=true&allow_no_indices=true", body=values
+            )
+        else:
+            update = request("PUT *,-.*/_settings?preserve_existing=true&allow_no_indices=true", body=values)
         yield advise("send {}", update)
     if values := select_values(SettingPlace.INDEX, SettingPlace.TEMPLATE):
         pairs = " and ".join(f"{key} to {value}" for key, value in values.items())
