@@ -34,7 +34,7 @@ _REQUEST_BUILDERS = frozenset(
     }
     | {node.name for node in _CHANGES if isinstance(node, ast.FunctionDef) and not node.name.startswith("_")}
 )
-_WRITE_REQUEST = re.compile(r"\b(?:PUT|POST|DELETE) (?:/?_|\0|\{\})")
+_WRITE_REQUEST = re.compile(r"\b(?:PUT|POST|DELETE) (?:/?[_*]|\0|\{\})")
 _READ_REQUEST = re.compile(r"\bGET /?(_[\w.,*/?=&:-]*[\w*])(?=$|[\s;,)])")
 _PROGRAMS = "sh|sudo|systemctl|sysctl|chmod|chown|mount|ssh-keygen|apt-get|dnf|curl|openssl|securityadmin.sh|kill|rm"
 # Commands that the host agent suggests. `systemctl status` is read-only.
