@@ -1,4 +1,4 @@
-"""Tests that each shell block in the manual runs as written, unless it is marked as needing a real site.
+"""Tests that each shell block in the manual runs as written, unless a marker skips it.
 
 See CONTRIBUTING.md for the rules.
 """
@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.manual_scripts import build_page_script, extract_shell_blocks, run_script
+from tests.support.manual_scripts import build_page_script, extract_shell_blocks, parse_shell_blocks, run_script
 
 ROOT = Path(__file__).parents[2]
 PAGES = sorted((*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")))
@@ -24,8 +24,9 @@ def test_documented_commands_succeed(page: Path, tmp_path: Path, fast_home: Path
 
 def test_unexpected_exit_code_fails_documentation_script(tmp_path: Path, fast_home: Path) -> None:
     page = tmp_path / "page.md"
-    for line, code in (("", 2), ("  # exit code 2", 0), ("  # exit code 3", 1)):
-        page.write_text(f"```sh\nshardlift emulate --no-such-option{line}\n```\n")
+    expect = "<!-- test: `emulate` exits with code {} -->\n".format
+    for marker, code in (("", 2), (expect(2), 0), (expect(3), 1), ("<!-- test: skip -->\n\n", 0)):
+        page.write_text(f"{marker}```sh\nshardlift emulate --no-such-option    # a comment\n```\n")
         assert run_script(build_page_script(page), tmp_path, fast_home)[0] == code
 
 
@@ -39,8 +40,10 @@ def test_runnable_doc_examples_never_use_names_of_adopted_clusters() -> None:
 def test_examples_for_real_sites_never_use_names_of_simulated_clusters() -> None:
     blocks = [block for page in PAGES for block in extract_shell_blocks(page)]
     simulated = {name for block in blocks for name in re.findall(r"cluster create (\S+) .*--driver sim", block)}
+    skipped = [block.text for page in PAGES for block in parse_shell_blocks(page) if block.is_skipped]
     assert simulated
-    assert [block for block in blocks if "Needs a real site" in block and simulated & set(block.split())] == []
+    assert skipped
+    assert [block for block in skipped if simulated & set(block.split())] == []
 
 
 def test_documented_make_targets_run_in_ci() -> None:

@@ -1,4 +1,7 @@
-"""Helpers that run the shell blocks of a manual page as one script."""
+"""Helpers that run the shell blocks of a manual page as one script.
+
+HTML comments before a block control the test. CONTRIBUTING.md describes these markers.
+"""
 
 from __future__ import annotations
 
@@ -8,9 +11,10 @@ import signal
 import subprocess
 import sys
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 
-MARK = "# Needs a real site"
+_BLOCK = re.compile(r"^((?:<!-- test: .* -->\n+)*)```sh\n((?s:.*?))^```", re.MULTILINE)
 _SERVE = """shardlift serve &
 (set +x; until [ -e "$SHARDLIFT_HOME/serve.json" ]; do kill -0 $!; sleep 0.1; done)
 """
@@ -18,10 +22,38 @@ _SERVE = """shardlift serve &
 _BOOKS = "shardlift cluster create books --driver sim --image opensearch:2.19.4 --nodes 3 --zones a,b,c --speed 600\n"
 
 
+@dataclass(frozen=True)
+class ShellBlock:
+    text: str
+    markers: tuple[str, ...]
+
+    @property
+    def is_skipped(self) -> bool:
+        return "skip" in self.markers or self.text.startswith("# Needs a real site")
+
+    def build_script(self) -> str:
+        """Return the commands, with an assertion for each exit code that a marker expects."""
+        lines = self.text.splitlines()
+        for marker in self.markers:
+            match = re.fullmatch(r"`(.+)` exits with code (\d+)", marker)
+            assert match, f"unknown marker: {marker}"
+            numbers = [number for number, line in enumerate(lines) if match[1] in line]
+            assert len(numbers) == 1, f"the marker must match exactly one line: {marker}"
+            # The line may end in a comment.
+            lines[numbers[0]] = f"code=0; {{ {lines[numbers[0]]}\n}} || code=$?; test $code = {match[2]}"
+        return "\n".join(lines) + "\n"
+
+
+def parse_shell_blocks(page: Path) -> list[ShellBlock]:
+    return [
+        ShellBlock(text, tuple(re.findall(r"<!-- test: (.*) -->", comments)))
+        for comments, text in _BLOCK.findall(page.read_text("utf-8"))
+    ]
+
+
 def extract_shell_blocks(page: Path) -> list[str]:
-    """Return a page's shell blocks, except those marked as needing a real site."""
-    blocks = re.findall(r"^```sh\n(.*?)^```", page.read_text("utf-8"), re.DOTALL | re.MULTILINE)
-    return [block for block in blocks if not block.startswith(MARK)]
+    """Return the script of each shell block that is not skipped."""
+    return [block.build_script() for block in parse_shell_blocks(page) if not block.is_skipped]
 
 
 def build_page_script(page: Path) -> str:
