@@ -381,9 +381,9 @@ class _TaskSummarizer:
         evidence = {} if self.task.waits is None else self.task.waits.evidence
         empty = evidence.get("copies_held") == 0
         risk = (
-            "It holds no data yet, so no data is at risk until you approve it."
+            "The canary holds no data yet, so no data is at risk until you approve it."
             if empty
-            else "It receives no shards until then."
+            else "The canary receives no shards until you approve it."
         )
         detail = text("{} It has been waiting since {}.", risk, format_time(since, cluster_state.now))
         then = format_count(self._remaining_nodes - 1, "more node")
@@ -403,7 +403,7 @@ class _TaskSummarizer:
         actions = [replace(approve, confirmation=gap and f"{gap}, and approval cannot be undone")]
         if can_reject:
             actions.append(self._make_action(ActionKind.REJECT, text("Reject {}", canary)))
-            detail = text("{} Rejecting it reverts it to its old version, and ends the upgrade.", detail)
+            detail = text("{} Rejection reverts the canary to its old version, and ends the upgrade.", detail)
         if not is_final:
             return self._build_summary(headline, detail, phase_fact, *actions, act="Yes", reason=reason)
         detail = join_text((detail, describe_point_of_no_return(cluster_state.snapshots, cluster_state.now)))
