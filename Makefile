@@ -71,7 +71,7 @@ setup-newest: $(STAMP)
 	@test -x $(NEWEST)/bin/python || $(BIN)/python -m tests.support.conda python=$(NEWEST_PYTHON) $(NEWEST)
 	@PYTHON=$(abspath $(NEWEST))/bin/python tools/setup $(NEWEST)-venv
 
-ON_NEWEST := $(addprefix tests/unit/,comparison model planning releases system text project/test_imports.py)
+ON_NEWEST := $(addprefix tests/unit/,comparison engine_logs messages model planning releases timing admission/test_threads.py project/test_imports.py)
 # on the newest supported Python: every import, the fast tests of pure code, and a whole upgrade
 test-newest: setup-newest
 	@$(NEWEST)-venv/bin/python -m pytest $(ON_NEWEST) tests/flows/cli/test_cli_process.py -m "not slow" $(ARGS)

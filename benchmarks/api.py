@@ -32,13 +32,13 @@ from rich.table import Table
 from sqlalchemy import update
 
 from benchmarks.moves import make_balanced_scenario
+from shardlift.backends.composite import open_home_service
 from shardlift.config.settings import Settings
 from shardlift.demo.server import run_demo_server
 from shardlift.emulator.state_dirs import create_temp_state_dir
 from shardlift.model import Plan, Task, TaskKind, TaskStatus
 from shardlift.model.plan import NodePlan
 from shardlift.server.auth.signing import sign_request
-from shardlift.server.backends import open_home_service
 from shardlift.store.store import insert_task
 from shardlift.store.tables import step
 from trials.cluster import TARGET, build_cluster_record

@@ -17,8 +17,8 @@ from concurrent.futures import ProcessPoolExecutor
 from datetime import UTC, datetime
 from pathlib import Path
 
+from shardlift.engine_logs.deprecations.reading import LOG_BYTES_MAX, summarize_log_file
 from shardlift.hosts.agent.node import assemble_script
-from shardlift.hosts.deprecation_log.reading import LOG_BYTES_MAX, summarize_log_file
 
 _RECORDED = Path(__file__).parents[1] / "tests/data/deprecation_logs/elasticsearch-8.19.21.json"
 _ROUNDS = 15

@@ -15,6 +15,7 @@ from collections import Counter
 
 import structlog
 
+from shardlift.cli.logging_setup import configure_logs
 from shardlift.config.settings import Settings
 from shardlift.emulator.fault_requests import FaultRequest, FaultService
 from shardlift.emulator.server import EmulatorOptions, run_emulator
@@ -22,7 +23,6 @@ from shardlift.emulator.state_dirs import create_temp_state_dir
 from shardlift.model import Cluster, FaultKind, InstanceType, Simulation, Strategy, SubStep, Task, TaskStatus
 from shardlift.model.requests import CreateClusterRequest, NodeGroup, UpgradeRequest
 from shardlift.service.service import Service
-from shardlift.text.logs import configure_logs
 
 _OLD = "opensearch:2.19.4"
 _NEW = "opensearch:3.4.0"

@@ -20,6 +20,7 @@ from rich.console import Console
 from rich.table import Table
 
 from benchmarks.plain_upgrade import PlainUpgrade
+from shardlift.cli.logging_setup import configure_logs
 from shardlift.config.settings import Settings
 from shardlift.demo.client import ClientRequest, ClusterClient
 from shardlift.demo.environment import DemoOptions, open_demo_environment
@@ -30,13 +31,12 @@ from shardlift.execution.executor import StepEvent
 from shardlift.model import Cluster, Image, Strategy, SubStep, Task, TaskStatus
 from shardlift.model.requests import UpgradeRequest
 from shardlift.planning.estimates.eta import compute_eta
+from shardlift.runner.runner import Runner
 from shardlift.service.service import Service
 from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.entities import MIB
 from shardlift.store.sqlite_schema import migrate
-from shardlift.system.clock import Clock
-from shardlift.text.logs import configure_logs
-from shardlift.work.runner import Runner
+from shardlift.timing.clock import Clock
 from trials.cluster import IMAGES, PROJECT, TARGET, build_cluster_record, build_simulated_cluster
 from trials.process import SimulatedProcess
 from trials.scenario import ScenarioIndex, ScenarioNode, TrialScenario

@@ -16,7 +16,7 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
 from shardlift.hosts.protocol import Driver
 from shardlift.model import Cluster, CopyState, Health, Image, Node
-from shardlift.system.clock import Clock
+from shardlift.timing.clock import Clock
 
 _ALLOCATION = "cluster.routing.allocation."
 _KEY = "plain-script"

@@ -16,10 +16,10 @@ from pathlib import Path
 
 import psycopg
 
+from shardlift.backends.composite import open_home_service
 from shardlift.config.settings import Settings
 from shardlift.model import InstanceType, Simulation, Strategy
 from shardlift.model.requests import CreateClusterRequest, NodeGroup, UpgradeRequest
-from shardlift.server.backends import open_home_service
 from tests.support.databases.fleet import NEW, OLD, DatabaseProxy, Worker
 from tests.support.databases.postgresql import PostgresServer, run_postgres_server
 

@@ -217,7 +217,7 @@ async def api() -> AsyncIterator[ApiClient]:
     Tests must run in its event loop: `pytest.mark.asyncio(loop_scope="session")`.
     """
     from shardlift.emulator.state_dirs import create_temp_state_dir
-    from shardlift.system.clock import SystemClock
+    from shardlift.timing.clock import SystemClock
     from tests.support.api.api_client import open_api
 
     unlimited = {"key_rate_per_s": 0, "refused_rate_per_s": 0, "cluster_lease_s": 100_000}

@@ -16,9 +16,9 @@ import httpx
 from engine_settings import list_latest_releases
 
 from shardlift.comparison.defaults import diff_defaults
+from shardlift.comparison.sandbox.defaults import fetch_defaults
 from shardlift.demo.runner import QUICK_BOOT
 from shardlift.model.comparison import Reply, Request
-from shardlift.work.comparison.defaults import fetch_defaults
 from tests.support import recorded_defaults
 from tests.support.engine.cluster import run_real_cluster
 from tests.support.recorded_defaults import Recording

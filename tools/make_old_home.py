@@ -36,11 +36,16 @@ _RUNNING_TASKS = 6  # one task per strategy, a second hop, and the first task of
 _STEPS = 26  # finished sub-steps after which a cluster's third node starts
 _FINISHED_STEPS_QUERY = """SELECT count(*) FROM step JOIN task ON task.id = step.task_id
 WHERE step.status = 'SUCCESS' AND task.status = 'RUNNING' GROUP BY task_id"""
+_IMPORT_SERVICE = """
+try:
+    from shardlift.server.backends import open_home_service  # up to d123409e
+except ModuleNotFoundError:
+    from shardlift.backends.composite import open_home_service
+"""
 # Only the web UI can start a group upgrade, so this script makes the same call.
 _QUEUE_GROUP_SCRIPT = f"""
 import asyncio
 from dataclasses import replace
-from shardlift.server.backends import open_home_service
 from shardlift.service.service import Settings, UpgradeRequest  # each release has them there
 
 async def queue():
@@ -61,7 +66,6 @@ import asyncio
 from shardlift.config.settings import Settings
 from shardlift.model import IndexBody
 from shardlift.model.system_indices import DocumentSet, IndexDocument, SavedIndex
-from shardlift.server.backends import open_home_service
 from shardlift.store.encryption import Encryption
 from shardlift.store.saved_indices import SavedIndexJournal
 
@@ -145,7 +149,7 @@ def populate_state_dir(release: ReleaseRunner) -> None:
         release.run_command(f"upgrade {name} --to {_OS_3}")
     release.create_cluster("group-1", _OS_2, usual)
     release.create_cluster("group-2", _OS_2)
-    release.run_python("-c", _QUEUE_GROUP_SCRIPT)
+    release.run_python("-c", _IMPORT_SERVICE + _QUEUE_GROUP_SCRIPT)
     release.run_and_kill("serve --port 0", release.has_enough_progress)
     # The remaining clusters come last, because a server would finish the index rebuilds and poll the adopted cluster.
     large = "--data 1GiB --indices 1 --speed 200"
@@ -157,7 +161,7 @@ def populate_state_dir(release: ReleaseRunner) -> None:
     create_recovery_states(release)
     create_unsafe_repository(release)
     release.create_cluster("saved-index", _OS_2)
-    release.run_python("-c", _SAVE_INDEX_SCRIPT)
+    release.run_python("-c", _IMPORT_SERVICE + _SAVE_INDEX_SCRIPT)
     cluster = RestCluster([RestNode(f"data-{at}") for at in range(3)])
     with serve_cluster(cluster) as url:
         cluster.http_address = url.removeprefix("http://")

@@ -11,10 +11,10 @@ from urllib.parse import urlsplit
 
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
+from shardlift.cli.logging_setup import configure_cli_logs, configure_logs
 from shardlift.demo.environment import DemoOptions, open_demo_environment, run_under_load
 from shardlift.demo.runner import QUICK_BOOT
 from shardlift.demo.server import run_demo_server
-from shardlift.text.logs import configure_cli_logs, configure_logs
 from tests.support import needs
 from tests.support.browser.gallery import Gallery, wait_for_condition
 from tests.support.browser.site import WebUiServer, click_button

@@ -1,4 +1,4 @@
-"""Record the console output of real nodes that are misconfigured, for the tests of `text/log_cause.py`.
+"""Record the console output of real nodes that are misconfigured, for the tests of `engine_logs/failure_cause.py`.
 
 Run it as root: PYTHONPATH=. .venv/bin/python tools/record_start_logs.py [CASE ...]
 

@@ -7,11 +7,11 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
+from shardlift.cli.logging_setup import configure_cli_logs, configure_logs
 from shardlift.execution.executor import StepEvent
 from shardlift.model import CopyState, Strategy, SubStep
 from shardlift.simulator.entities import IndexSpec
 from shardlift.simulator.world import SimWorld
-from shardlift.text.logs import configure_cli_logs, configure_logs
 from tests.support.clusters.worlds import NEW, OLD, open_lab
 from trials.virtual_time import VirtualLoop
 

@@ -12,7 +12,7 @@ from shardlift.model import Cluster, ClusterStatus, Image, InstanceType, Node, S
 from shardlift.simulator.builder import build_world, make_sim_image
 from shardlift.simulator.entities import IndexSpec
 from shardlift.simulator.world import SimWorld
-from shardlift.system.clock import Clock
+from shardlift.timing.clock import Clock
 from trials.scenario import ScenarioIndex, TrialScenario
 
 PROJECT = "trial"

@@ -7,7 +7,7 @@ import sqlite3
 from sqlalchemy.util import await_only
 
 from shardlift.store.sqlite_schema import BUSY_TIMEOUT_S
-from shardlift.system.clock import Clock
+from shardlift.timing.clock import Clock
 
 
 class DatabaseOutage:

@@ -12,10 +12,10 @@ from typing import Any, TypeVar
 from shardlift.background.loops import Loops, build_loops
 from shardlift.config.settings import Settings
 from shardlift.execution.backend import ClusterBackend
+from shardlift.runner.runner import Runner
 from shardlift.service.service import Service
 from shardlift.store.sqlite import connect
 from shardlift.store.sync_connection import SynchronousConnection
-from shardlift.work.runner import Runner
 from trials.virtual_time import VirtualClock
 
 T = TypeVar("T")

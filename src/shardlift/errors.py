@@ -9,7 +9,7 @@ from enum import StrEnum
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from shardlift.text.remedy import Remedy, get_commands, list_findings
+from shardlift.messages.remedy import Remedy, get_commands, list_findings
 
 if TYPE_CHECKING:
     from shardlift.model import Finding

@@ -18,12 +18,12 @@ import httpx
 import psycopg
 import pytest
 
+from shardlift.backends.composite import open_home_service
 from shardlift.config.settings import load_settings
 from shardlift.config.state_dir import hold_server_lock
 from shardlift.server.app import create_app
 from shardlift.server.auth.signing import sign_request
-from shardlift.server.backends import open_home_service
-from shardlift.system.clock import SystemClock
+from shardlift.timing.clock import SystemClock
 from tests.support.databases.postgresql import get_shared_server
 
 Shardlift = Callable[..., tuple[int, Any, str]]

@@ -13,10 +13,10 @@ from sqlalchemy import text
 from structlog.testing import capture_logs
 
 from shardlift.access.audit import ACCEPTED, AuditEntry
+from shardlift.backends.composite import open_home_service
 from shardlift.background.loops import run_all_loops
 from shardlift.config.settings import Settings
 from shardlift.model import TaskStatus
-from shardlift.server.backends import open_home_service
 from shardlift.store.database import Database
 from shardlift.store.postgresql import open_database
 from tests.support.databases.fleet import submit_upgrades, wait_for_tasks
@@ -113,7 +113,7 @@ from pathlib import Path
 from shardlift.background.loops import import_slow_libraries
 from shardlift.hosts.ssh.commands import SshHosts
 from shardlift.model import SshAccess
-from shardlift.server.backends import open_backend
+from shardlift.backends.composite import open_backend
 from shardlift.config.settings import Settings
 import_slow_libraries()
 before = set(sys.modules)

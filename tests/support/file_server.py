@@ -6,7 +6,7 @@ import http.server
 import threading
 from pathlib import Path
 
-from shardlift.system.tls import TlsFiles, create_server_tls_context
+from shardlift.tls.contexts import TlsFiles, create_server_tls_context
 
 
 class FileServer:

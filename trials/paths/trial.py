@@ -6,8 +6,10 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
+from shardlift.admission.admission import RequestDeadline
 from shardlift.background.loops import Loops
 from shardlift.errors import NotFoundError
+from shardlift.jobs.operations import OperationStatus
 from shardlift.model import (
     Gates,
     Image,
@@ -24,9 +26,7 @@ from shardlift.model import (
 )
 from shardlift.model.requests import UpgradeKind, UpgradeRequest
 from shardlift.planning.paths.versions import find_index_version_problem
-from shardlift.service.operations import OperationStatus
 from shardlift.service.service import Service
-from shardlift.work.admission import RequestDeadline
 from trials.faults import inject_fault
 from trials.interceptors import TrialInterceptor
 from trials.paths.hosts import HostStagingState, SlowStagingDriver

@@ -15,11 +15,11 @@ from enum import StrEnum
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.errors import ShardliftError, UsageError
+from shardlift.messages.remedy import advise
 from shardlift.model import TaskKind
 from shardlift.model.task import IMAGE_CHANGING_KINDS
 from shardlift.store.keys import KeyStore
-from shardlift.system.clock import Clock
-from shardlift.text.remedy import advise
+from shardlift.timing.clock import Clock
 
 _NAME_PATTERN = re.compile(r"[A-Za-z0-9_-]{1,64}")
 

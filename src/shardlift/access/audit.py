@@ -16,7 +16,7 @@ from shardlift.access.permissions import Permission, deny_by_default, has_permis
 from shardlift.model.requests import Page
 from shardlift.store.audit import AuditFilter, AuditRow, AuditStore
 from shardlift.store.audit_chain import AuditVerificationResult
-from shardlift.system.clock import Clock
+from shardlift.timing.clock import Clock
 
 ACCEPTED = "accepted"
 REFUSED = "refused"

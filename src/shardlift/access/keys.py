@@ -15,12 +15,12 @@ import structlog
 
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
+from shardlift.cache import Cache
 from shardlift.errors import ShardliftError, UsageError, report_completed
 from shardlift.model.requests import Credentials
 from shardlift.store.encryption import EncryptionError
 from shardlift.store.keys import Key, KeyRow, KeyStore, NewSecrets
-from shardlift.system.cache import Cache
-from shardlift.system.clock import Clock
+from shardlift.timing.clock import Clock
 
 OVERLAP_MAX_S = 30 * 24 * 3600
 OVERLAP_DEFAULT_S = 24 * 3600

@@ -19,7 +19,7 @@ from functools import wraps
 from typing import ParamSpec, TypeVar
 
 from shardlift.errors import NotPermittedError
-from shardlift.text.remedy import advise
+from shardlift.messages.remedy import advise
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -12,10 +12,10 @@ from enum import IntEnum
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import AccessLevel, Permission, deny_by_default, needs_permission
 from shardlift.errors import NotFoundError, UsageError
+from shardlift.messages.remedy import advise
 from shardlift.store.keys import hash_token
 from shardlift.store.sessions import SessionOwner, SessionRow, SessionStore
-from shardlift.system.clock import Clock
-from shardlift.text.remedy import advise
+from shardlift.timing.clock import Clock
 
 LINK_TTL_S = 600
 SHARED_LINK_TTL_S = 7 * 86_400

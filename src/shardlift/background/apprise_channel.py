@@ -11,7 +11,7 @@ import structlog
 
 from shardlift.config.text_files import decode_text, read_file_or_stdin
 from shardlift.errors import UsageError
-from shardlift.system.deadlines import active_timeout
+from shardlift.timing.deadlines import active_timeout
 
 if TYPE_CHECKING:  # optional dependency
     from apprise import Apprise

@@ -23,11 +23,11 @@ import structlog
 from shardlift.background.notifications import post_signed_request
 from shardlift.config.state_dir import PRIVATE_FILE_MODE
 from shardlift.errors import ShardliftError, UsageError
+from shardlift.messages.quoting import command
 from shardlift.service.service import Service
 from shardlift.store.audit import AuditRow
 from shardlift.store.audit_chain import serialize_audit_record
 from shardlift.store.audit_export import AuditExportBatch, AuditExportStore
-from shardlift.text.quoting import command
 
 _POLL_INTERVAL_S = 1.0
 _BACKOFF_S = 5

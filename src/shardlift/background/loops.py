@@ -18,10 +18,10 @@ import structlog
 
 from shardlift.errors import ShardliftError
 from shardlift.execution.executor import StepEvent
+from shardlift.runner.runner import Runner
 from shardlift.service.service import Service
 from shardlift.store.history import prune_history, reclaim_space
 from shardlift.store.jobs import JobStore
-from shardlift.work.runner import Runner
 
 _log = structlog.get_logger(__name__)
 _RESTART_DELAY_S = 2.0

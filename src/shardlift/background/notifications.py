@@ -23,6 +23,7 @@ from shardlift.background.traces import is_tracing_enabled, send_trace
 from shardlift.config.settings import Settings
 from shardlift.config.text_files import decode_text, read_file_or_stdin
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
+from shardlift.messages.quoting import command
 from shardlift.model import Cluster, StepStatus, Task, TaskStatus, WaitKind
 from shardlift.model.wait import CANARY_INCIDENTS, CONNECTION_PROBLEM
 from shardlift.service.service import Service
@@ -31,8 +32,7 @@ from shardlift.summary.data import Summary
 from shardlift.summary.phase import Phase, get_task_phase
 from shardlift.summary.summaries import summarize_task_offline
 from shardlift.summary.wording import join_text
-from shardlift.system.tls import create_client_tls_context
-from shardlift.text.quoting import command
+from shardlift.tls.contexts import create_client_tls_context
 
 _POLL_INTERVAL_S = 15.0
 _STALL_THRESHOLD = timedelta(minutes=30)

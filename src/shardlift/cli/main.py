@@ -31,7 +31,7 @@ from shardlift.cli.display.termination import InterruptedCommandError, exit_afte
 from shardlift.cli.help.pages import print_help, print_root_help
 from shardlift.cli.help.suggestions import suggest_command
 from shardlift.errors import BusyError, ShardliftError, UsageError
-from shardlift.text.remedy import advise
+from shardlift.messages.remedy import advise
 
 _INITIAL_GC_THRESHOLD, _GC_THRESHOLD = 500_000, 50_000  # allocations between garbage collections
 

@@ -1,1 +1,4 @@
-"""Query generation and response analysis for version comparisons. This package performs no I/O."""
+"""Comparing the query results of two versions.
+
+Only `sandbox` performs I/O.
+"""

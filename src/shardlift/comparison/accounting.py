@@ -10,8 +10,8 @@ from shardlift.comparison.differences import ComparisonCase, VersionResults, has
 from shardlift.comparison.index_selection import group_omissions
 from shardlift.comparison.privacy import mask_values
 from shardlift.comparison.query_results import TOO_LARGE
+from shardlift.messages.formatting import format_names
 from shardlift.model.comparison import Change, Omission, Origin, Query, Source, Tally
-from shardlift.text.formatting import format_names
 
 _VOLATILE = "it depends on the time or on random values, so only its status and warnings were compared"
 

@@ -6,9 +6,9 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from shardlift.comparison.index_selection import IndexCatalog, IndexSelection, describe_sandbox_limits, select_indices
+from shardlift.messages.formatting import format_names
 from shardlift.model import Observation, ObservedBackup
 from shardlift.model.comparison import CopiedIndex, DataCoverage, sum_total_documents
-from shardlift.text.formatting import format_names
 
 _RECENT_FRACTION = 0.95  # no snapshot has every document of an index that receives writes
 _UNCOUNTED = (

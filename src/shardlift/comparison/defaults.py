@@ -8,13 +8,13 @@ from contextlib import suppress
 from dataclasses import replace
 from fnmatch import fnmatchcase
 
+from shardlift.engine_logs.passwords import mask_passwords
 from shardlift.model import Image, Observation
 from shardlift.model.defaults import ChangedDefault
 from shardlift.model.values import InvalidValueError
 from shardlift.model.values.numbers import parse_duration, parse_size
 from shardlift.planning.rules.changed_defaults import is_affected, uses_default
 from shardlift.releases.changed_defaults import load_reviewed_defaults
-from shardlift.text.log_secrets import mask_passwords
 
 # The engine calculates these defaults, so the values of one node say nothing about another.
 _CALCULATED = (

@@ -14,8 +14,8 @@ from typing import Any
 
 from shardlift.comparison.privacy import describe_value
 from shardlift.comparison.query_results import FULL_CONTENT_HITS, QueryResult, SearchHit
+from shardlift.messages.formatting import pluralize
 from shardlift.model.comparison import Change, Query
-from shardlift.text.formatting import pluralize
 
 _ROUNDING = 1e-5  # scores are 32-bit floats, and a sum depends on the order of addition
 _SCORE_TOLERANCE = 0.02

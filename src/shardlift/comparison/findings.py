@@ -12,8 +12,8 @@ from shardlift.comparison import privacy
 from shardlift.comparison.differences import QueryDifference
 from shardlift.comparison.query_results import build_query_path, build_query_request
 from shardlift.comparison.shapes import HIDDEN, extract_query_shape, format_query_shape
+from shardlift.messages.formatting import format_names
 from shardlift.model.comparison import Change, Difference, Example, Query, Source
-from shardlift.text.formatting import format_names
 
 _NAMES_MAX = 20
 _LINES_MAX = 1000

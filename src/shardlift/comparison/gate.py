@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from shardlift.errors import UsageError
+from shardlift.messages.formatting import pluralize
 from shardlift.model.comparison import APPLICATION, Outcome, Source
 from shardlift.model.values import normalize_keyword
 from shardlift.model.values.names import format_name_suggestion
-from shardlift.text.formatting import pluralize
 
 _SELECTORS = ("application", *map(str, Source), "scores", "warnings")
 

@@ -11,12 +11,12 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from shardlift.messages.formatting import format_size
 from shardlift.model import ClusterSettings, Observation, ObservedIndex
 from shardlift.model.comparison import IndexMetadata, Omission, Query, SandboxCapacity
 from shardlift.model.disk import get_low_watermark_headroom
 from shardlift.model.values.names import is_wildcard_match
 from shardlift.planning.advice.system_indices import is_system_index
-from shardlift.text.formatting import format_size
 
 MIB = 1 << 20
 SAMPLE_BYTES = 64 * MIB

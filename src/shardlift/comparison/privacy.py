@@ -11,8 +11,8 @@ from collections.abc import Collection, Iterator
 from typing import Any
 
 from shardlift.comparison.shapes import HIDDEN, extract_query_shape
+from shardlift.messages.formatting import pluralize
 from shardlift.model.comparison import Query
-from shardlift.text.formatting import pluralize
 
 _SETTING = re.compile(r"[a-z]{1,30}(?:[._][a-z]{1,30}){1,8}")
 _JAVA_MEMBER = re.compile(r"(?:java|org)\.[\w.$]{1,200}, \w{1,80}(?:/\d)?")

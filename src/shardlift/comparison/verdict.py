@@ -6,11 +6,11 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from shardlift.comparison.gate import list_gate_failures
+from shardlift.messages.formatting import pluralize
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import quote_shell_argument
 from shardlift.model.comparison import APPLICATION, Comparison, CopiedIndex, DataCoverage, Outcome, Source
 from shardlift.model.job import Job
-from shardlift.text.formatting import pluralize
-from shardlift.text.quoting import command
-from shardlift.text.remedy import quote_shell_argument
 
 _QUERIES_AND_OBJECTS = APPLICATION - {Source.DOCUMENTS}
 _FILE_PLACEHOLDER = "FILE"

@@ -1,1 +1,1 @@
-"""Configuration: settings, the state directory, and configuration file parsing."""
+"""Reading Shardlift's own configuration."""

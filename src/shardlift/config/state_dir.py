@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from shardlift.errors import BusyError, ShardliftError, UsageError
-from shardlift.text.remedy import advise
+from shardlift.messages.remedy import advise
 
 if TYPE_CHECKING:  # slow to import, and commands that only query a server need no lock
     from filelock import FileLock

@@ -13,9 +13,9 @@ from typing import Any, Self
 import httpx
 
 from shardlift.errors import ShardliftError
+from shardlift.messages.formatting import format_duration
 from shardlift.model.requests import Credentials
 from shardlift.server.auth.signing import sign_request
-from shardlift.text.formatting import format_duration
 
 _TIMEOUT_S = 120.0
 _POLL_S = 0.5  # the API reports progress only through polling

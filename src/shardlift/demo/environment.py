@@ -17,6 +17,7 @@ import platformdirs
 from rich.console import Console
 from rich.progress import Progress
 
+from shardlift.backends.composite import open_home_service
 from shardlift.config.settings import Settings, load_settings
 from shardlift.demo.client import ClientRequest, ClusterClient
 from shardlift.demo.probe import Probe, Rates
@@ -26,11 +27,10 @@ from shardlift.errors import EngineError, ShardliftError
 from shardlift.hosts.local import jvm
 from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
+from shardlift.messages.quoting import command
 from shardlift.model import Cluster, Image, InstanceType, Strategy
 from shardlift.model.requests import CreateClusterRequest, Credentials, NodeGroup
-from shardlift.server.backends import open_home_service
 from shardlift.service.service import Service
-from shardlift.text.quoting import command
 
 T = TypeVar("T")
 Echo = Callable[[str], None]

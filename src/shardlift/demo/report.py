@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from shardlift.demo.environment import LoadTestResult
+from shardlift.messages.formatting import format_duration
 from shardlift.model import Image, StepStatus, Strategy, SubStep, Task
-from shardlift.text.formatting import format_duration
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,7 +22,7 @@ from shardlift.demo.environment import DemoEnvironment, DemoOptions, Echo, open_
 from shardlift.demo.report import DemoReport, describe_failed_steps
 from shardlift.demo.server import read_log_tail, run_demo_server
 from shardlift.model import Task
-from shardlift.system.tls import create_client_tls_context
+from shardlift.tls.contexts import create_client_tls_context
 
 __all__ = ["DemoOptions", "cancel_on_sigterm", "run_demo", "upgrade_under_load"]
 

@@ -8,8 +8,8 @@ from shardlift.diagnosis.compatibility import needs_legacy_layout
 from shardlift.diagnosis.decisions import RecoveryDecision, WayOut
 from shardlift.diagnosis.evidence import NodeEvidence
 from shardlift.diagnosis.progress import DATA_MARKER, find_reusable_backup, fingerprint_data, has_data_backup
-from shardlift.text.formatting import format_size
-from shardlift.text.scripts import comment
+from shardlift.messages.formatting import format_size
+from shardlift.messages.scripts import comment
 
 DATA_HAS_CHANGED = 'fail "the data has changed: run shardlift diagnose again"'
 

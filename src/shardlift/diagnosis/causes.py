@@ -23,8 +23,8 @@ from shardlift.diagnosis.progress import (
     list_lost_plugins,
     list_unrestored_keystores,
 )
-from shardlift.text.destructive_advice import strip_warnings
-from shardlift.text.formatting import format_names
+from shardlift.messages.destructive_advice import strip_warnings
+from shardlift.messages.formatting import format_names
 
 
 class CauseKind(StrEnum):

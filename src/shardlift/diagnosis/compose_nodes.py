@@ -14,6 +14,7 @@ from shardlift.diagnosis.data_paths import add_data_evidence
 from shardlift.diagnosis.evidence import NodeEvidence, ServiceState
 from shardlift.diagnosis.installations import add_installation_evidence, classify_live_process
 from shardlift.diagnosis.progress import parse_traces
+from shardlift.engine_logs.failure_cause import ProcessExit, find_cause
 from shardlift.errors import DriverError, UsageError
 from shardlift.hosts.agent.node import AgentResponse, assemble_script
 from shardlift.hosts.compose.container import Container
@@ -25,10 +26,9 @@ from shardlift.hosts.compose.node_containers import find_container_engine, is_no
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import list_settings
 from shardlift.hosts.ssh.commands import SshHost
+from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind
 from shardlift.model.access import ComposeProject
-from shardlift.text.log_cause import ProcessExit, find_cause
-from shardlift.text.remedy import advise
 
 _TIMEOUT_S = 600.0
 _LOG_LINES = 1000

@@ -24,10 +24,10 @@ from shardlift.diagnosis.steps import RecoveryStep, StepKind
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.file_edit import FileEdit
 from shardlift.hosts.compose.services import Services
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import command
-from shardlift.text.remedy import quote_shell_argument
-from shardlift.text.scripts import build_script, comment
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import quote_shell_argument
+from shardlift.messages.scripts import build_script, comment
 
 _RECREATION_WARNING = "The new container lacks any files that were added to the old one outside its volumes."
 _SHORT_ID = 12

@@ -11,9 +11,9 @@ from shardlift.diagnosis.byte_reader import ChecksumError, FormatError
 from shardlift.diagnosis.evidence import RESTORING_DIR, DataPath, Evidence, NodeRelease
 from shardlift.diagnosis.metadata_files import parse_commit, parse_index_state, parse_node_state
 from shardlift.hosts.agent.node import AgentResponse, parse_decimal
+from shardlift.messages.formatting import pluralize
 from shardlift.model import EngineKind, ObservedIndex, Version
 from shardlift.releases.data_entries import DATA_ENTRIES
-from shardlift.text.formatting import pluralize
 
 _PAGES_MAX = 200  # of 3 MB each
 _COMMIT = re.compile(r"(?:nodes(?:\.restoring)?/0/)?_state/segments_([0-9a-z]{1,13})")

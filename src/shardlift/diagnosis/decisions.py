@@ -21,9 +21,9 @@ from shardlift.diagnosis.compatibility import (
 from shardlift.diagnosis.evidence import RESTORING_DIR, NodeEvidence, NodeRelease, ServiceState
 from shardlift.diagnosis.membership import find_required_release, has_unexamined_members, is_linked_to_upgraded_node
 from shardlift.diagnosis.progress import has_untried_repair
+from shardlift.messages.formatting import format_names
 from shardlift.model import Version
 from shardlift.planning.paths.versions import find_index_incompatibility
-from shardlift.text.formatting import format_names
 
 _LOGGED_VERSION = re.compile(r"cannot (?:down|up)grade a node from version \[([0-9]{1,4}\.[0-9]{1,4}\.[0-9]{1,4})\]")
 _START_FAILURES = frozenset({CauseKind.REMOVED_SETTING, CauseKind.OUTDATED_PLUGIN, CauseKind.JVM_OPTIONS})

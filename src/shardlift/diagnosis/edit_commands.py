@@ -12,7 +12,7 @@ from difflib import SequenceMatcher
 
 from shardlift.errors import DriverError
 from shardlift.hosts.configuration.change import encode_config, redact_config
-from shardlift.text.quoting import command
+from shardlift.messages.quoting import command
 
 _DIGEST_LENGTH = 12
 _TOKEN = re.compile(r"[\w.]+|.", re.DOTALL)

@@ -8,9 +8,9 @@ from enum import StrEnum
 from functools import total_ordering
 from typing import TypeVar
 
+from shardlift.messages.formatting import format_release
 from shardlift.model import EngineKind, Image, ObservedIndex, Version
 from shardlift.releases.references import parse_release_reference
-from shardlift.text.formatting import format_release
 
 RESTORING_DIR = "nodes.restoring"  # holds the data on its way back to `nodes`
 

@@ -8,9 +8,9 @@ from dataclasses import replace
 
 from shardlift.diagnosis.evidence import Evidence, ServiceState
 from shardlift.diagnosis.membership import has_unexamined_members
+from shardlift.engine_logs.failure_cause import sanitize_log_text
 from shardlift.errors import DriverError
 from shardlift.hosts.concurrency import map_concurrently
-from shardlift.text.log_cause import sanitize_log_text
 
 _JOINED = re.compile(r"(?:master|cluster-manager) node changed \{previous \[\], current \[\{")
 _FAILED = re.compile(r"failed to (?:join|send join request)")

@@ -10,9 +10,9 @@ from shardlift.diagnosis.evidence import NodeRelease
 from shardlift.diagnosis.progress import list_unrestored_keystores
 from shardlift.diagnosis.steps import RecoveryStep, StepKind
 from shardlift.diagnosis.systemd_nodes import UnitEvidence
+from shardlift.messages.quoting import command
+from shardlift.messages.scripts import comment
 from shardlift.releases.keystore_formats import can_read_keystore
-from shardlift.text.quoting import command
-from shardlift.text.scripts import comment
 
 
 class KeystoreTransfer:

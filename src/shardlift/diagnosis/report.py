@@ -17,9 +17,9 @@ from shardlift.diagnosis.evidence import NodeEvidence, NodeRelease, ServiceState
 from shardlift.diagnosis.membership import has_unexamined_members, list_cluster_members
 from shardlift.diagnosis.steps import RecoveryStep, StepKind, sort_steps
 from shardlift.diagnosis.upgrade_steps import DiagnosisScope, iter_upgrade_steps, make_node_count_step
+from shardlift.messages.diagnose_hints import format_diagnose_command
+from shardlift.messages.formatting import format_names
 from shardlift.model import Image
-from shardlift.text.diagnose_hints import format_diagnose_command
-from shardlift.text.formatting import format_names
 
 _RESTORE = (
     "Leave this data where it is. If the other nodes hold every shard, add a new node with an empty data path. "

@@ -18,8 +18,8 @@ from shardlift.diagnosis.compatibility import has_unreadable_keystore, needs_leg
 from shardlift.diagnosis.decisions import RecoveryDecision, WayOut
 from shardlift.diagnosis.evidence import RESTORING_DIR, DataPath, NodeEvidence, NodeRelease
 from shardlift.hosts.configuration.translation import EngineRelease
-from shardlift.text.quoting import command, quote_name
-from shardlift.text.scripts import comment
+from shardlift.messages.quoting import command, quote_name
+from shardlift.messages.scripts import comment
 
 DOWNGRADE_WARNING = "The vendor does not support downgrades, even before the new version has written to the data."
 LAYOUT_WARNING = "Elastic does not support changes inside a data path."

@@ -12,13 +12,13 @@ from shardlift.diagnosis.evidence import NodeEvidence, ServiceState
 from shardlift.diagnosis.installations import add_installation_evidence, classify_live_process
 from shardlift.diagnosis.progress import get_written_at_s
 from shardlift.diagnosis.restart_loops import find_failure_before_stop
+from shardlift.engine_logs.entries import select_recent_lines
 from shardlift.errors import DriverError, UsageError
 from shardlift.hosts.agent.node import AgentResponse, UnitState, parse_decimal
 from shardlift.hosts.agent.systemd import HostAgent
 from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.model import EngineKind
 from shardlift.planning.advice.host_commands import EngineService
-from shardlift.text.log_entries import select_recent_lines
 
 _TIMEOUT_S = 660.0  # measuring a large data path takes minutes
 _UNKNOWN_PROGRESS = (

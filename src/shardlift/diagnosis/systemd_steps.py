@@ -23,10 +23,10 @@ from shardlift.errors import DriverError
 from shardlift.hosts.compose.settings_edits import parse_settings
 from shardlift.hosts.configuration.change import decode_config
 from shardlift.hosts.configuration.translation import translate_settings
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import command
+from shardlift.messages.scripts import comment
 from shardlift.planning.advice.host_commands import PackageInstallation, is_official_plugin
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import command
-from shardlift.text.scripts import comment
 
 _SECURITY = ("plugins.security.", "opendistro_security.")
 _PROGRESS_CHECK = (

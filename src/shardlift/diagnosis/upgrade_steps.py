@@ -11,14 +11,14 @@ from dataclasses import dataclass
 from shardlift.diagnosis.evidence import NodeEvidence, NodeRelease
 from shardlift.diagnosis.membership import has_unexamined_members
 from shardlift.diagnosis.steps import RecoveryStep, StepKind
+from shardlift.messages.formatting import format_names, format_release
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import quote_shell_argument
+from shardlift.messages.scripts import build_script
 from shardlift.model import EngineKind, Image, PlannedHop
 from shardlift.model.security_default import SECURITY
 from shardlift.planning.advice.host_commands import is_official_plugin
 from shardlift.planning.paths.upgrade_path import find_upgrade_path, plan_hops
-from shardlift.text.formatting import format_names, format_release
-from shardlift.text.quoting import command
-from shardlift.text.remedy import quote_shell_argument
-from shardlift.text.scripts import build_script
 
 _VALID_NAME = re.compile(r"[A-Za-z][A-Za-z0-9._-]{0,31}")
 _TLS_SETTINGS = ("plugins.security.ssl.http.enabled", "xpack.security.http.ssl.enabled")

@@ -10,17 +10,17 @@ from typing import Annotated, Any
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
+from shardlift.backends.composite import CompositeBackend
 from shardlift.emulator.calls import validate_operation_name
 from shardlift.errors import UsageError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.kinds import get_cluster_type
+from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Fault, FaultKind
-from shardlift.server.backends import CompositeBackend
 from shardlift.service.service import Service
 from shardlift.service.tasks.node_selection import resolve_node
 from shardlift.simulator import faults
 from shardlift.simulator.clusters import SimulatedCluster, SimulatedClusters
-from shardlift.text.remedy import advise
 
 _DEFAULT_STATUS = 500
 _BODY_MAX_BYTES = 16_384

@@ -13,6 +13,7 @@ from pathlib import Path
 from fastapi import FastAPI
 from starlette.middleware import Middleware
 
+from shardlift.backends.composite import open_backend
 from shardlift.background.loops import Loops, run_loops
 from shardlift.config.settings import Settings
 from shardlift.emulator import control, identity
@@ -26,7 +27,6 @@ from shardlift.images.catalog import ImageCatalog
 from shardlift.model import Cluster, InstanceType, Simulation, SnapshotState, Strategy
 from shardlift.model.requests import CreateClusterRequest, Credentials, NodeGroup
 from shardlift.model.values.addresses import build_url
-from shardlift.server.backends import open_backend
 from shardlift.server.connections import HttpServer, create_listener
 from shardlift.server.docs import NATIVE_ERRORS
 from shardlift.server.serve import WorkerFactory

@@ -14,12 +14,12 @@ from shardlift.engine.calls import Call, CallError
 from shardlift.engine.logins import REFUSALS_MAX
 from shardlift.engine.transport import ResponseTooLargeError, Transport, find_http_status_remedy, is_redirect_status
 from shardlift.errors import ConnectionProblem, EngineError, ShardliftError, UsageError
+from shardlift.messages.diagnose_hints import build_host_diagnose_command
+from shardlift.messages.remedy import advise
 from shardlift.model import Access, SshAccess
 from shardlift.model.values.addresses import format_host_port, format_url_with_port
-from shardlift.system.pem import convert_to_pem, load_pem_cas, load_pem_cert_chain
-from shardlift.system.tls import create_default_tls_context
-from shardlift.text.diagnose_hints import build_host_diagnose_command
-from shardlift.text.remedy import advise
+from shardlift.tls.contexts import create_default_tls_context
+from shardlift.tls.pem import convert_to_pem, load_pem_cas, load_pem_cert_chain
 
 _CONNECT_TIMEOUT_S = 10.0
 _UNAVAILABLE = {HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT}

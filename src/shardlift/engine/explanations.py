@@ -9,8 +9,8 @@ import re
 from collections.abc import Iterable, Iterator
 
 from shardlift.engine.parsers import Json
+from shardlift.messages.destructive_advice import add_warnings
 from shardlift.model import Decision, Explanation, Move, MoveVerdict, ShardCopy
-from shardlift.text.destructive_advice import add_warnings
 
 _SETTING = re.compile(r"\[((?:cluster|index)\.routing\.allocation\.[\w.]{1,200})")
 _FILTER = re.compile(r'filters \[([\w.-]{1,200}):"[^"]{0,10000}"\]')

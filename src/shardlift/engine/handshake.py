@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 from cryptography import x509
 
 from shardlift.engine.relay import Relay
-from shardlift.system.deadlines import active_timeout
+from shardlift.timing.deadlines import active_timeout
 
 _CONCURRENCY = 20
 _HANDSHAKE_TIMEOUT_S = 3.0

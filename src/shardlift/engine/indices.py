@@ -14,10 +14,10 @@ from shardlift.engine.index_roles import fetch_index_roles
 from shardlift.engine.read_filters import detect_read_filters
 from shardlift.engine.transport import Json, Transport, format_engine_error
 from shardlift.errors import EngineError
+from shardlift.messages.quoting import request
 from shardlift.model import WRITE_BLOCK, EngineKind, IndexBody, ReindexTask, Version
 from shardlift.model.index_roles import IndexRoles
 from shardlift.model.read_filters import ReadFilters
-from shardlift.text.quoting import request
 
 _STATUS_REFUSED = 400
 _FIRST_BLOCK_API = Version(7, 9, 0)  # `_block/write`, which waits for writes; OpenSearch has always had it

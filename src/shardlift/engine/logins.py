@@ -14,8 +14,8 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 
+from shardlift.cache import Cache
 from shardlift.model import Cluster
-from shardlift.system.cache import Cache
 
 REFUSALS_MAX = 2
 """The number of nodes that may reject one request."""

@@ -13,9 +13,9 @@ from shardlift.engine import parsers
 from shardlift.engine.calls import Call
 from shardlift.engine.transport import Json, Transport, format_engine_error
 from shardlift.errors import EngineError
+from shardlift.messages.formatting import format_names
 from shardlift.model import EngineKind
 from shardlift.model.read_filters import FilterKind, ReadFilter, ReadFilters
-from shardlift.text.formatting import format_names
 
 _OPENSEARCH_PREFIX = "/_plugins/_security"
 _API_PREFIXES = {"opensearch-security": _OPENSEARCH_PREFIX, "opendistro_security": "/_opendistro/_security"}

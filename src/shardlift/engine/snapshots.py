@@ -18,11 +18,13 @@ from http import HTTPStatus
 from typing import Any, TypeVar
 from urllib.parse import quote
 
+from shardlift.cache import Cache
 from shardlift.engine import parsers
 from shardlift.engine.calls import STATE_TIMEOUT_S, Call, build_recoveries_call, join_fields, join_names, split_names
 from shardlift.engine.protocol import ProbeError
 from shardlift.engine.transport import Json, Transport, format_engine_error
 from shardlift.errors import EngineError
+from shardlift.messages.quoting import request
 from shardlift.model import Observation, ObservedRepository, ObservedSnapshot, SnapshotState
 from shardlift.model.abandoned_history import (
     AbandonedHistory,
@@ -33,9 +35,7 @@ from shardlift.model.abandoned_history import (
 from shardlift.model.backups import Mount, Restore, add_backups, find_mounted_indices
 from shardlift.model.repository_probe import PROBE, build_probe, is_read_only
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications, describe_unshared_storage
-from shardlift.system.cache import Cache
-from shardlift.system.deadlines import active_timeout
-from shardlift.text.quoting import request
+from shardlift.timing.deadlines import active_timeout
 
 T = TypeVar("T")
 

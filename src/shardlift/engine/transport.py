@@ -37,11 +37,11 @@ from shardlift.engine.logins import REFUSALS_MAX, LoginThrottle
 from shardlift.engine.node_names import NodeNames
 from shardlift.engine.relay import RELAY_SETUP_S, Relay, RelayConnector
 from shardlift.errors import ConnectionProblem, EngineError, is_retryable
+from shardlift.messages.destructive_advice import add_warnings
+from shardlift.messages.quoting import to_printable
+from shardlift.messages.remedy import advise
 from shardlift.model.deprecation_log import OWN_CLIENT
-from shardlift.system.deadlines import Stopwatch, active_timeout
-from shardlift.text.destructive_advice import add_warnings
-from shardlift.text.quoting import to_printable
-from shardlift.text.remedy import advise
+from shardlift.timing.deadlines import Stopwatch, active_timeout
 
 Json = Any
 """Decoded JSON, which `engine.parsers` validates and converts to model objects."""

@@ -7,12 +7,12 @@ from http import HTTPStatus
 
 from shardlift.errors import ConnectionProblem, EngineError
 from shardlift.execution.context import ClusterContext, NewExecutorNeededError
+from shardlift.messages.remedy import get_commands
 from shardlift.model import Task, Wait, WaitKind
 from shardlift.model.wait import CONNECTION_PROBLEM
 from shardlift.planning.advice.connection import advise_connection
 from shardlift.store.journal import TaskControlState
-from shardlift.system.deadlines import Deadline
-from shardlift.text.remedy import get_commands
+from shardlift.timing.deadlines import Deadline
 
 _POLL_INTERVAL_S = 2.0
 

@@ -16,7 +16,7 @@ from shardlift.load_balancers.factory import open_load_balancer
 from shardlift.load_balancers.protocol import LoadBalancer
 from shardlift.model import Cluster, Image, NewHost, Simulation, TrafficHook
 from shardlift.releases.references import add_known_releases
-from shardlift.system.clock import Clock
+from shardlift.timing.clock import Clock
 
 
 class ImageLookup(Protocol):

@@ -21,12 +21,12 @@ from shardlift.config.state_dir import load_state_dir_id
 from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, NotFoundError, ShardliftError
 from shardlift.execution.backend import ClusterBackend
+from shardlift.messages.quoting import request, to_printable
+from shardlift.messages.remedy import advise
 from shardlift.model import Cluster
 from shardlift.model.claim import CLAIM_LAYER, CLAIM_PREFIX
 from shardlift.store.store import Store
-from shardlift.system.clock import Clock
-from shardlift.text.quoting import request, to_printable
-from shardlift.text.remedy import advise
+from shardlift.timing.clock import Clock
 
 _ATTEMPTS = 8
 _PAUSE_S = 0.2, 1.5

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError, UnresponsiveMemberError
 from shardlift.execution.undo_log import UndoLog
+from shardlift.messages.formatting import format_duration, format_names
 from shardlift.model import (
     AWARENESS_ATTRIBUTES,
     BALANCE,
@@ -24,8 +25,7 @@ from shardlift.planning.estimates.lease_wait import estimate_copy_rate
 from shardlift.planning.roles import is_data_node
 from shardlift.planning.rules.replica_balance import is_replica_balance_enforced
 from shardlift.planning.rules.zones import find_zone_spread_problem
-from shardlift.system.clock import Clock
-from shardlift.text.formatting import format_duration, format_names
+from shardlift.timing.clock import Clock
 
 _LONG_POLL_S = 10.0
 _STABLE_READINGS = 2

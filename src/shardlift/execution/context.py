@@ -12,6 +12,7 @@ from shardlift.execution.claims import ClusterClaim
 from shardlift.execution.load_balancer import ClusterLoadBalancer
 from shardlift.execution.undo_log import UndoLog
 from shardlift.hosts.protocol import Driver, Hosts, MachineDriver, Provisioner, RollbackDriver, require_capability
+from shardlift.messages.remedy import get_commands
 from shardlift.model import (
     Cluster,
     Finding,
@@ -27,9 +28,8 @@ from shardlift.model import (
 )
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.store.journal import Journal, TaskControlState
-from shardlift.system.clock import Clock
-from shardlift.system.deadlines import Deadline
-from shardlift.text.remedy import get_commands
+from shardlift.timing.clock import Clock
+from shardlift.timing.deadlines import Deadline
 
 _MIN_POLL_INTERVAL_S = 0.1
 _MAX_POLL_INTERVAL_S = 2.0

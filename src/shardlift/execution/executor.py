@@ -38,9 +38,9 @@ from shardlift.execution.task_claim import renew_claim
 from shardlift.execution.task_completion import TaskFinisher
 from shardlift.execution.task_run import StopRun, TaskRun
 from shardlift.hosts.protocol import HostUnreachableError
+from shardlift.messages.remedy import advise
 from shardlift.model import NodePlan, StepRow, StepStatus, SubStep, Task, TaskKind, TaskStatus, WaitKind
 from shardlift.store.database import StoreError
-from shardlift.text.remedy import advise
 
 _log = structlog.get_logger(__name__)
 _LOGINS_FAIL = "the nodes reject Shardlift's credentials, so they have no master or the credentials are invalid"

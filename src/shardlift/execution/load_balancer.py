@@ -14,11 +14,11 @@ from typing import TypeVar
 from shardlift.engine.protocol import Engine
 from shardlift.errors import HookError
 from shardlift.load_balancers.protocol import LoadBalancer
+from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Node, TrafficHook
 from shardlift.store.hooks import TRAFFIC
 from shardlift.store.journal import Journal, SettingChange
-from shardlift.system.clock import Clock
-from shardlift.text.remedy import advise
+from shardlift.timing.clock import Clock
 
 T = TypeVar("T")
 

@@ -18,6 +18,8 @@ from shardlift.execution.supervision import run_supervised
 from shardlift.hosts.activity import Activities, Activity
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.protocol import Hosts, Provisioner
+from shardlift.messages.formatting import format_names
+from shardlift.messages.remedy import advise, join_remedies
 from shardlift.model import Cluster, HostReport, Image, Node, Severity, Task, TaskKind, Wait, WaitKind
 from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.requests import Intent
@@ -25,8 +27,6 @@ from shardlift.model.task import Preparation
 from shardlift.planning.rules.registry import check_hosts
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.releases.dates import needs_build_date
-from shardlift.text.formatting import format_names
-from shardlift.text.remedy import advise, join_remedies
 
 T = TypeVar("T")
 

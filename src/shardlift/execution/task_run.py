@@ -20,7 +20,7 @@ from shardlift.execution.nodes.resume_state import ResumeState
 from shardlift.execution.undo_log import UndoLog
 from shardlift.model import EXCLUDE_NAME, NodePlan, StepStatus, SubStep, Task, TaskKind, Wait, WaitKind
 from shardlift.store.journal import TaskControlState
-from shardlift.system.deadlines import Deadline
+from shardlift.timing.deadlines import Deadline
 
 _log = structlog.get_logger(__name__)
 _ENGINE_ATTEMPTS = 5

@@ -13,14 +13,14 @@ from contextlib import suppress
 from shardlift.engine.protocol import Engine, ProbeError
 from shardlift.errors import EngineError
 from shardlift.execution.archived_settings import remove_archived_settings
+from shardlift.messages.quoting import quote_name
+from shardlift.messages.remedy import advise
 from shardlift.model import ClusterSettings
 from shardlift.model.claim import CLAIM_LAYER, CLAIM_PREFIX
 from shardlift.planning.rules.archived_settings import advise_removing_archived_settings
 from shardlift.store.codec import decode_spare_node
 from shardlift.store.journal import Journal, SettingChange
 from shardlift.store.scheduling import HOSTS, SPARE
-from shardlift.text.quoting import quote_name
-from shardlift.text.remedy import advise
 
 VALUE, TOKEN, VOTING, LIMIT, JOBS, REPOSITORY = _KINDS = "value", "token", "voting", "limit", "jobs", "repository"
 RETRYABLE_STATUSES = frozenset({None, 429, 503})

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from datetime import date, datetime
 from typing import Protocol, TypeVar, cast
 
+from shardlift.engine_logs.failure_cause import find_cause
 from shardlift.errors import DriverError
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.model import (
@@ -32,8 +33,7 @@ from shardlift.model.comparison import Reply, Request, SandboxCapacity
 from shardlift.model.deprecation_log import DeprecationLog
 from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.system_indices import StartupSettings
-from shardlift.system.subprocesses import ProgramResult
-from shardlift.text.log_cause import find_cause
+from shardlift.processes.subprocesses import ProgramResult
 
 
 class HostUnreachableError(DriverError):

@@ -1,4 +1,4 @@
-"""The catalog of engine images: the built-in ones from catalogue.toml and those that users added."""
+"""The catalog of engine images: the built-in ones from catalog.toml and those that users added."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ from shardlift.images.description import (
     parse_image_table,
     serialize_image,
 )
+from shardlift.messages.remedy import advise
 from shardlift.model import Image
 from shardlift.model.values import normalize_keyword
 from shardlift.model.values.releases import find_similar_releases, is_release_match, normalize_release
-from shardlift.text.remedy import advise
 
 _LOCK_TIMEOUT_S = 30
 _ADDED = "added.toml"
@@ -51,7 +51,7 @@ class _AddedImages:
 
 @cache
 def _load_builtin_images() -> tuple[Image, ...]:
-    text = resources.files("shardlift.images").joinpath("catalogue.toml").read_text("utf-8")
+    text = resources.files("shardlift.images").joinpath("catalog.toml").read_text("utf-8")
     return tuple(parse_image_table(table, "the built-in catalog") for table in tomllib.loads(text)["image"])
 
 

@@ -16,9 +16,9 @@ import httpx
 
 from shardlift.config.settings import load_settings
 from shardlift.errors import DriverError
+from shardlift.messages.remedy import advise
 from shardlift.model import Image
-from shardlift.system.tls import create_client_tls_context
-from shardlift.text.remedy import advise
+from shardlift.tls.contexts import create_client_tls_context
 
 Progress = Callable[[int, int], None]
 """A callback that receives the bytes downloaded so far and the total size (0 if unknown)."""

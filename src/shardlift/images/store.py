@@ -20,8 +20,8 @@ from shardlift.errors import BusyError, DriverError
 from shardlift.images.archive import compute_file_sha256, measure_unpacked_size, unpack_archive
 from shardlift.images.download import Progress, fetch_archive, find_cached_archive, link_or_copy
 from shardlift.images.extras import Extras
+from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind, Image, Version
-from shardlift.text.remedy import advise
 
 MARKER = ".shardlift-image"
 _LOCK_TIMEOUT_S = 3600

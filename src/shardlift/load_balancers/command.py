@@ -9,12 +9,12 @@ from contextlib import suppress
 from functools import partial
 
 from shardlift.errors import HookError
+from shardlift.lease_gate import limit_pause
 from shardlift.load_balancers.protocol import WriteOnlyLoadBalancer
+from shardlift.messages.remedy import advise
 from shardlift.model import Node, TrafficAction, fill_placeholders, get_placeholder_values
-from shardlift.system.deadlines import active_timeout
-from shardlift.system.pausing import limit_pause
-from shardlift.system.subprocesses import DEFAULT_UMASK, format_output_suffix, get_child_environment
-from shardlift.text.remedy import advise
+from shardlift.processes.subprocesses import DEFAULT_UMASK, format_output_suffix, get_child_environment
+from shardlift.timing.deadlines import active_timeout
 
 _KEPT_BYTES = 2000
 _CHUNK_BYTES = 16_384

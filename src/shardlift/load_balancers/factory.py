@@ -16,6 +16,6 @@ def open_load_balancer(hook: TrafficHook, settings: Settings) -> LoadBalancer:
     if hook.kind is HookKind.COMMAND:
         return CommandHook(hook.argv, hook.timeout_s)
     from shardlift.load_balancers.http import HttpHook  # noqa: PLC0415 - slow to import, and few clusters need it
-    from shardlift.system.tls import create_client_tls_context  # noqa: PLC0415 - the same
+    from shardlift.tls.contexts import create_client_tls_context  # noqa: PLC0415 - the same
 
     return HttpHook(hook, create_client_tls_context(settings))

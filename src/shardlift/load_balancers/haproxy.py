@@ -15,9 +15,9 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 
 from shardlift.errors import HookError
+from shardlift.messages.remedy import advise
 from shardlift.model import Node
-from shardlift.system.deadlines import active_timeout
-from shardlift.text.remedy import advise
+from shardlift.timing.deadlines import active_timeout
 
 _RESPONSE_MAX_BYTES = 8 << 20
 _RUNNING = 2

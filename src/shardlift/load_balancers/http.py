@@ -11,7 +11,7 @@ from shardlift.errors import HookError
 from shardlift.load_balancers.protocol import WriteOnlyLoadBalancer
 from shardlift.model import Node, TrafficAction, TrafficHook, fill_placeholders, get_placeholder_values
 from shardlift.model.values.addresses import format_host_port
-from shardlift.system.deadlines import active_timeout
+from shardlift.timing.deadlines import active_timeout
 
 
 class HttpHook(WriteOnlyLoadBalancer):

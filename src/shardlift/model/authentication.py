@@ -11,7 +11,7 @@ class AuthenticationMethod:
 
     `type`: the kind of method, such as `saml` or `ldap roles`.
     `internal`: whether the method uses the engine's own user database.
-    `traits`: the method's properties, which the `authentication` field in `releases/known_faults.toml` can match.
+    `traits`: the method's properties, which the `authentication` field in `releases/known_issues.toml` can match.
     """
 
     name: str

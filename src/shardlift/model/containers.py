@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise
 from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE, SSH, Cluster
-from shardlift.text.quoting import command
-from shardlift.text.remedy import advise
 
 
 def advise_mount(

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
 
-from shardlift.text.remedy import Remedy, get_commands
+from shardlift.messages.remedy import Remedy, get_commands
 
 NAMES_KNOWN = "names_known"  # the rule that warns when a listed name matches no node
 

@@ -6,8 +6,8 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from enum import Flag, auto
 
-from shardlift.text.quoting import command
-from shardlift.text.remedy import advise
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise
 
 
 class Purpose(Flag):

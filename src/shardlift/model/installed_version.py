@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from shardlift.messages.remedy import advise
 from shardlift.model.image import EngineKind, Version
-from shardlift.text.remedy import advise
 
 
 def advise_reinstall_or_upgrade(

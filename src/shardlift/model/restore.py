@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from shardlift.text.remedy import join_remedies
+from shardlift.messages.remedy import join_remedies
 
 NO_INDICES = "-*"  # selects only the missing templates, pipelines, scripts, policies and aliases
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from shardlift.text.remedy import advise
+from shardlift.messages.remedy import advise
 
 SECURITY = "xpack.security.enabled"
 # With a paid license, version 7 enables security without the setting. Setting it to false would open such a cluster.

@@ -12,13 +12,13 @@ from functools import cached_property
 from itertools import groupby
 from operator import attrgetter, countOf
 
+from shardlift.messages.formatting import format_names
 from shardlift.model.cluster import Strategy
 from shardlift.model.image import Image
 from shardlift.model.plan import Plan
 from shardlift.model.policy import Policy
 from shardlift.model.sub_step import SubStep
 from shardlift.model.wait import Wait, WaitKind, make_pause_wait
-from shardlift.text.formatting import format_names
 
 
 class TaskKind(StrEnum):

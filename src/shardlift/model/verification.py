@@ -14,9 +14,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
+from shardlift.messages.formatting import format_names
 from shardlift.model.abandoned_history import DIRECTORY_PREFIX
 from shardlift.model.snapshot import ObservedSnapshot, VerificationResult, VerificationStatus
-from shardlift.text.formatting import format_names
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any, Self
 
-from shardlift.text.quoting import command
+from shardlift.messages.quoting import command
 
 
 class WaitKind(StrEnum):

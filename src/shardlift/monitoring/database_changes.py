@@ -14,7 +14,7 @@ from datetime import datetime
 from shardlift.errors import ShardliftError
 from shardlift.store.changes import Revisions, Subscription, read_revisions
 from shardlift.store.database import Database
-from shardlift.system.clock import Clock
+from shardlift.timing.clock import Clock
 
 # Poll at least this often, because a rotated key's overlap expires without any database change.
 _POLL_INTERVAL_S = 5.0

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
+from shardlift.cache import Cache
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError, ShardliftError
 from shardlift.execution.backend import ClusterBackend
@@ -14,9 +15,8 @@ from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.model import Cluster, ClusterStatus, Node, ObservedNode, SubStep, Task
 from shardlift.model.downtime import is_in_downtime
-from shardlift.system.cache import Cache
-from shardlift.system.clock import Clock
-from shardlift.system.deadlines import active_timeout
+from shardlift.timing.clock import Clock
+from shardlift.timing.deadlines import active_timeout
 
 _FRESH_S = 1.0
 _BACKOFF_FACTOR, _MAX_BACKOFF_S = 20, 10.0  # seconds to cache a result per second of query time, and the limit

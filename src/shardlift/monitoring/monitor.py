@@ -22,8 +22,8 @@ from shardlift.execution.backend import ClusterBackend
 from shardlift.model import Cluster, ClusterSettings, Health, ObservedHealth, ObservedNode, ShardCopy
 from shardlift.model.disk import get_flood_stage_headroom, is_disk_threshold_enabled
 from shardlift.model.time_series import STEP_S, LoadCounters
-from shardlift.system.clock import Clock
-from shardlift.system.deadlines import active_timeout
+from shardlift.timing.clock import Clock
+from shardlift.timing.deadlines import active_timeout
 
 T = TypeVar("T")
 

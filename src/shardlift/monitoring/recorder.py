@@ -20,7 +20,7 @@ from shardlift.monitoring.monitor import STALE_S, ClusterReading, Monitor
 from shardlift.planning.estimates.transfer_progress import count_bytes_moved
 from shardlift.store.store import Store
 from shardlift.store.time_series import load_series, write_series
-from shardlift.system.clock import Clock
+from shardlift.timing.clock import Clock
 
 _START_TOLERANCE = timedelta(seconds=2 * STEP_S)
 

@@ -8,14 +8,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
+from shardlift.cache import Cache
 from shardlift.errors import NotFoundError
 from shardlift.model import Cluster, Task
 from shardlift.monitoring.database_changes import DatabaseWatcher
 from shardlift.store.changes import Revisions, Subscription
 from shardlift.store.database import Database
 from shardlift.store.store import Store
-from shardlift.system.cache import Cache
-from shardlift.system.clock import Clock
+from shardlift.timing.clock import Clock
 
 TaskRevisions = tuple[tuple[str, int], ...]
 """(id, revision) of a cluster's newest tasks, oldest first."""

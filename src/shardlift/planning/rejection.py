@@ -10,6 +10,9 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 from datetime import datetime
 
+from shardlift.messages.formatting import format_names, pluralize
+from shardlift.messages.quoting import quote_name, request
+from shardlift.messages.remedy import advise
 from shardlift.model import (
     Cluster,
     EngineKind,
@@ -29,9 +32,6 @@ from shardlift.model import (
 from shardlift.model.discovery import BOOTSTRAP, SEED_SETTINGS
 from shardlift.planning.roles import is_data_node, is_master_eligible
 from shardlift.planning.safety import format_shard_names
-from shardlift.text.formatting import format_names, pluralize
-from shardlift.text.quoting import quote_name, request
-from shardlift.text.remedy import advise
 
 FINISH_UPGRADE_REMEDY = "approve the canary and finish the upgrade, or restore a snapshot into a new cluster"
 

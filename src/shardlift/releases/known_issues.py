@@ -15,7 +15,7 @@ REMOTE_CLUSTER = "cluster.remote.*"
 
 @dataclass(frozen=True, slots=True)
 class KnownIssue:
-    """An entry in known_faults.toml. See that file for the meaning of the fields."""
+    """An entry in known_issues.toml. See that file for the meaning of the fields."""
 
     engine: EngineKind
     target: _Range
@@ -76,7 +76,7 @@ def list_release_issues(engine: EngineKind, version: Version) -> tuple[KnownIssu
 @cache
 def load_known_issues() -> tuple[KnownIssue, ...]:
     issues = []
-    for table in load_toml_tables("known_faults.toml", "fault"):
+    for table in load_toml_tables("known_issues.toml", "issue"):
         engine = EngineKind(table.pop("engine"))
         target = _parse_version_range(table.pop("target"))
         running = _parse_version_range(table.pop("running")) if "running" in table else None

@@ -1,1 +1,1 @@
-"""The server: the CSS API, the native API, authentication, and the wiring of all components."""
+"""Serving HTTP: both APIs, plus the web UI."""

@@ -14,6 +14,7 @@ from starlette.routing import BaseRoute
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from shardlift import __version__
+from shardlift.cache import Cache
 from shardlift.errors import NotPermittedError, ShardliftError
 from shardlift.server import metrics, native
 from shardlift.server.audit import ERROR_CODE_KEY
@@ -32,8 +33,7 @@ from shardlift.server.web import errors as page_errors
 from shardlift.server.web import routes as page_routes
 from shardlift.server.web.live import RenderCache
 from shardlift.server.web.visitors import PageError
-from shardlift.system.cache import Cache
-from shardlift.system.clock import Clock
+from shardlift.timing.clock import Clock
 
 if TYPE_CHECKING:
     from shardlift.service.service import Service

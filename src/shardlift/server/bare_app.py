@@ -32,7 +32,7 @@ from shardlift.server.errors import (
 )
 from shardlift.server.long_requests import ConcurrencyLimiter
 from shardlift.server.middleware import RequestContextMiddleware
-from shardlift.system.clock import Clock, SystemClock
+from shardlift.timing.clock import Clock, SystemClock
 
 if TYPE_CHECKING:
     from shardlift.service.service import Service

@@ -30,7 +30,7 @@ from shardlift.errors import UsageError
 from shardlift.model.values.addresses import build_url
 from shardlift.server.http_server import LimitedHttpProtocol
 from shardlift.server.names import normalize_client_address
-from shardlift.system.tls import TlsFiles, create_server_tls_context
+from shardlift.tls.contexts import TlsFiles, create_server_tls_context
 
 _DESCRIPTORS_MAX = 65_536  # some subprocesses close every descriptor up to the limit, one by one
 _RESERVED_MIN = 56  # descriptors for files, the database and one cluster's client

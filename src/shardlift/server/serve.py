@@ -17,21 +17,21 @@ import structlog
 import uvloop
 from fastapi import FastAPI
 
-import shardlift.server.real_backend  # noqa: F401  (slow to import, and nobody renews leases meanwhile)
+import shardlift.backends.real  # noqa: F401  (slow to import, and nobody renews leases meanwhile)
 from shardlift import __version__
+from shardlift.backends.composite import open_home_service
 from shardlift.background.loops import run_all_loops
 from shardlift.config.settings import Settings
 from shardlift.config.state_dir import hold_server_lock, prepare_state_dir, write_private_file
 from shardlift.errors import UsageError
 from shardlift.execution.executor import StepEvent
 from shardlift.model.values.addresses import build_url
+from shardlift.processes.identity import read_process_start_token
 from shardlift.server import connections, http_server
 from shardlift.server.app import create_app
-from shardlift.server.backends import open_home_service
 from shardlift.service.home.profile import ensure_first_project, update_profile_url
 from shardlift.service.service import Service
-from shardlift.system import tls
-from shardlift.system.process_identity import read_process_start_token
+from shardlift.tls.contexts import TlsFiles, get_server_tls_files, reload_certificate, validate_tls_files
 
 _log = structlog.get_logger(__name__)
 
@@ -77,7 +77,7 @@ class _Server(connections.HttpServer):
     task runner has stopped.
     """
 
-    def __init__(self, app: FastAPI, listener: socket.socket, settings: Settings, files: tls.TlsFiles | None) -> None:
+    def __init__(self, app: FastAPI, listener: socket.socket, settings: Settings, files: TlsFiles | None) -> None:
         super().__init__(app, listener, settings, files=files)
         self._files = files
         self.owner_token = str(app.state.owner_token)
@@ -102,7 +102,7 @@ class _Server(connections.HttpServer):
         assert self._files is not None
         assert self.config.ssl is not None, "uvicorn creates the SSL context before it listens"
         try:
-            warnings = tls.reload_certificate(self.config.ssl, self._files, self._settings.host, datetime.now(UTC))
+            warnings = reload_certificate(self.config.ssl, self._files, self._settings.host, datetime.now(UTC))
         except (UsageError, OSError) as error:
             _log.error("certificate_not_renewed", error=str(error))
             return
@@ -113,9 +113,9 @@ class _Server(connections.HttpServer):
 async def _serve(
     settings: Settings, work: WorkerFactory, readied: ReadyCallback, make_app: Callable[[Service], FastAPI]
 ) -> None:
-    files = tls.get_server_tls_files(settings)
+    files = get_server_tls_files(settings)
     if files is not None:
-        _log_certificate_warnings(tls.validate_tls_files(files, settings.host, datetime.now(UTC)))
+        _log_certificate_warnings(validate_tls_files(files, settings.host, datetime.now(UTC)))
     connections.raise_descriptor_limit()
     listener = connections.create_listener(settings)
     url = build_url(settings.host, listener.getsockname()[1], tls=files is not None)

@@ -9,14 +9,14 @@ from collections.abc import Callable
 import structlog
 import uvloop
 
-import shardlift.server.real_backend  # noqa: F401  (slow to import, and nobody renews leases meanwhile)
+import shardlift.backends.real  # noqa: F401  (slow to import, and nobody renews leases meanwhile)
 from shardlift import __version__
+from shardlift.backends.composite import open_home_service
 from shardlift.background.loops import run_all_loops
 from shardlift.config.settings import Settings
 from shardlift.config.state_dir import prepare_state_dir
 from shardlift.errors import UsageError
-from shardlift.server.backends import open_home_service
-from shardlift.text.remedy import advise
+from shardlift.messages.remedy import advise
 
 _log = structlog.get_logger(__name__)
 

@@ -12,6 +12,8 @@ from shardlift.access.audit import ACCEPTED, format_actor, set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.errors import DriverError, EngineError, NotFoundError, RefusedError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
+from shardlift.jobs.operations import Operation, Progress
+from shardlift.messages.remedy import advise
 from shardlift.model import (
     Access,
     Cluster,
@@ -38,20 +40,18 @@ from shardlift.model.requests import (
 )
 from shardlift.model.values.names import format_name_suggestion
 from shardlift.service.clusters.adoption import AdoptionResult
-from shardlift.service.operations import Operation, Progress
 from shardlift.service.permissions import authorize_request_values
 from shardlift.service.subsystems import Subsystems
 from shardlift.service.tasks.upgrade_types import filter_upgrade_targets, require_host_access
 from shardlift.store.leases import retry_on_late_renewal
 from shardlift.store.references import resolve_task_id, suggest_cluster_names
 from shardlift.store.store import require_idle
-from shardlift.text.remedy import advise
 
 if TYPE_CHECKING:
+    from shardlift.admission.admission import RequestDeadline
+    from shardlift.admission.checks.reports import CheckReport
+    from shardlift.runner.runner import Runner
     from shardlift.service.clusters.hooks import HookUpdate
-    from shardlift.work.admission import RequestDeadline
-    from shardlift.work.checks.reports import CheckReport
-    from shardlift.work.runner import Runner
 
 _WAIT_MAX_S = 60.0
 
@@ -67,8 +67,8 @@ class Service(Subsystems):
     @needs_permission(Permission.INTERNAL)
     def create_runner(self, kinds: Iterable[JobKind] = JobKind, **more: Any) -> Runner:
         """Create a runner for tasks and for jobs of the given kinds. Keyword arguments are passed to `Runner`."""
-        from shardlift.work.jobs import JobProcessor  # noqa: PLC0415 - slow to import, and most commands run no task
-        from shardlift.work.runner import Runner  # noqa: PLC0415 - slow to import
+        from shardlift.runner.job_processor import JobProcessor  # noqa: PLC0415 - slow to import, and most commands run no task
+        from shardlift.runner.runner import Runner  # noqa: PLC0415 - slow to import
 
         self.build_subsystems()
         private = self.comparisons.private
@@ -289,7 +289,7 @@ class Service(Subsystems):
     @needs_permission(Permission.RUN_TASKS)
     async def check_move(self, request: Move, project_id: str | None = None) -> CheckReport:
         """Check a zone migration, node replacement or restart without changing anything."""
-        from shardlift.work.checks.check import require_idle_for_check  # noqa: PLC0415 - slow to import
+        from shardlift.admission.checks.check import require_idle_for_check  # noqa: PLC0415 - slow to import
 
         cluster = await self.load_cluster(request.cluster_id, project_id)
         authorize_request_values(self.spare_hosts, cluster, request)

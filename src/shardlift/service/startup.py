@@ -17,7 +17,7 @@ from shardlift.service.service import Service
 from shardlift.store.database import Database
 from shardlift.store.sqlite import open_database
 from shardlift.store.sqlite_schema import is_empty
-from shardlift.system.clock import Clock, SystemClock
+from shardlift.timing.clock import Clock, SystemClock
 
 
 @asynccontextmanager

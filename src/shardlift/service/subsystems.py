@@ -15,6 +15,7 @@ from shardlift.config.state_dir import load_state_dir_id
 from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.claims import ClusterClaim
 from shardlift.hosts.activity import Activities
+from shardlift.jobs.operations import Operations
 from shardlift.model import (
     Task,
 )
@@ -23,7 +24,6 @@ from shardlift.monitoring.monitor import Monitor
 from shardlift.monitoring.runner_detection import RunnerDetector
 from shardlift.monitoring.task_changes import TaskChangeFeed
 from shardlift.service.clusters.adoption import Adoption
-from shardlift.service.operations import Operations
 from shardlift.service.tasks.control import TaskControl
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
 from shardlift.store.audit import AuditStore
@@ -37,9 +37,12 @@ from shardlift.store.sessions import SessionStore
 from shardlift.store.snapshot_objects import SnapshotObjectStore
 from shardlift.store.snapshots import SnapshotStore
 from shardlift.store.store import Store
-from shardlift.system.clock import Clock
+from shardlift.timing.clock import Clock
 
 if TYPE_CHECKING:
+    from shardlift.admission.admission import Admission
+    from shardlift.reindex.service import IndexRebuilder
+    from shardlift.restores.service import RestoreService
     from shardlift.service.clusters.creation import ClusterLifecycle
     from shardlift.service.clusters.diagnoses import DiagnosisService
     from shardlift.service.clusters.hooks import HookService
@@ -49,14 +52,11 @@ if TYPE_CHECKING:
     from shardlift.service.tasks.comparisons import Comparisons
     from shardlift.service.tasks.groups import Groups
     from shardlift.service.tasks.node_maintenance import NodeMaintenance
-    from shardlift.service.tasks.reindexing import IndexRebuilder
     from shardlift.service.tasks.rejection import RejectionService
     from shardlift.service.tasks.rollback import RollbackService
     from shardlift.service.tasks.upgrade_checks import UpgradeChecker
     from shardlift.service.tasks.upgrades import Upgrades
-    from shardlift.work.admission import Admission
-    from shardlift.work.restores import RestoreService
-    from shardlift.work.snapshots import SnapshotService
+    from shardlift.snapshots.service import SnapshotService
 
 
 class Subsystems:
@@ -145,19 +145,19 @@ class Subsystems:
 
     @cached_property
     def admission(self) -> Admission:
-        from shardlift.work.admission import Admission
+        from shardlift.admission.admission import Admission
 
         return Admission(self.store, self.leases, self.backend, self.settings, self.clock, self.activities)
 
     @cached_property
     def rebuilder(self) -> IndexRebuilder:
-        from shardlift.service.tasks.reindexing import IndexRebuilder
+        from shardlift.reindex.service import IndexRebuilder
 
         return IndexRebuilder(self.admission)
 
     @cached_property
     def snapshots(self) -> SnapshotService:
-        from shardlift.work.snapshots import SnapshotService
+        from shardlift.snapshots.service import SnapshotService
 
         return SnapshotService(
             SnapshotStore(self.store.database),
@@ -170,7 +170,7 @@ class Subsystems:
 
     @cached_property
     def restores(self) -> RestoreService:
-        from shardlift.work.restores import RestoreService
+        from shardlift.restores.service import RestoreService
 
         return RestoreService(
             self.store, self._objects, self.snapshots, self.backend, self.clock, held=self.leases.hold

@@ -9,13 +9,13 @@ from shardlift.errors import NotFoundError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.protocol import Provisioner
 from shardlift.load_balancers.protocol import LoadBalancer
+from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Image, TrafficHook
 from shardlift.simulator.driver import SimDriver
 from shardlift.simulator.engine import SimEngine
 from shardlift.simulator.interceptors import Interceptor, NullInterceptor
 from shardlift.simulator.load_balancer import SimulatedLoadBalancer
 from shardlift.simulator.world import SimWorld
-from shardlift.text.remedy import advise
 
 
 class SimBackend(ClusterBackend):

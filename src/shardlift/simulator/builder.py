@@ -11,7 +11,7 @@ from shardlift.simulator import membership
 from shardlift.simulator.deciders import find_allocation_blockers
 from shardlift.simulator.entities import IndexSpec, SimIndex, SimNode, SimShardCopy
 from shardlift.simulator.world import SimWorld
-from shardlift.system.clock import Clock
+from shardlift.timing.clock import Clock
 
 _DEFAULT_ROLES = {
     EngineKind.OPENSEARCH: ("cluster_manager", "data", "ingest"),

@@ -15,7 +15,7 @@ from shardlift.simulator.entities import make_data_transfer_key
 from shardlift.simulator.interceptors import NullInterceptor
 from shardlift.simulator.restore_calls import SimRestores
 from shardlift.simulator.world import SimWorld
-from shardlift.system.clock import Clock
+from shardlift.timing.clock import Clock
 
 _HTTP_PORT = 9200
 _TRANSPORT_PORT = 9300

@@ -22,6 +22,7 @@ from shardlift.hosts.protocol import (
     StopResult,
 )
 from shardlift.model import Image, NewHost, Node, ObservedPlugin, Rehearsal, Version
+from shardlift.processes.subprocesses import ProgramResult
 from shardlift.simulator import data_dirs, membership
 from shardlift.simulator.builder import build_extra_node
 from shardlift.simulator.entities import (
@@ -33,7 +34,6 @@ from shardlift.simulator.entities import (
 )
 from shardlift.simulator.interceptors import Interceptor, NullInterceptor
 from shardlift.simulator.world import SimWorld
-from shardlift.system.subprocesses import ProgramResult
 
 _STOP_S = 0.3
 _SCRIPT_S = 5.0

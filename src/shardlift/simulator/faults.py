@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from shardlift.errors import BusyError, DriverError, NotFoundError, UsageError
+from shardlift.messages.remedy import advise
 from shardlift.model import Fault, FaultKind
 from shardlift.simulator.clusters import SimulatedCluster
-from shardlift.text.remedy import advise
 
 FAULTS_MAX = 100
 

@@ -26,7 +26,7 @@ from shardlift.simulator.entities import (
 )
 from shardlift.simulator.routing import NodeShardUsage, RoutingTable
 from shardlift.simulator.settings import EffectiveSettings
-from shardlift.system.clock import Clock
+from shardlift.timing.clock import Clock
 
 Event = Callable[[], str]
 

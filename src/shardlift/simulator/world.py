@@ -15,7 +15,7 @@ from shardlift.errors import EngineError
 from shardlift.simulator import membership, movement, reindexing, restores, snapshots
 from shardlift.simulator.entities import IndexSpec, ScheduledEvent, Shard, SimIndex, SimNode, SimShardCopy
 from shardlift.simulator.state import SimClusterState
-from shardlift.system.clock import Clock
+from shardlift.timing.clock import Clock
 
 _BAD_REQUEST = 400
 _NO_MASTER = 503

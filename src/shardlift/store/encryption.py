@@ -28,9 +28,9 @@ from sqlalchemy import Connection, select
 from shardlift.config.state_dir import create_file_lock, write_private_file
 from shardlift.config.text_files import decode_text
 from shardlift.errors import BusyError, ShardliftError, UsageError
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise
 from shardlift.store.tables import access_key, cluster
-from shardlift.text.quoting import command
-from shardlift.text.remedy import advise
 
 _PREFIX = "v1."
 _KEY_BYTES = 32

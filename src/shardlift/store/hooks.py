@@ -11,6 +11,7 @@ from sqlalchemy import null, select, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import BusyError, EngineError, NotFoundError
+from shardlift.messages.remedy import advise
 from shardlift.model import Access, Cluster, TrafficHook
 from shardlift.model.containers import advise_adoption
 from shardlift.store.codec import from_json, to_json
@@ -18,7 +19,6 @@ from shardlift.store.database import Database, fetch_value
 from shardlift.store.encryption import Encryption, load_used_key_ids
 from shardlift.store.store import find_running_task
 from shardlift.store.tables import cluster, setting_change
-from shardlift.text.remedy import advise
 
 TRAFFIC = "traffic"
 """The undo log entry kind for a node that Shardlift removed from its load balancer."""

@@ -7,12 +7,12 @@ from datetime import datetime
 from sqlalchemy import ColumnElement, func, insert, select, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from shardlift.messages.quoting import to_printable
 from shardlift.model import Wait
 from shardlift.model.interruption import FAILURE, RECORDED_WAITS, Interruption
 from shardlift.store.codec import from_row
 from shardlift.store.database import Database, fetch_rows
 from shardlift.store.tables import interruption, step
-from shardlift.text.quoting import to_printable
 
 
 async def add_failure(

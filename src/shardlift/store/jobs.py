@@ -11,6 +11,7 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import BusyError
+from shardlift.messages.remedy import advise
 from shardlift.model import Rebuild, Task, TaskStatus, Wait
 from shardlift.model.comparison import Comparison
 from shardlift.model.job import Job, JobKind, JobStatus, LastHop
@@ -38,7 +39,6 @@ from shardlift.store.store import (
     require_available_in_transaction,
 )
 from shardlift.store.tables import job, route, task
-from shardlift.text.remedy import advise
 
 _HOP = (task.c.status.label("hop_status"), task.c.aborting.label("hop_aborting"), task.c.fail_message)
 _JOBS = select(job, *_HOP).outerjoin(task, task.c.id == job.c.task_id)

@@ -21,6 +21,7 @@ from sqlalchemy import Row, delete, func, insert, or_, select, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import NotFoundError, UsageError
+from shardlift.messages.remedy import advise
 from shardlift.store.codec import from_row
 from shardlift.store.database import Database, fetch_rows, fetch_value, write_rows
 from shardlift.store.encryption import Encryption, load_used_key_ids
@@ -29,7 +30,6 @@ from shardlift.store.saved_indices import reencrypt_saved_indices
 from shardlift.store.snapshot_objects import reencrypt_snapshot_objects
 from shardlift.store.store import insert_project
 from shardlift.store.tables import access_key, agency, build_project_filter, project
-from shardlift.text.remedy import advise
 
 _PROJECT_KEYS_MAX = 50
 _PROJECT_AGENCIES_MAX = 100

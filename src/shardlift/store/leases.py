@@ -7,7 +7,7 @@ side effect. The owner stops trusting the lease before it expires, so two proces
 it.
 
 On a busy machine, a renewal can arrive after that point. SQLite is always readable, so the owner then checks the row
-instead of its clock, and continues. With PostgreSQL, the work pauses (`system.pausing`) until a renewal confirms the
+instead of its clock, and continues. With PostgreSQL, the work pauses (`lease_gate`) until a renewal confirms the
 same epoch. Work that cannot pause is stopped, and the runner or `retry_on_late_renewal` restarts it.
 """
 
@@ -25,18 +25,18 @@ import structlog
 from sqlalchemy import select, update
 
 from shardlift.errors import BusyError, FencedError, ShardliftError
-from shardlift.store.database import STALL_TIMEOUT_S, Database, DatabaseStalledError, fetch_value
-from shardlift.store.preemption import preempt_comparison
-from shardlift.store.scheduling import CLUSTERS_WITH_WORK, LEASE_COLUMNS, build_due_job_params, build_queue_params
-from shardlift.store.tables import cluster
-from shardlift.system.clock import Clock
-from shardlift.system.pausing import (
+from shardlift.lease_gate import (
     PauseGate,
     can_pause,
     create_unpausable_context,
     enable_pausing,
     pause_if_gate_closed,
 )
+from shardlift.store.database import STALL_TIMEOUT_S, Database, DatabaseStalledError, fetch_value
+from shardlift.store.preemption import preempt_comparison
+from shardlift.store.scheduling import CLUSTERS_WITH_WORK, LEASE_COLUMNS, build_due_job_params, build_queue_params
+from shardlift.store.tables import cluster
+from shardlift.timing.clock import Clock
 
 _log = structlog.get_logger(__name__)
 # The owner trusts its lease for only this fraction of its duration, to allow for clock drift.

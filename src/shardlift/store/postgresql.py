@@ -20,12 +20,12 @@ from sqlalchemy.exc import TimeoutError as PoolTimeoutError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, create_async_engine
 
 from shardlift.errors import BusyError, UsageError
+from shardlift.lease_gate import defer_pause
+from shardlift.messages.remedy import advise
 from shardlift.store import schema
 from shardlift.store.database import STALL_TIMEOUT_S, Database, DatabaseStalledError, StoreError
 from shardlift.store.tables import audit_chain, metadata
-from shardlift.system.deadlines import active_timeout
-from shardlift.system.pausing import defer_pause
-from shardlift.text.remedy import advise
+from shardlift.timing.deadlines import active_timeout
 
 _log = structlog.get_logger(__name__)
 

@@ -10,13 +10,13 @@ from sqlalchemy import Row, select
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import NotFoundError, UsageError
+from shardlift.messages.quoting import quote_name
+from shardlift.messages.remedy import advise
 from shardlift.model import TaskStatus
 from shardlift.model.task import IMAGE_CHANGING_KINDS
 from shardlift.model.values.names import format_name_suggestion
 from shardlift.store.database import Database, fetch_column
 from shardlift.store.tables import build_project_filter, cluster, task
-from shardlift.text.quoting import quote_name
-from shardlift.text.remedy import advise
 
 _ID_PREFIX = re.compile(r"[0-9a-f-]{4,36}")  # As in Git, anything shorter is probably a typo.
 _SHOWN_MAX = 5

@@ -20,9 +20,9 @@ from sqlalchemy import URL, NullPool, create_engine, event
 
 from shardlift.config.state_dir import PRIVATE_FILE_MODE, create_file_lock, make_state_dir_error, rename_durably
 from shardlift.errors import BusyError
+from shardlift.messages.quoting import command
 from shardlift.store import schema
 from shardlift.store.database import StoreError
-from shardlift.text.quoting import command
 
 BUSY_TIMEOUT_S = 5
 _EXCLUSIVE_TIMEOUT_S = 2  # Allows for other commands that briefly check the schema at startup.

@@ -13,6 +13,7 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import BusyError, NotFoundError, RefusedError, UsageError
+from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, ClusterStatus, Node, Policy, StepStatus, SubStep, Task, TaskKind, TaskStatus
 from shardlift.model.job import JobKind
 from shardlift.model.task import IMAGE_CHANGING_KINDS
@@ -43,7 +44,6 @@ from shardlift.store.tables import (
     task,
 )
 from shardlift.store.task_reader import TaskReader, load_tasks_uncached
-from shardlift.text.remedy import advise
 
 _TASKS = select_with_raw_json(task.c.plan)
 _NODES = (

@@ -12,10 +12,10 @@ from typing import Any
 from sqlalchemy import Row, bindparam, select
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from shardlift.cache import Cache
 from shardlift.model import StepRow, Task, TaskStatus
 from shardlift.store.codec import decode_task, from_row
 from shardlift.store.tables import step
-from shardlift.system.cache import Cache
 
 _CACHED_STEPS_MAX = 50_000
 _STEPS = select(step).where(step.c.task_id.in_(bindparam("tasks", expanding=True))).order_by(step.c.position)

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from shardlift.admission.checks.comparison_history import COMPARISONS_READ
+from shardlift.admission.checks.reports import CheckReport
+from shardlift.admission.checks.task_history import estimate_node_duration_s
 from shardlift.model import Cluster, StepStatus
 from shardlift.model.requests import Move
 from shardlift.service.service import Service
@@ -12,9 +15,6 @@ from shardlift.summary.comparison_summary import describe_last_comparison
 from shardlift.summary.data import Summary
 from shardlift.summary.estimates import estimate_plan_costs
 from shardlift.summary.failure import get_short_failure_cause
-from shardlift.work.checks.comparison_history import COMPARISONS_READ
-from shardlift.work.checks.reports import CheckReport
-from shardlift.work.checks.task_history import estimate_node_duration_s
 
 
 async def summarize_upgrade_check(

@@ -7,7 +7,11 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
+from shardlift.admission.checks.comparison_history import COMPARISON_PASSED
+from shardlift.admission.checks.reports import CheckReport
 from shardlift.hosts.kinds import get_cluster_type
+from shardlift.messages.formatting import collapse_findings, merge_repeated_findings
+from shardlift.messages.quoting import command
 from shardlift.model import Cluster, Finding, Image, Severity
 from shardlift.model.finding import FindingTag
 from shardlift.model.requests import Move, ReplaceRequest, RestartRequest
@@ -27,10 +31,6 @@ from shardlift.summary.wording import (
     text,
     to_sentence,
 )
-from shardlift.text.formatting import collapse_findings, merge_repeated_findings
-from shardlift.text.quoting import command
-from shardlift.work.checks.comparison_history import COMPARISON_PASSED
-from shardlift.work.checks.reports import CheckReport
 
 _NOT_DEAD = "dead_node_is_down"  # a warning that is part of the verdict
 NODE_DOWN = "nodes_present"  # also part of the verdict

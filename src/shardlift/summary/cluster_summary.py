@@ -7,6 +7,9 @@ from dataclasses import replace
 from typing import Any
 
 from shardlift.hosts.kinds import get_cluster_type
+from shardlift.messages.formatting import format_names, format_release
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import read_remedy
 from shardlift.model import Cluster, ClusterStatus, EngineKind, Health, Image, ReindexPlan, TaskKind, Version, WaitKind
 from shardlift.model.containers import advise_adoption
 from shardlift.model.downtime import has_left_cluster_down
@@ -37,9 +40,6 @@ from shardlift.summary.wording import (
     to_sentence,
     truncate_cause,
 )
-from shardlift.text.formatting import format_names, format_release
-from shardlift.text.quoting import command
-from shardlift.text.remedy import read_remedy
 
 _MAX_SUGGESTIONS = 3
 _AUTO_UNBLOCK_VERSION = Version.parse("7.4.0")  # the first Elasticsearch version that removes flood-stage blocks itself

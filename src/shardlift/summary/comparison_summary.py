@@ -15,6 +15,9 @@ from shardlift.comparison.verdict import (
     format_document_share,
     has_failed,
 )
+from shardlift.jobs.operations import Operation
+from shardlift.messages.formatting import format_names, format_release
+from shardlift.messages.quoting import command
 from shardlift.model import Cluster, Image
 from shardlift.model.comparison import (
     SOURCES,
@@ -29,7 +32,6 @@ from shardlift.model.comparison import (
     sum_total_documents,
 )
 from shardlift.model.job import Job
-from shardlift.service.operations import Operation
 from shardlift.summary.data import Fact, Step, Summary, SummaryState
 from shardlift.summary.wording import (
     as_message,
@@ -41,8 +43,6 @@ from shardlift.summary.wording import (
     text,
     to_sentence,
 )
-from shardlift.text.formatting import format_names, format_release
-from shardlift.text.quoting import command
 
 _SOURCES = {  # (label, phrase that follows a count)
     Source.FILE: ("Your queries", "from your file"),

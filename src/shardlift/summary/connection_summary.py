@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from shardlift.errors import ConnectionProblem
+from shardlift.messages.remedy import get_commands
 from shardlift.planning.advice.connection import CONNECTION_PHRASES, advise_connection
 from shardlift.summary.cluster_state import ClusterProblem, ClusterState
 from shardlift.summary.data import ActionKind, Step, Summary, SummaryAction, SummaryState
@@ -14,7 +15,6 @@ from shardlift.summary.wording import (
     to_sentence,
     truncate_cause,
 )
-from shardlift.text.remedy import get_commands
 
 CONNECTION_LABELS: dict[ConnectionProblem | None, str] = {
     ConnectionProblem.CREDENTIALS: "Credentials rejected",

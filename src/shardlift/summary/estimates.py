@@ -24,7 +24,7 @@ from shardlift.summary.wording import (
 )
 
 if TYPE_CHECKING:  # imports all rules, which a status does not need
-    from shardlift.work.checks.reports import CheckReport
+    from shardlift.admission.checks.reports import CheckReport
 
 DOWNTIME = "Downtime"
 _DURATION = "Estimated duration"

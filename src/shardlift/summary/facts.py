@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 
 from shardlift.errors import ConnectionProblem
+from shardlift.messages.formatting import format_names
 from shardlift.model import TaskStatus
 from shardlift.model.downtime import has_left_cluster_down
 from shardlift.model.task import IMAGE_CHANGING_KINDS
@@ -24,7 +25,6 @@ from shardlift.summary.wording import (
     format_time,
     text,
 )
-from shardlift.text.formatting import format_names
 
 _SLOWDOWN_FACTOR = 1.5  # relative to the baseline latency
 _MIN_SLOWDOWN_MS = 20  # the latency must also rise by this much

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from shardlift.engine_logs.failure_cause import extract_logged_prefix
 from shardlift.model import StepRow, StepStatus, SubStep, Task
 from shardlift.model.task import get_failure_cause
 from shardlift.summary.wording import truncate_cause
-from shardlift.text.log_cause import extract_logged_prefix
 
 _LOG_LINES = 12
 

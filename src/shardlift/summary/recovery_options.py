@@ -6,16 +6,16 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING
 
+from shardlift.messages.formatting import format_names
 from shardlift.model import Cluster
 from shardlift.planning.recovery_method import RecoveryMethod
 from shardlift.planning.snapshots import SnapshotCoverage
 from shardlift.summary.data import Fact
 from shardlift.summary.facts import describe_failed_repositories, format_unverified_note
 from shardlift.summary.wording import format_rounded_duration, text
-from shardlift.text.formatting import format_names
 
 if TYPE_CHECKING:  # imports all rules, which a status does not need
-    from shardlift.work.checks.reports import CheckReport
+    from shardlift.admission.checks.reports import CheckReport
 
 _ROLLBACK_LABEL = "Rollback"
 _LATER_LABEL = "After that"

@@ -6,10 +6,10 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from shardlift.messages.formatting import format_names, format_size, pluralize
+from shardlift.messages.quoting import quote_name
 from shardlift.model.cluster_objects import format_object_kind
 from shardlift.model.restore import IndexRestore
-from shardlift.text.formatting import format_names, format_size, pluralize
-from shardlift.text.quoting import quote_name
 
 _ABOUT_INDICES = ("lifecycle_suspension", "ism_assignment", "backing_index")
 

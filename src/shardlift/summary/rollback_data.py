@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from datetime import datetime
 
+from shardlift.messages.formatting import format_release
+from shardlift.messages.quoting import command
 from shardlift.model import RollbackData, Task, TaskKind, TaskStatus
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import ActionKind, Fact, Step, SummaryAction
@@ -11,8 +13,6 @@ from shardlift.summary.failure import find_first_failure, get_short_failure_caus
 from shardlift.summary.logins import format_login_test_reminder
 from shardlift.summary.phase import Phase
 from shardlift.summary.wording import as_message, as_node_name, format_bytes, format_time, join_text, text, to_sentence
-from shardlift.text.formatting import format_release
-from shardlift.text.quoting import command
 
 NOTHING_LOST = "The new version accepted no writes, so the rollback loses no data."
 _ROLLBACK_DATA_TASKS = frozenset({TaskKind.UPGRADING, TaskKind.ROLLING_BACK})

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
+from shardlift.messages.formatting import format_main_roles
 from shardlift.model import Health, ObservedNode, StepStatus, Task, TaskKind, TaskStatus
 from shardlift.planning.estimates.transfer_progress import iter_evacuation_progress
 from shardlift.summary.cluster_state import ClusterState
@@ -23,7 +24,6 @@ from shardlift.summary.wording import (
     join_text,
     text,
 )
-from shardlift.text.formatting import format_main_roles
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,6 +7,9 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 
 from shardlift.hosts.kinds import get_cluster_type
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import Remedy, read_remedy
+from shardlift.messages.scripts import is_script
 from shardlift.model import StepRow, StepStatus, SubStep, Task, TaskKind, Wait, WaitAction, make_pause_wait
 from shardlift.model.downtime import find_downtime_start, has_left_cluster_down, measure_downtime_s
 from shardlift.model.task import IMAGE_CHANGING_KINDS
@@ -61,9 +64,6 @@ from shardlift.summary.wording import (
     to_sentence,
     truncate_cause,
 )
-from shardlift.text.quoting import command
-from shardlift.text.remedy import Remedy, read_remedy
-from shardlift.text.scripts import is_script
 
 _HOSTS_MAX = 3
 _LATE_S = 60

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from shardlift.messages.quoting import command
 from shardlift.model import TaskStatus
 from shardlift.summary.cluster_state import ClusterProblem, ClusterState
 from shardlift.summary.connection_summary import CONNECTION_LABELS
@@ -11,7 +12,6 @@ from shardlift.summary.data import ActionKind, Fact, Step, Summary, SummaryActio
 from shardlift.summary.facts import build_version_fact, describe_client_impact
 from shardlift.summary.phase import Phase
 from shardlift.summary.wording import NOUNS, format_count, format_nodes_with_verb, format_time_phrase, join_text, text
-from shardlift.text.quoting import command
 
 _TROUBLES = {
     ClusterProblem.SILENT: "The cluster is unreachable.",

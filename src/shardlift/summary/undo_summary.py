@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from shardlift.messages.quoting import command
 from shardlift.model import TaskStatus
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.cluster_summary import make_check_upgrade_action
@@ -17,7 +18,6 @@ from shardlift.summary.failure import (
 )
 from shardlift.summary.modes import RejectionWording, RollbackWording, choose_task_wording
 from shardlift.summary.wording import NOUNS, as_message, as_node_name, format_time_phrase, join_text, text, to_sentence
-from shardlift.text.quoting import command
 
 
 def summarize_undone_upgrade(

@@ -9,10 +9,10 @@ from datetime import UTC, datetime
 from itertools import zip_longest
 from typing import Self
 
+from shardlift.messages import formatting
+from shardlift.messages.destructive_advice import add_warnings, strip_warnings
+from shardlift.messages.quoting import to_printable
 from shardlift.model import EngineKind, TaskKind
-from shardlift.text import formatting
-from shardlift.text.destructive_advice import add_warnings, strip_warnings
-from shardlift.text.quoting import to_printable
 
 ENGINES = {EngineKind.OPENSEARCH: "OpenSearch", EngineKind.ELASTICSEARCH: "Elasticsearch"}
 NOUNS = {

@@ -69,7 +69,7 @@ def test_status_of_adopted_cluster_imports_no_driver_and_no_planner(shardlift):
         assert shardlift("cluster", "adopt", "books", url)[0] == 0
         loaded = list_imported_modules("status")
     assert "shardlift.engine.rest" in loaded
-    unused = ("hosts.compose", "hosts.local", "hosts.ssh", "planning.rules.registry", "simulator", "work.admission")
+    unused = ("hosts.compose", "hosts.local", "hosts.ssh", "planning.rules.registry", "simulator", "admission")
     assert loaded & {f"shardlift.{name}" for name in unused} == set()
 
 
@@ -94,7 +94,7 @@ def test_version_module_is_imported_only_for_version_option(fast_home, monkeypat
 def test_library_log_records_appear_in_json_log() -> None:
     code = """
 import logging
-from shardlift.text.logs import configure_logs
+from shardlift.cli.logging_setup import configure_logs
 configure_logs(as_json=True)
 try:
     secret = "hush"

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from shardlift.errors import BusyError, EngineError, RefusedError
+from shardlift.jobs.operations import OperationStatus
 from shardlift.model import EngineKind, Version
 from shardlift.model.requests import RestartRequest
-from shardlift.service.operations import OperationStatus
 from shardlift.simulator.builder import make_sim_image
 from shardlift.store.copying import pause_restored_tasks
 from tests.support.clusters.worlds import Crash, SimulationLab

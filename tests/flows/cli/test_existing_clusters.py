@@ -20,7 +20,7 @@ from shardlift.engine import calls
 from shardlift.engine.rest import connect_to_cluster
 from shardlift.errors import EngineError, ShardliftError, UsageError
 from shardlift.model import Access
-from shardlift.system.tls import TlsFiles
+from shardlift.tls.contexts import TlsFiles
 from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
 from tests.support.fake_hosts.certificates import NOW, CertificateAuthority
 

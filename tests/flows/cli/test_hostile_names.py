@@ -17,12 +17,12 @@ import pytest
 import structlog
 
 from shardlift.access.sessions import Role, SessionUser
+from shardlift.backends.composite import open_home_service
 from shardlift.background.notifications import Notifier
+from shardlift.cli.logging_setup import configure_logs
 from shardlift.config.settings import Settings
 from shardlift.model import Access, TaskStatus
 from shardlift.server.app import create_app
-from shardlift.server.backends import open_home_service
-from shardlift.text.logs import configure_logs
 from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
 from tests.support.clusters.samples import make_task
 from tests.support.fake_hosts.fake_host import FakePackageHost

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from ruamel.yaml import YAML
 
+from shardlift.messages.quoting import command, to_printable
 from shardlift.model import EngineKind, ObservedNode, ObservedPlugin
 from shardlift.planning.advice.manual_upgrade import build_upgrade_command, describe_manual_upgrade
-from shardlift.text.quoting import command, to_printable
 from tests.support.clusters.observations import make_observed_node
 from tests.support.clusters.samples import make_image
 from tests.support.fake_hosts.fake_host import (

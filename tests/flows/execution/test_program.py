@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from shardlift.system.subprocesses import run_program
+from shardlift.processes.subprocesses import run_program
 
 pytestmark = pytest.mark.slow
 
@@ -59,7 +59,7 @@ def test_subprocess_keeps_running_when_shardlift_is_killed(tmp_path: Path) -> No
     done = tmp_path / "done"
     argv = ("/bin/sh", "-c", f"echo begun; sleep 1; echo end; touch {done}")
     code = (
-        "import asyncio, pathlib; from shardlift.system.subprocesses import run_program; "
+        "import asyncio, pathlib; from shardlift.processes.subprocesses import run_program; "
         f"asyncio.run(run_program({argv}, pathlib.Path('{tmp_path}/out'), timeout_s=9))"
     )
     process = subprocess.Popen([sys.executable, "-c", code])
@@ -74,7 +74,7 @@ def test_subprocess_keeps_running_when_shardlift_is_killed(tmp_path: Path) -> No
 def test_command_finished_while_parent_is_suspended_does_not_time_out() -> None:
     suspend = "kill -STOP $PPID; (sleep 2; kill -CONT $PPID) >/dev/null 2>&1 & echo finished"
     code = (
-        "from shardlift.system.subprocesses import run_command; "
+        "from shardlift.processes.subprocesses import run_command; "
         f"print(run_command(['/bin/sh', '-c', 'sleep 0.1; {suspend}'], timeout_s=1.5).stdout.decode())"
     )
     assert subprocess.check_output([sys.executable, "-c", code], text=True, timeout=120).strip() == "finished"

@@ -12,7 +12,7 @@ import pytest
 from shardlift.errors import DriverError
 from shardlift.hosts.local.local_host import LocalHost, LocalNodeAgent
 from shardlift.hosts.ssh.scripts import load_script, remove_script_state, run_script
-from shardlift.system.subprocesses import ProgramResult
+from shardlift.processes.subprocesses import ProgramResult
 
 pytestmark = pytest.mark.slow
 

@@ -16,13 +16,13 @@ from pathlib import Path
 
 import pytest
 
+from shardlift.backends.composite import open_home_service
 from shardlift.config.settings import Settings
 from shardlift.hosts.agent.rollback_driver import make_rollback_key
 from shardlift.hosts.compose.connection import ComposeConnection
 from shardlift.hosts.compose.helper import build_agent_command
 from shardlift.hosts.compose.image_switch import require_revertible_edits, switch_to_old_image
 from shardlift.hosts.compose.services import Services
-from shardlift.server.backends import open_home_service
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import decrypt_connection_settings
 

@@ -12,11 +12,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from shardlift.comparison.sandbox.client import SandboxClient
 from shardlift.hosts.agent import systemd
 from shardlift.hosts.ssh.sandbox import UnitSandbox
 from shardlift.model.comparison import Request
-from shardlift.system.clock import SystemClock
-from shardlift.work.comparison.sandbox_client import SandboxClient
+from shardlift.timing.clock import SystemClock
 
 pytestmark = pytest.mark.slow
 

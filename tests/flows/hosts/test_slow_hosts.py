@@ -10,13 +10,13 @@ from pathlib import Path
 import httpx
 import pytest
 
+from shardlift.backends.composite import open_backend
 from shardlift.background.loops import Loops, run_loops
 from shardlift.config.settings import Settings
 from shardlift.hosts.protocol import Hosts
 from shardlift.model import Cluster, HostReport, Image, Node, UpgradePathStatus
 from shardlift.model.requests import UpgradeRequest
-from shardlift.server.backends import open_backend
-from shardlift.system.clock import SystemClock
+from shardlift.timing.clock import SystemClock
 from tests.support.api.api_client import open_api
 from tests.support.api.api_project import NEW, ApiProject, add_cluster, make_api_project
 from tests.support.api.uvicorn_server import serve_in_event_loop

@@ -16,8 +16,8 @@ import pytest
 from shardlift.errors import DriverError
 from shardlift.hosts.protocol import Host, HostUnreachableError
 from shardlift.hosts.ssh.commands import SshHosts
+from shardlift.lease_gate import PauseGate, enable_pausing
 from shardlift.model import SshAccess
-from shardlift.system.pausing import PauseGate, enable_pausing
 from tests.support import needs
 from tests.support.fake_hosts.ssh_machine import PASSWORD, FakeSshServer
 from tests.support.remedies.remedy_parser import extract_shell_commands

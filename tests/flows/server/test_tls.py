@@ -15,7 +15,7 @@ from cryptography import x509
 from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
 from shardlift.server import serve
-from shardlift.system.tls import create_client_tls_context, validate_tls_files
+from shardlift.tls.contexts import create_client_tls_context, validate_tls_files
 from tests.support.api.server_process import run_server_process
 from tests.support.fake_hosts.certificates import NOW, CertificateAuthority
 

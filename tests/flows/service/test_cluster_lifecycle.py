@@ -12,12 +12,12 @@ from typing import Any
 
 import pytest
 
+from shardlift.backends.composite import open_backend
 from shardlift.config.settings import Settings
 from shardlift.errors import BusyError, DriverError, UsageError
 from shardlift.hosts.protocol import Provisioner
 from shardlift.model import Cluster, ClusterStatus, InstanceType, Simulation
 from shardlift.model.requests import CreateClusterRequest, NodeGroup, UpgradeRequest
-from shardlift.server.backends import open_backend
 from shardlift.service.clusters.creation import ClusterLifecycle
 from shardlift.service.service import Service
 from shardlift.service.startup import open_service

@@ -7,13 +7,13 @@ import time
 
 import pytest
 
+from shardlift.backends.composite import open_backend
 from shardlift.config.settings import Settings
 from shardlift.model import InstanceType, Simulation, TaskStatus
 from shardlift.model.requests import CreateClusterRequest, NodeGroup, UpgradeRequest
-from shardlift.server.backends import open_backend
+from shardlift.runner.runner import Runner
 from shardlift.service.startup import open_service
 from shardlift.simulator.clock import ClusterClock
-from shardlift.work.runner import Runner
 from trials.virtual_time import run_in_virtual_time
 
 _STALL_S = 60.0

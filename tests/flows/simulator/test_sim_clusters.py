@@ -17,9 +17,9 @@ from shardlift.errors import BusyError, DriverError, UsageError
 from shardlift.execution.executor import StepEvent
 from shardlift.model import InstanceType, Policy, Simulation, Strategy, Task, TaskStatus
 from shardlift.model.requests import NodeGroup, RestartRequest, UpgradeRequest
+from shardlift.runner.runner import Runner
 from shardlift.service.service import Service
 from shardlift.simulator import serialization
-from shardlift.work.runner import Runner
 from tests.support.child_process import run_in_child_process, wait_for_exit_code
 from tests.support.clusters.simulated_service import NEW, create_simulated_cluster, open_simulated_service
 

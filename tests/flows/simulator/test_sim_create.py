@@ -9,12 +9,12 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from shardlift.backends.composite import open_backend
 from shardlift.config.settings import Settings
 from shardlift.emulator.state_dirs import create_temp_state_dir
 from shardlift.errors import UsageError
 from shardlift.model import Cluster, Health, InstanceType, Observation, Simulation
 from shardlift.model.requests import CreateClusterRequest, NodeGroup
-from shardlift.server.backends import open_backend
 from shardlift.service.service import Service
 from shardlift.service.startup import open_service
 

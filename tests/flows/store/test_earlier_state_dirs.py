@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from shardlift.backends.composite import open_home_service
 from shardlift.background.loops import run_all_loops
 from shardlift.config.settings import Settings
 from shardlift.errors import NotFoundError
@@ -28,7 +29,6 @@ from shardlift.model import (
     WaitKind,
 )
 from shardlift.model.values.renaming import RenamePattern
-from shardlift.server.backends import open_home_service
 from shardlift.service.home.profile import read_credentials
 from shardlift.service.service import Service
 from shardlift.store.encryption import Encryption

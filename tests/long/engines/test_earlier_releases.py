@@ -11,13 +11,13 @@ from pathlib import Path
 
 import pytest
 
+from shardlift.backends.composite import open_home_service
 from shardlift.config.settings import load_settings
 from shardlift.demo.client import ClusterClient
 from shardlift.demo.environment import DemoEnvironment, fetch_images, run_under_load
 from shardlift.demo.sample_data import create_indices, load_documents
 from shardlift.hosts.local.local_host import LocalHost, LocalNodeAgent
 from shardlift.model import SubStep
-from shardlift.server.backends import open_home_service
 from shardlift.service.home.profile import read_credentials
 from tests.support.cli_process import run_cli_command
 from tests.support.engine.cluster import RATES, create_engine_state_dir, log_progress

@@ -12,7 +12,7 @@ from shardlift.engine.transport import Transport
 from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
 from shardlift.model.read_filters import FilterKind, ReadFilter, ReadFilters
-from shardlift.work.copy_checks import check_document_visibility
+from shardlift.reindex.copy_checks import check_document_visibility
 from tests.support.engine import full_distribution
 from tests.support.engine.cluster import LocalEngineCluster, clone_images_dir, run_real_cluster
 from tests.support.engine.secured import SecuredCluster, SecuredNode, run_secured_cluster, unpack_engine

@@ -8,7 +8,7 @@ import pytest
 
 from shardlift.engine.index_roles import parse_index_roles
 from shardlift.model import Rebuild, Version
-from shardlift.planning.paths.rebuild_roles import check_role_coverage
+from shardlift.planning.reindex.roles import check_role_coverage
 from tests.support.engine.secured import run_secured_cluster
 
 _USER = ("app", "Borrowing-horse-6")

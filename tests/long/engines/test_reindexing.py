@@ -15,8 +15,8 @@ from shardlift.demo.client import ClientRequest, ClusterClient
 from shardlift.engine.rest import open_engine
 from shardlift.errors import RefusedError, ShardliftError
 from shardlift.model import Rebuild
-from shardlift.system.clock import SystemClock
-from shardlift.work.index_rebuilder import Reindexer
+from shardlift.reindex.rebuilder import Reindexer
+from shardlift.timing.clock import SystemClock
 from tests.support.engine.cluster import LocalEngineCluster, get_shared_images_dir, run_real_cluster
 from tests.support.engine.managed_cluster import extract_remedy_request
 from tests.support.engine.reindex_module import prepare_images_with_reindex

@@ -9,12 +9,12 @@ from dataclasses import replace
 import pytest
 import pytest_asyncio
 
+from shardlift.admission.checks.check import check_requested_operation
 from shardlift.errors import EngineError
 from shardlift.images.catalog import ImageCatalog
 from shardlift.model import Finding, Version, ZoneChange
-from shardlift.planning.paths.reindexing import plan_rebuilds
-from shardlift.system.clock import SystemClock
-from shardlift.work.checks.check import check_requested_operation
+from shardlift.planning.reindex.plan import plan_rebuilds
+from shardlift.timing.clock import SystemClock
 from tests.support.engine.blocking_states import (
     ALLOCATION,
     build_cluster_settings_request,

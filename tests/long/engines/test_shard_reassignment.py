@@ -9,13 +9,13 @@ from dataclasses import dataclass, replace
 
 import pytest
 
+from shardlift.backends.real import RealBackend
 from shardlift.config.settings import Settings
 from shardlift.images.catalog import ImageCatalog
 from shardlift.model import Access, Move, Node, Policy, Strategy, Task, TaskStatus
 from shardlift.model.requests import RestartRequest, UpgradeRequest
-from shardlift.server.real_backend import RealBackend
 from shardlift.service.startup import open_service
-from shardlift.system.clock import SystemClock
+from shardlift.timing.clock import SystemClock
 from tests.support.engine.blocking_states import (
     ALLOCATION,
     PIN,

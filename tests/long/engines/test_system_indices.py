@@ -14,7 +14,7 @@ from threading import Event
 import pytest
 
 from shardlift.model.system_indices import DEFAULT_INIT
-from shardlift.work.system_indices.rebuilder import RebuildStep
+from shardlift.reindex.system_indices.rebuilder import RebuildStep
 from tests.support.engine import old_system_indices as old
 from tests.support.engine.old_system_indices import MONITORS, SAVED_OBJECTS, SECURITY
 from tests.support.engine.server import generate_traffic

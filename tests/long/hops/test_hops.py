@@ -17,9 +17,9 @@ from shardlift.demo.environment import run_under_load
 from shardlift.demo.sample_data import INDICES
 from shardlift.demo.server import read_log_tail, run_demo_server
 from shardlift.errors import RefusedError
+from shardlift.messages.formatting import format_release
 from shardlift.model import Strategy, TaskStatus, UpgradePath, UpgradePathStatus, WaitKind
 from shardlift.model.requests import UpgradeRequest
-from shardlift.text.formatting import format_release
 from tests.support.engine.cluster import RATES, log_progress
 from tests.support.engine.loaded_cluster import (
     LoadedCluster,

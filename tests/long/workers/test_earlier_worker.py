@@ -12,10 +12,10 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from shardlift.backends.composite import open_home_service
 from shardlift.config.settings import Settings
 from shardlift.model import Cluster, InstanceType, Simulation, TaskStatus, UpgradePathStatus
 from shardlift.model.requests import CreateClusterRequest, NodeGroup, UpgradeKind, UpgradeRequest
-from shardlift.server.backends import open_home_service
 from shardlift.service.service import Service
 from tests.support.databases.fleet import NEW, OLD, DatabaseProxy, Worker, create_instrumented_database, wait_for_tasks
 from tests.support.databases.postgresql import run_postgres_server
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.timeout(1200)
 _EARLIER, _OLDER = "3e474f9c", "opensearch:1.3.20"
 _QUEUE = """
 import asyncio, sys
-from shardlift.server.backends import open_home_service
+from shardlift.backends.composite import open_home_service
 from shardlift.service.requests import UpgradeRequest
 from shardlift.settings import load_settings
 

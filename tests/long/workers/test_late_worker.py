@@ -6,10 +6,10 @@ import asyncio
 import signal
 from pathlib import Path
 
+from shardlift.backends.composite import open_home_service
 from shardlift.config.settings import Settings
 from shardlift.model import InstanceType, Policy, Simulation, TaskStatus
 from shardlift.model.requests import CreateClusterRequest, NodeGroup, UpgradeRequest
-from shardlift.server.backends import open_home_service
 from tests.support.databases.fleet import NEW, OLD, Worker, create_instrumented_database, load_worker_log, run_fleet
 from tests.support.databases.postgresql import run_postgres_server
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+from shardlift.backends.composite import open_home_service
 from shardlift.config.settings import Settings
-from shardlift.server.backends import open_home_service
 from tests.support.databases.fleet import (
     assert_fleet_recovered,
     create_instrumented_database,

@@ -14,11 +14,11 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from shardlift.backends.composite import open_home_service
 from shardlift.background.loops import run_all_loops
 from shardlift.config.settings import Settings
 from shardlift.model import InstanceType, Simulation, TaskStatus, UpgradePathStatus
 from shardlift.model.requests import CreateClusterRequest, NodeGroup, UpgradeKind, UpgradeRequest
-from shardlift.server.backends import open_home_service
 from shardlift.store.tables import metadata
 from tests.support.databases.fleet import NEW, create_instrumented_database
 from tests.support.databases.postgresql import run_postgres_server

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from shardlift.backends.composite import open_home_service
 from shardlift.config.settings import Settings
 from shardlift.demo.client import ClusterClient
 from shardlift.demo.environment import fetch_images, fetch_node_versions
@@ -19,7 +20,6 @@ from shardlift.demo.sample_data import INDICES, create_indices, load_documents
 from shardlift.demo.verification import verify_probe_writes
 from shardlift.model import Cluster, InstanceType, TaskStatus
 from shardlift.model.requests import CreateClusterRequest, NodeGroup, UpgradeRequest
-from shardlift.server.backends import open_home_service
 from shardlift.service.service import Service
 from tests.support.databases.fleet import (
     NEW,

@@ -9,7 +9,7 @@ from contextlib import suppress
 import httpx
 import pytest
 
-from shardlift.config.manual import get_manual_text, load_manual_pages
+from shardlift.manual import get_manual_text, load_manual_pages
 from tests.support.compose.python_image import build_python_image
 from tests.support.manual_tables import ROOT
 

@@ -12,7 +12,7 @@ from shardlift.errors import EngineError
 from shardlift.model import WRITE_BLOCK, EngineKind, IndexBody, Version
 from shardlift.model.index_roles import IndexGrant, IndexRoles
 from shardlift.model.read_filters import FilterKind, ReadFilter, ReadFilters
-from shardlift.planning.paths.index_conversion import INSPECTED_MAPPING_PATHS, iter_unconvertible_parts
+from shardlift.planning.reindex.index_conversion import INSPECTED_MAPPING_PATHS, iter_unconvertible_parts
 from tests.support.answers.recording import ADMIN, READER
 from tests.support.answers.scene_context import SceneContext
 

@@ -18,11 +18,11 @@ from unittest.mock import patch
 
 import httpx
 
+from shardlift.cache import Cache
 from shardlift.engine import snapshots
 from shardlift.engine.calls import Call
 from shardlift.engine.rest import RestEngine
 from shardlift.engine.transport import Transport
-from shardlift.system.cache import Cache
 from tests.support.answers.recording import (
     ACCOUNTS,
     ADMIN,

@@ -9,7 +9,7 @@ import pytest
 from shardlift.errors import EngineError
 from shardlift.model import IndexBody
 from shardlift.model.system_indices import IndexDocument
-from shardlift.planning.paths.system_definitions import build_ingest_blocked_index, demote_write_aliases
+from shardlift.reindex.system_indices.definitions import build_ingest_blocked_index, demote_write_aliases
 from tests.support.answers.scene_context import SceneContext
 
 _INDEX = ".plugin-config"

@@ -13,11 +13,11 @@ from typing import Any
 import httpx
 from fastapi import FastAPI
 
+from shardlift.backends.composite import open_backend
 from shardlift.config.settings import Settings
 from shardlift.model.requests import Credentials
 from shardlift.server.app import create_app
 from shardlift.server.auth.signing import sign_request
-from shardlift.server.backends import open_backend
 from shardlift.service.service import Service
 from shardlift.store import postgresql
 from shardlift.store.database import Database

@@ -15,7 +15,7 @@ from shardlift.server.auth.signing import sign_request
 from shardlift.server.web.live import SIGNED_OUT_EVENT
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import encrypt_connection_settings
-from shardlift.system.clock import SystemClock
+from shardlift.timing.clock import SystemClock
 from tests.support.api.api_project import NEW, ApiProject
 from tests.support.api.route_permissions import RouteCall
 from tests.support.api.web_ui_client import BASE, Browser, create_sign_in_link, sign_in_with_link

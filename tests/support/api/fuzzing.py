@@ -26,7 +26,7 @@ from shardlift.model import InstanceType, Simulation, TaskStatus
 from shardlift.model.requests import CreateClusterRequest, Credentials, NodeGroup, UpgradeRequest
 from shardlift.server.auth.signing import sign_request
 from shardlift.server.docs import get_openapi_document
-from shardlift.system.clock import SystemClock
+from shardlift.timing.clock import SystemClock
 from tests.support.api.api_client import BASE, open_api
 from tests.support.clusters.samples import make_task
 

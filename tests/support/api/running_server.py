@@ -28,6 +28,7 @@ from shardlift.emulator.state_dirs import create_temp_state_dir
 from shardlift.execution.backend import ClusterBackend
 from shardlift.model import Cluster, Health, Node, SubStep, Task, TaskStatus
 from shardlift.model.requests import Credentials
+from shardlift.runner.runner import Runner
 from shardlift.server.app import create_app
 from shardlift.server.auth.signing import sign_request
 from shardlift.service.service import Service
@@ -38,8 +39,7 @@ from shardlift.simulator.driver import SimDriver
 from shardlift.simulator.engine import SimEngine
 from shardlift.simulator.entities import MIB, IndexSpec
 from shardlift.simulator.world import SimWorld
-from shardlift.system.clock import Clock, SystemClock
-from shardlift.work.runner import Runner
+from shardlift.timing.clock import Clock, SystemClock
 from tests.support.api.uvicorn_server import serve_in_event_loop
 from tests.support.clusters.fast_clock import FastClock
 from tests.support.clusters.worlds import make_cluster

@@ -14,7 +14,7 @@ from fastapi import FastAPI
 
 from shardlift.config.settings import Settings
 from shardlift.server.connections import HttpServer, create_listener
-from shardlift.system.tls import get_server_tls_files
+from shardlift.tls.contexts import get_server_tls_files
 
 _TIMEOUT_S = 30
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from shardlift.service.service import Service
-from shardlift.system.clock import SystemClock
+from shardlift.timing.clock import SystemClock
 from tests.support.api.api_client import open_api
 from tests.support.api.api_project import ApiProject, add_cluster, make_api_project
 

@@ -9,15 +9,16 @@ from typing import Any
 from unittest.mock import patch
 
 from shardlift.execution import executor
+from shardlift.jobs import hop_stages
+from shardlift.jobs.context import JobContext
 from shardlift.model import Task
 from shardlift.model.job import Job
+from shardlift.reindex.rebuilder import Reindexer
+from shardlift.runner import job_processor
 from shardlift.store import sqlite
 from shardlift.store.jobs import JobJournal
 from shardlift.store.store import insert_task
 from shardlift.store.tables import job
-from shardlift.work import jobs, stages
-from shardlift.work.index_rebuilder import Reindexer
-from shardlift.work.job_context import JobContext
 from tests.support.clusters.mutations import MutationFactory
 
 
@@ -58,17 +59,17 @@ def skip_abort_check() -> Iterator[None]:
 def ignore_hop_result() -> Any:
     """Make a job continue even if its previous task failed or was aborted."""
     remaining = {
-        kind: tuple(stage for stage in job_stages if stage is not stages.wait_for_previous_hop)
-        for kind, job_stages in jobs.STAGES.items()
+        kind: tuple(stage for stage in job_stages if stage is not hop_stages.wait_for_previous_hop)
+        for kind, job_stages in job_processor.STAGES.items()
     }
-    return patch.object(jobs, "STAGES", remaining)
+    return patch.object(job_processor, "STAGES", remaining)
 
 
 def drop_upgrade_option() -> Any:
     """Make later hops use the default batch size instead of the requested one."""
-    original = stages.build_upgrade_intent
+    original = hop_stages.build_upgrade_intent
     return patch.object(
-        stages, "build_upgrade_intent", lambda cluster, request: original(cluster, replace(request, batch_size=1))
+        hop_stages, "build_upgrade_intent", lambda cluster, request: original(cluster, replace(request, batch_size=1))
     )
 
 
@@ -88,6 +89,6 @@ PATH_MUTATIONS: Mapping[str, MutationFactory] = {
     "upgrade option is dropped": drop_upgrade_option,
     "task does not prepare": lambda: patch.object(executor, "prepare_task", do_nothing),
     "no wait for reindexing": skip_reindex_wait,
-    "write block is leaked": lambda: patch.object(jobs, "cancel_rebuilds", do_nothing),
+    "write block is leaked": lambda: patch.object(job_processor, "cancel_rebuilds", do_nothing),
     "no wait for a stalled database": lambda: patch.object(sqlite, "STALL_TIMEOUT_S", 0.0),
 }

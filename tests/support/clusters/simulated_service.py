@@ -6,10 +6,10 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+from shardlift.backends.composite import open_backend
 from shardlift.config.settings import Settings
 from shardlift.model import Cluster, InstanceType, Simulation
 from shardlift.model.requests import CreateClusterRequest, NodeGroup
-from shardlift.server.backends import open_backend
 from shardlift.service.service import Service
 from shardlift.service.startup import open_service
 from tests.support.databases.empty_database import copy_database

@@ -33,6 +33,7 @@ from shardlift.model import (
 )
 from shardlift.model.claim import CLAIM_PREFIX
 from shardlift.model.requests import UpgradeRequest
+from shardlift.runner.runner import Runner
 from shardlift.service.service import Service
 from shardlift.service.startup import open_service
 from shardlift.simulator.backend import SimBackend
@@ -43,8 +44,7 @@ from shardlift.store import postgresql
 from shardlift.store.database import Database
 from shardlift.store.sqlite import SqliteDatabase, connect
 from shardlift.store.sync_connection import SynchronousConnection
-from shardlift.system.clock import Clock
-from shardlift.work.runner import Runner
+from shardlift.timing.clock import Clock
 from tests.support.clusters.fast_clock import FastClock
 from tests.support.databases.empty_database import copy_database
 from tests.support.databases.postgresql import BlockingConnection, get_test_database_url

@@ -5,7 +5,7 @@ import os
 import subprocess
 from pathlib import Path
 
-from shardlift.text.scripts import format_script
+from shardlift.messages.scripts import format_script
 from tests.support.diagnosis.operator import TIMEOUT_S, DiagnosisOperator
 
 

@@ -11,10 +11,10 @@ from shardlift.diagnosis.report import NodeDiagnosis, build_diagnosis, decide_re
 from shardlift.diagnosis.systemd_nodes import examine_unit
 from shardlift.diagnosis.systemd_steps import UnitRunbook
 from shardlift.diagnosis.upgrade_steps import DiagnosisScope
+from shardlift.engine_logs.failure_cause import find_cause
 from shardlift.hosts.agent.node import AgentResponse, assemble_script
 from shardlift.releases.references import parse_release_reference
 from shardlift.server.native.diagnoses import DiagnosisDocument
-from shardlift.text.log_cause import find_cause
 
 RECORDINGS = Path(__file__).parents[2] / "data/data_paths"
 HISTORIES = sorted(path.name.partition(".")[0] for path in RECORDINGS.iterdir())

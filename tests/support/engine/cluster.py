@@ -21,8 +21,8 @@ from shardlift.hosts.local.driver import LocalDriver
 from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
 from shardlift.model import Health, Image, InstanceType, Node
+from shardlift.runner.runner import Runner
 from shardlift.service.service import Service
-from shardlift.work.runner import Runner
 
 _BOOT_TIMEOUT_S = 300
 _STOP_TIMEOUT_S = 60

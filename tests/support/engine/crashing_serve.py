@@ -14,10 +14,10 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
+from shardlift.cli.logging_setup import configure_logs
 from shardlift.config.settings import Settings
 from shardlift.execution.executor import StepEvent
 from shardlift.server.serve import run
-from shardlift.text.logs import configure_logs
 
 
 def main(home: Path, points: Path) -> int:

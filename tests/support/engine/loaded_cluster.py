@@ -12,6 +12,7 @@ from typing import Any
 
 import httpx
 
+from shardlift.backends.composite import open_home_service
 from shardlift.config.settings import load_settings
 from shardlift.demo.client import ClientRequest, ClusterClient
 from shardlift.demo.environment import DemoEnvironment, LoadTestResult, fetch_images, run_under_load
@@ -21,7 +22,6 @@ from shardlift.execution.executor import StepEvent
 from shardlift.model import Cluster, InstanceType, Node, Strategy, Task, TaskStatus
 from shardlift.model.requests import CreateClusterRequest, NodeGroup, UpgradeRequest
 from shardlift.server.app import create_app
-from shardlift.server.backends import open_home_service
 from tests.support.engine.cluster import RATES, create_engine_state_dir, log_progress, make_task_runner
 
 OLD, NEW = "opensearch:2.19.4", "opensearch:2.19.5"

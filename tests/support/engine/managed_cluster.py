@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, TypeVar
 
+from shardlift.admission.checks.reports import CheckReport
+from shardlift.backends.real import RealBackend
 from shardlift.config.settings import Settings
 from shardlift.demo.client import ClientRequest, ClusterClient
 from shardlift.errors import RefusedError
@@ -19,11 +21,9 @@ from shardlift.execution.executor import StepEvent
 from shardlift.images.catalog import ImageCatalog
 from shardlift.model import Cluster, ClusterStatus, Finding, Severity, Strategy, Task
 from shardlift.model.requests import UpgradeRequest
-from shardlift.server.real_backend import RealBackend
 from shardlift.service.service import Service
 from shardlift.service.startup import open_service
-from shardlift.system.clock import SystemClock
-from shardlift.work.checks.reports import CheckReport
+from shardlift.timing.clock import SystemClock
 from tests.support.engine.cluster import LocalEngineCluster, log_progress, make_task_runner
 from tests.support.remedies.remedy_parser import RestRequest, parse_remedy_options
 

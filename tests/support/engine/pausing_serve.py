@@ -14,9 +14,9 @@ from typing import Any
 import psutil
 import structlog
 
+from shardlift.cli.logging_setup import configure_logs
 from shardlift.config.settings import Settings
 from shardlift.server.serve import run
-from shardlift.text.logs import configure_logs
 from tests.support.engine.crashing_serve import expire_leases
 from tests.support.engine.server import KillableServer
 

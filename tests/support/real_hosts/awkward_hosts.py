@@ -7,7 +7,7 @@ import subprocess
 from dataclasses import dataclass
 from enum import Enum
 
-from shardlift.text.scripts import format_script
+from shardlift.messages.scripts import format_script
 from tests.support.real_hosts.early_packages import VERSIONS, build_early_packages
 from tests.support.real_hosts.fake_release import BUNDLED_PLUGIN, PLUGIN
 from tests.support.real_hosts.packages import build_fake_releases

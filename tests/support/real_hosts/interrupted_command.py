@@ -14,9 +14,9 @@ import subprocess
 import sys
 from pathlib import Path
 
+from shardlift.backends.composite import CompositeBackend
 from shardlift.cli.connection.session import Session
 from shardlift.model import Cluster
-from shardlift.server.backends import CompositeBackend
 
 _TIMEOUT_S = 900
 

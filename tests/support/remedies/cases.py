@@ -292,7 +292,7 @@ CASES = {
         "hosts._advise_index_rebuild", "index_compatible", "bad", _PAIR, None, operation="far"
     ),
     "an old index is closed": RemedyCase(
-        "rebuild_obstacles._check_index_state",
+        "obstacles._check_index_state",
         "index_compatible",
         "it is closed",
         (*_PAIR, ("POST", "/bad/_close", None)),
@@ -300,7 +300,7 @@ CASES = {
         operation="rebuild",
     ),
     "an old index has several blocks": RemedyCase(
-        "rebuild_obstacles._check_index_state",
+        "obstacles._check_index_state",
         "index_compatible",
         "an index block prevents it",
         (
@@ -313,7 +313,7 @@ CASES = {
         operation="rebuild",
     ),
     "an old index has no source": RemedyCase(
-        "rebuild_obstacles._check_index_content",
+        "obstacles._check_index_content",
         "index_compatible",
         "complete documents",
         build_populate_requests(mappings={"_source": {"enabled": False}}),

@@ -138,17 +138,15 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "rejection._find_closed_index_obstacle": VerifiedRemedy(
         1, "long/engines/test_rejection_closed_index.py::test_canary_rejection_preserves_shards_of_closed_index"
     ),
-    "rebuild_obstacles._UNFOLLOW": UnverifiedRemedy(4, _MODULE.format("x-pack-ccr")),
-    "index_rebuilder._find_resumable_copy": VerifiedRemedy(1, _REBUILD),
-    "rebuild_obstacles._check_index_content": VerifiedRemedy(1),
-    "rebuild_obstacles.advise_write_block": VerifiedRemedy(
+    "obstacles._UNFOLLOW": UnverifiedRemedy(4, _MODULE.format("x-pack-ccr")),
+    "rebuilder._find_resumable_copy": VerifiedRemedy(1, _REBUILD),
+    "obstacles._check_index_content": VerifiedRemedy(1),
+    "obstacles.advise_write_block": VerifiedRemedy(
         1, "long/hosts/test_legacy_elasticsearch.py::test_legacy_node_reaches_9_with_all_documents", but="data streams"
     ),
-    "rebuild_obstacles._check_index_type": UnverifiedRemedy(
-        2, _MODULE.format("searchable-snapshots, and frozen-indices")
-    ),
-    "rebuild_obstacles._check_index_state": VerifiedRemedy(3),
-    "index_rebuilder._undo_rebuild": VerifiedRemedy(1, _REBUILD),
+    "obstacles._check_index_type": UnverifiedRemedy(2, _MODULE.format("searchable-snapshots, and frozen-indices")),
+    "obstacles._check_index_state": VerifiedRemedy(3),
+    "rebuilder._undo_rebuild": VerifiedRemedy(1, _REBUILD),
     "runbook._iter_last_copy_actions": VerifiedRemedy(1, _RUNBOOK),
     "runbook._build_setting_action": VerifiedRemedy(1, _RUNBOOK),
     "runbook._iter_rejoin_actions": VerifiedRemedy(1, _RUNBOOK),
@@ -166,10 +164,8 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
         2, f"{_RESTORES}test_backing_indices_are_replaced_inside_their_data_stream", but="Elasticsearch's data streams"
     ),
     "remedies.report_missing_stream_template": VerifiedRemedy(1, _DELETED),
-    "restore_overwrite._select_snapshot_indices": VerifiedRemedy(1, _DAMAGED),
-    "restore_overwrite.close_replaced_indices": VerifiedRemedy(
-        1, _DAMAGED, but="a cluster that refuses to reopen the index"
-    ),
+    "overwrite._select_snapshot_indices": VerifiedRemedy(1, _DAMAGED),
+    "overwrite.close_replaced_indices": VerifiedRemedy(1, _DAMAGED, but="a cluster that refuses to reopen the index"),
     # Commands on hosts
     "host_commands._iter_apt_install": VerifiedRemedy(1, _CONTRACT),
     "host_commands._iter_demo_guard": VerifiedRemedy(1, _CONTRACT),
@@ -246,7 +242,7 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
         1, "flows/hosts/test_ssh.py::test_unknown_and_changed_host_keys_have_different_remedies"
     ),
     "ssh_connection._build_auth_error": UnverifiedRemedy(1, "it asks for a passphrase in a terminal"),
-    "tls._load_private_key": VerifiedRemedy(1, f"{_SHELL}test_remedy_decrypts_private_key_for_server"),
+    "contexts._load_private_key": VerifiedRemedy(1, f"{_SHELL}test_remedy_decrypts_private_key_for_server"),
     "users.remove": UnverifiedRemedy(2, "one only shows a process; the other repeats a command that has just failed"),
     "users.require_access": VerifiedRemedy(1, f"{_SHELL}test_remedy_grants_engine_user_access_to_file"),
     # Commands printed by diagnose

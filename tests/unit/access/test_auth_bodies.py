@@ -15,7 +15,7 @@ import httpx
 import pytest
 
 from shardlift.server.auth.signing import sign_request
-from shardlift.system.clock import SystemClock
+from shardlift.timing.clock import SystemClock
 from tests.support.api.api_client import BASE, assert_error, open_api
 from tests.support.api.api_project import ApiProject, make_api_project
 

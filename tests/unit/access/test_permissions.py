@@ -21,7 +21,7 @@ from shardlift.model.job import Job, JobKind, JobStatus
 from shardlift.model.requests import UpgradeRequest
 from shardlift.store.copying import dump_rows
 from shardlift.store.jobs import JobJournal, JobStore
-from shardlift.system.clock import SystemClock
+from shardlift.timing.clock import SystemClock
 from tests.support.api.api_client import ApiClient, assert_error, open_api
 from tests.support.api.api_project import NEW, OLD, ApiProject, add_cluster, make_api_project
 from tests.support.api.callers import DOCUMENTED_LEVELS, LEVELS, add_ssh_cluster, is_access_denied, make_caller

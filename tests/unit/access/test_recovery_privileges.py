@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
+from shardlift.admission.checks.observation import add_missing_privileges
 from shardlift.engine.calls import Call
 from shardlift.model import EngineKind, ObservedPlugin, ObservedRepository
-from shardlift.work.checks.observation import add_missing_privileges
 from tests.support.answers.scene_context import open_replay_context
 from tests.support.clusters.observations import NAMES, make_observation, make_observed_node
 

@@ -34,7 +34,7 @@ from shardlift.server.web.routes import merge_routers
 from shardlift.server.web.visitors import VisitorDep
 from shardlift.service.clusters.url_check import check_cluster_by_url
 from shardlift.service.service import Service
-from shardlift.system.clock import SystemClock
+from shardlift.timing.clock import SystemClock
 from tests.support.api.api_client import ApiClient, open_api
 from tests.support.api.api_project import NEW, ApiProject, make_api_project
 from tests.support.api.callers import DOCUMENTED_LEVELS, LEVELS, add_ssh_cluster, is_access_denied, make_caller

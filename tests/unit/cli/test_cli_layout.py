@@ -11,7 +11,7 @@ from rich.cells import cell_len
 from rich.console import Console
 
 from shardlift.cli.display.layout import PIPE_WIDTH, OutputBuffer
-from shardlift.text.remedy import advise, get_commands
+from shardlift.messages.remedy import advise, get_commands
 
 COLUMNS = ["NODE", "ADDRESS", "ZONE", "EMPTY", "NOW"]
 ROWS = [("es-1", "10.0.0.1:9200", "a", None, "elected master, so it goes last"), ("es-2", "10.0.0.2:9200", "b", "", "")]

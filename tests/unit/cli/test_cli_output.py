@@ -12,15 +12,15 @@ import pytest
 import structlog
 
 from shardlift.access.audit import REFUSED, AuditEntry
+from shardlift.backends.composite import open_home_service
 from shardlift.cli.display import output
 from shardlift.cli.display.findings import add_findings
 from shardlift.cli.display.layout import OutputBuffer
+from shardlift.cli.logging_setup import configure_logs
 from shardlift.cli.main import run
 from shardlift.config.settings import load_settings
 from shardlift.errors import UsageError
-from shardlift.server.backends import open_home_service
-from shardlift.text.formatting import format_duration
-from shardlift.text.logs import configure_logs
+from shardlift.messages.formatting import format_duration
 from tests.support.clusters.samples import FINDING
 from tests.support.hostile_text import ATTACK, is_terminal_safe
 

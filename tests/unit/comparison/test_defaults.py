@@ -7,11 +7,11 @@ from collections.abc import Sequence
 import pytest
 
 from shardlift.comparison.defaults import diff_defaults, is_comparable, list_changed_defaults
+from shardlift.comparison.sandbox.defaults import RequestSender, fetch_changed_defaults
 from shardlift.errors import DriverError
 from shardlift.model import ClusterSettings
 from shardlift.model.comparison import Reply, Request
 from shardlift.model.defaults import ChangedDefault
-from shardlift.work.comparison.defaults import RequestSender, fetch_changed_defaults
 from tests.support.planning.default_settings import make_hop_input
 from tests.support.recorded_defaults import load_recording
 

@@ -18,15 +18,15 @@ from pathlib import Path
 
 import pytest
 
+from shardlift.backends.composite import open_home_service
 from shardlift.cli.connection.local_server import find_local_server
 from shardlift.cli.connection.session import Session
 from shardlift.cli.main import run
 from shardlift.config.settings import Settings
 from shardlift.config.state_dir import create_file_lock, load_state_dir_id, write_private_file
 from shardlift.model.requests import Credentials
-from shardlift.server.backends import open_home_service
+from shardlift.processes.identity import read_process_start_token
 from shardlift.service.home.profile import ensure_first_project, read_credentials, write_credentials
-from shardlift.system.process_identity import read_process_start_token
 from tests.support import needs
 from tests.support.clusters.samples import FailingApplication
 from tests.support.fake_hosts.driver_fakes import make_archive

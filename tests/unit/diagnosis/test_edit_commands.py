@@ -7,7 +7,7 @@ import pytest
 
 from shardlift.diagnosis.edit_commands import build_edit_commands
 from shardlift.errors import DriverError
-from shardlift.text.scripts import build_script
+from shardlift.messages.scripts import build_script
 
 LINES = (
     "",

@@ -4,7 +4,7 @@ import pytest
 
 from shardlift.diagnosis.causes import affects_every_version, classify_log_cause
 from shardlift.diagnosis.evidence import NodeEvidence, RecoveryTraces
-from shardlift.text.log_cause import find_cause
+from shardlift.engine_logs.failure_cause import find_cause
 from tests.support.engine.start_logs import RECORDINGS, load_start_log
 
 # The kind of each cause, and whether the previous version would fail for it too.

@@ -12,7 +12,7 @@ from shardlift.cli.display.diagnosis import print_diagnosis
 from shardlift.diagnosis.backups import BackupPlan
 from shardlift.diagnosis.decisions import RecoveryDecision, WayOut
 from shardlift.diagnosis.steps import iter_layout_commands
-from shardlift.text.scripts import build_script
+from shardlift.messages.scripts import build_script
 from tests.support.diagnosis.operator import summarize_node
 from tests.support.diagnosis.recordings import HISTORIES, RecordedHost, diagnose, list_kinds, load_history
 

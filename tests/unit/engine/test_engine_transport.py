@@ -15,7 +15,7 @@ from shardlift.engine.rest import RestEngine, connect_to_cluster
 from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError, UsageError
 from shardlift.model import Access
-from shardlift.system.tls import create_default_tls_context
+from shardlift.tls.contexts import create_default_tls_context
 from tests.support.clusters.engine_servers import (
     HANG,
     NO_MASTER,

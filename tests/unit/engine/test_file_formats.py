@@ -24,8 +24,8 @@ from shardlift.config.text_files import decode_text, parse_secret
 from shardlift.engine.access import create_tls_context
 from shardlift.errors import UsageError
 from shardlift.model import Access
-from shardlift.system.pem import convert_to_pem
-from shardlift.system.tls import create_server_tls_context, validate_tls_files
+from shardlift.tls.contexts import create_server_tls_context, validate_tls_files
+from shardlift.tls.pem import convert_to_pem
 from tests.support.fake_hosts.certificates import NOW, CertificateAuthority
 
 PASSWORD = "geheim-ü"

@@ -6,7 +6,7 @@ import pytest
 
 from shardlift.engine import authentication, parsers, readiness, snapshots
 from shardlift.model import IndexBody, Strategy
-from shardlift.planning.paths.reindexing import build_deferred_settings
+from shardlift.planning.reindex.plan import build_deferred_settings
 from shardlift.planning.rules.reallocation import copies_can_return
 from tests.support.clusters.observations import make_rule_input
 

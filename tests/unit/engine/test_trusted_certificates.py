@@ -11,7 +11,7 @@ import pytest
 from shardlift.config.settings import Settings
 from shardlift.engine.access import create_tls_context
 from shardlift.model import Access
-from shardlift.system.tls import create_client_tls_context, create_server_tls_context, validate_tls_files
+from shardlift.tls.contexts import create_client_tls_context, create_server_tls_context, validate_tls_files
 from tests.support import needs
 from tests.support.fake_hosts.certificates import NOW, CertificateAuthority
 

@@ -11,10 +11,10 @@ from shardlift.hosts.agent.programs import MissingProgramsError
 from shardlift.hosts.agent.systemd import HostAgent, build_agent_script
 from shardlift.hosts.protocol import CompletedCommand
 from shardlift.hosts.ssh import scripts
+from shardlift.messages.remedy import get_commands
 from shardlift.model import Severity, TaskKind
 from shardlift.model.host_programs import PROGRAMS, MissingPrograms
 from shardlift.planning.rules.registry import check_hosts
-from shardlift.text.remedy import get_commands
 from tests.support.clusters.observations import CLUSTER, HOST, NAMES, make_rule_input
 from tests.support.fake_hosts.fake_agent import make_remote_hosts
 from tests.support.fake_hosts.shell_commands import list_programs

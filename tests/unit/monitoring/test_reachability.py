@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from shardlift.backends.composite import open_backend
 from shardlift.config.settings import Settings
 from shardlift.errors import DriverError
 from shardlift.model import SSH
-from shardlift.server.backends import open_backend
-from shardlift.work.reachability import UnreachableClusters
+from shardlift.runner.reachability import UnreachableClusters
 from tests.support.clusters.observations import CLUSTER, NEW
 from tests.support.clusters.samples import make_task
 from trials.virtual_time import VirtualClock

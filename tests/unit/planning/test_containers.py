@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from shardlift.backends.composite import open_home_service
 from shardlift.config.settings import Settings
 from shardlift.engine.readiness import is_legacy_security_format
 from shardlift.errors import DriverError
@@ -17,7 +18,6 @@ from shardlift.model.cluster import COMPOSE, HERE
 from shardlift.model.readiness import DataMount
 from shardlift.planning.rules.readiness import clients_supported
 from shardlift.planning.rules.registry import check_plan
-from shardlift.server.backends import open_home_service
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import encrypt_connection_settings
 from tests.support.clusters.adopted_nodes import NAMES as ADOPTED_NAMES

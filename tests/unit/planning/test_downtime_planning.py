@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from shardlift.admission.checks.reports import CheckReport
 from shardlift.errors import RefusedError, UsageError
 from shardlift.model import (
     ALLOCATION_ENABLE,
@@ -37,7 +38,6 @@ from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.registry import check_node, check_plan
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.summary.recovery_options import describe_recovery_options
-from shardlift.work.checks.reports import CheckReport
 from tests.support.clusters.observations import (
     CLUSTER,
     HOST,

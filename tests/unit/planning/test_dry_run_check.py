@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from shardlift.admission.checks.reports import CheckReport
 from shardlift.cli.display.forecast import add_plan
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console
@@ -23,7 +24,6 @@ from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.builder import build_world
 from shardlift.simulator.deciders import find_allocation_blockers
 from shardlift.simulator.entities import IndexSpec
-from shardlift.work.checks.reports import CheckReport
 from tests.support.clusters.fast_clock import FastClock
 from tests.support.clusters.observations import make_rule_input
 from tests.support.clusters.worlds import NEW, OLD, SimulationLab, make_cluster, open_lab

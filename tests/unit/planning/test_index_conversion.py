@@ -8,9 +8,9 @@ import pytest
 
 from shardlift.model import EngineKind, IndexBody, Rebuild, Version
 from shardlift.model.index_roles import IndexGrant, IndexRoles
-from shardlift.planning.paths.index_conversion import convert_definition, iter_unconvertible_parts
-from shardlift.planning.paths.rebuild_obstacles import advise_write_block
-from shardlift.planning.paths.rebuild_roles import check_role_coverage
+from shardlift.planning.reindex.index_conversion import convert_definition, iter_unconvertible_parts
+from shardlift.planning.reindex.obstacles import advise_write_block
+from shardlift.planning.reindex.roles import check_role_coverage
 from shardlift.simulator.builder import make_sim_image
 from tests.support.clusters.observations import make_observed_index
 

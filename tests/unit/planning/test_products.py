@@ -11,6 +11,7 @@ from dataclasses import replace
 import pytest
 
 from shardlift.engine import calls, parsers
+from shardlift.engine_logs.failure_cause import find_rejected_jvm_option
 from shardlift.model import EngineKind, Policy, StepStatus, SubStep, TaskStatus, Version
 from shardlift.monitoring.monitor import ClusterReading
 from shardlift.planning.advice.manual_upgrade import (
@@ -19,7 +20,6 @@ from shardlift.planning.advice.manual_upgrade import (
     describe_manual_upgrade,
     describe_required_repository,
 )
-from shardlift.text.log_cause import find_rejected_jvm_option
 from tests.support.clusters.observations import NEW, make_observed_node
 from tests.support.clusters.recorded_responses import apply_call_filter
 from tests.support.clusters.samples import START

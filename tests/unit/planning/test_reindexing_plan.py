@@ -6,7 +6,7 @@ import pytest
 
 from shardlift.model import EngineKind, IndexBody, ObservedIndex, ReindexPlan, Version
 from shardlift.planning.estimates.recovery_rate import LoadLevel
-from shardlift.planning.paths.reindexing import (
+from shardlift.planning.reindex.plan import (
     RATE_MAX,
     RATE_MIN,
     build_deferred_settings,

@@ -23,7 +23,7 @@ from shardlift.model.cluster_objects import ClusterObjects, IndexLinks, ObjectKi
 from shardlift.model.restore import RestoreReport, SnapshotContents
 from shardlift.planning.restore.lifecycle import find_policy_assignments
 from shardlift.planning.restore.plan import RestorePlan
-from shardlift.work.restore_completion import RestoreFinisher
+from shardlift.restores.completion import RestoreFinisher
 from tests.support.clusters.observations import CLUSTER, make_observed_node
 
 DAY_MS = 86_400_000

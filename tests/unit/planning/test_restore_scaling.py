@@ -15,7 +15,7 @@ from shardlift.model.cluster_objects import ClusterObjects, IndexLinks, ObjectKi
 from shardlift.model.restore import NameKind, RestoreOptions, SnapshotContents
 from shardlift.model.values.renaming import RenamePattern
 from shardlift.planning.restore.plan import RestoreContext, RestorePlan, plan_restore
-from shardlift.work.restore_completion import RestoreFinisher
+from shardlift.restores.completion import RestoreFinisher
 from tests.support.call_counts import count_calls
 from tests.support.clusters.observations import CLUSTER, make_observed_node
 

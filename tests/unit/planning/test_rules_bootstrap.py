@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
+from shardlift.messages.remedy import get_commands
 from shardlift.model import NodePlan, ObservedHost, Readiness
 from shardlift.planning.advice.manual_rejection import describe_manual_rejection
 from shardlift.planning.advice.manual_upgrade import describe_manual_replacement
 from shardlift.planning.rules.discovery import bootstrap_over
-from shardlift.text.remedy import get_commands
 from tests.support.clusters.observations import NAMES, OLD, make_observed_node, make_rule_input
 from tests.support.planning.canary_node import CANARY
 

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from shardlift.hosts.agent.compatibility import OutdatedAgentError
+from shardlift.messages.remedy import get_commands
 from shardlift.model import Finding, Severity
 from shardlift.model.home_files import TRUST_STORE, HomeChanges, HomeFile, TrustStoreState
 from shardlift.planning.rules.registry import check_hosts
-from shardlift.text.remedy import get_commands
 from tests.support.clusters.observations import CLUSTER, HOST, NAMES, make_rule_input
 from tests.support.fake_hosts.fake_agent import make_remote_hosts
 

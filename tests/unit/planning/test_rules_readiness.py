@@ -424,7 +424,7 @@ def test_certificate_found_by_engine_and_endpoint_is_reported_once() -> None:
 
 
 def test_recommended_release_fixes_known_issue_and_has_no_blockers() -> None:
-    for table in load_toml_tables("known_faults.toml", "fault"):
+    for table in load_toml_tables("known_issues.toml", "issue"):
         if named := re.match(r"upgrade (?:directly )?to \w+ ([\d.]*\d)", table["better"]):
             better = resolve_release_reference(f"{table['engine']}:{named[1]}", ())
             assert better is not None, table["better"]

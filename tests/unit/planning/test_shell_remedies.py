@@ -18,8 +18,8 @@ from shardlift.errors import ShardliftError
 from shardlift.hosts.local.users import NodeUser
 from shardlift.model.values.addresses import parse_fingerprint
 from shardlift.store.encryption import Encryption
-from shardlift.system.pem import convert_to_pem
-from shardlift.system.tls import TlsFiles, validate_tls_files
+from shardlift.tls.contexts import TlsFiles, validate_tls_files
+from shardlift.tls.pem import convert_to_pem
 from tests.support import needs
 from tests.support.fake_hosts.certificates import CertificateAuthority
 from tests.support.remedies.remedy_parser import extract_shell_commands

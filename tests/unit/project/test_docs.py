@@ -11,15 +11,15 @@ from typing import Any
 
 import pytest
 
+from shardlift.admission.checks.check import CLUSTER_FREE
 from shardlift.cli.main import COMMANDS
-from shardlift.config.manual import get_manual_text, load_manual_pages, make_heading_anchor, parse_headings
+from shardlift.manual import get_manual_text, load_manual_pages, make_heading_anchor, parse_headings
 from shardlift.model import Gates, Strategy, SubStep, WaitAction, build_wait_commands
 from shardlift.model.finding import NAMES_KNOWN
 from shardlift.planning.advice import blocked_copies
 from shardlift.planning.estimates import new_indices
 from shardlift.planning.gates import report_unknown_gates
 from shardlift.service.tasks.moves import ZONE_KNOWN
-from shardlift.work.checks.check import CLUSTER_FREE
 from tests.support.manual_tables import ROOT, read_table_rows
 from tests.support.tool_loader import load_tool
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shardlift.system.cache import Cache
+from shardlift.cache import Cache
 
 _KEYS = st.integers(0, 5)
 _OPERATIONS = st.lists(st.one_of(st.tuples(_KEYS), st.tuples(_KEYS, st.integers(1, 12))), max_size=60)

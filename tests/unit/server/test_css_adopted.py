@@ -14,7 +14,7 @@ from shardlift.emulator.server import Emulation, EmulatorOptions
 from shardlift.errors import RefusedError
 from shardlift.model import Access, Policy
 from shardlift.model.requests import UpgradeRequest
-from shardlift.system.clock import SystemClock
+from shardlift.timing.clock import SystemClock
 from tests.support.api.api_client import assert_error, open_api
 from tests.support.api.api_project import ApiProject
 from tests.support.clusters.adopted_nodes import NAMES, AdoptableCluster, start

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from shardlift.config.manual import load_manual_pages
+from shardlift.manual import load_manual_pages
 from tests.support.api.api_project import ApiProject
 from tests.support.api.web_ui_client import sign_in_with_token
 

@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from shardlift.admission.checks import check
 from shardlift.cli.connection.session import Session
 from shardlift.cli.main import run
 from shardlift.model import Cluster, Policy, Strategy
@@ -22,7 +23,6 @@ from shardlift.model.requests import RULE_FLAGS, Intent, UpgradeRequest
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.service.clusters import url_check
 from shardlift.store.jobs import JobStore
-from shardlift.work.checks import check
 from tests.support.api.api_project import NEW, ApiProject, add_cluster
 from tests.support.api.web_ui_client import Browser, create_sign_in_link, sign_in_with_link
 from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster

@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from shardlift.messages.remedy import Remedy
 from shardlift.model import (
     ClusterSettings,
     ClusterStatus,
@@ -47,7 +48,6 @@ from shardlift.summary.node_timing import estimate_node_duration_s
 from shardlift.summary.state_loader import ClusterDetails
 from shardlift.summary.task_summary import summarize_task
 from shardlift.summary.wording import format_byte_progress, to_sentence, truncate_cause
-from shardlift.text.remedy import Remedy
 from tests.support.clusters.observations import make_observed_node
 from tests.support.clusters.samples import IMAGE, START
 from tests.support.clusters.summaries import (

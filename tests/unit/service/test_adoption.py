@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
+from shardlift.backends.composite import open_home_service
 from shardlift.config.settings import Settings
 from shardlift.errors import BusyError, NotFoundError, UsageError
 from shardlift.model import REBALANCE, Access, NewHost, Policy, SnapshotSettings, TaskStatus
 from shardlift.model.requests import MigrateRequest, ReplaceRequest, UpgradeKind, UpgradeRequest
-from shardlift.server.backends import open_home_service
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import decrypt_connection_settings, encrypt_connection_settings
 from shardlift.store.journal import Journal

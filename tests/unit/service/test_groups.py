@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from shardlift.admission.checks.reports import HopReport
 from shardlift.errors import UsageError
 from shardlift.model import PlannedHop, Severity
 from shardlift.model.requests import UpgradeRequest
@@ -15,7 +16,6 @@ from shardlift.server.web.views.overview import build_overview
 from shardlift.service.tasks.groups import GroupMemberCheck
 from shardlift.summary import state_loader
 from shardlift.summary.group_summary import describe_member_check
-from shardlift.work.checks.reports import HopReport
 from tests.support.api.api_project import NEW, ApiProject, add_cluster, make_api_project
 from tests.support.api.web_ui_client import sign_in_with_token
 
@@ -118,7 +118,7 @@ async def test_group_cannot_span_projects(world: ApiProject, wording) -> None:
 async def test_upgrade_is_blocked_immediately_if_snapshot_cannot_start(
     world: ApiProject, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("shardlift.work.snapshots._SNAPSHOTS_MAX", 0)
+    monkeypatch.setattr("shardlift.snapshots.service._SNAPSHOTS_MAX", 0)
     url, body = "/api/v1/clusters/books", {"image": NEW, "snapshot": True, "clusters": ["books"]}
     for path, status in ((f"{url}/checks", 200), (f"{url}/route", 412), ("/api/v1/groups", 412)):
         response = await world.call("POST", path, body=body, token=True)

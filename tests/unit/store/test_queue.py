@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 from sqlalchemy import insert, update
 
+from shardlift.backends.composite import open_home_service
 from shardlift.config.settings import Settings
 from shardlift.model import TaskStatus, WaitKind
-from shardlift.server.backends import open_home_service
 from shardlift.server.metrics import render_metrics
 from shardlift.store.journal import Journal
 from shardlift.store.leases import Leases

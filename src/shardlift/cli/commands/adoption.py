@@ -30,9 +30,9 @@ from shardlift.cli.options.credentials import (
 )
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
-from shardlift.text.formatting import format_names, pluralize
-from shardlift.text.quoting import command
-from shardlift.text.remedy import advise
+from shardlift.messages.formatting import format_names, pluralize
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise
 
 
 def adopt(

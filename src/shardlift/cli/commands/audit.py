@@ -12,10 +12,10 @@ import typer
 from shardlift.cli.commands.clusters import Project
 from shardlift.cli.connection.session import get_api_client
 from shardlift.cli.display.output import AsJson, print_json, print_notice, print_result, print_table
-from shardlift.config.log_files import open_log_file
+from shardlift.cli.options.log_files import open_log_file
 from shardlift.config.text_files import TEXT_MAX_BYTES
 from shardlift.errors import ShardliftError, UsageError
-from shardlift.text.formatting import format_timestamp
+from shardlift.messages.formatting import format_timestamp
 
 app = typer.Typer(no_args_is_help=True)
 

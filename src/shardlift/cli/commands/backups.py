@@ -14,7 +14,7 @@ from shardlift.cli.connection.session import reject_url_option
 from shardlift.cli.display.output import AsJson, print_json, print_notice
 from shardlift.config.state_dir import PRIVATE_FILE_MODE, impersonate_owner
 from shardlift.errors import UsageError
-from shardlift.text.quoting import command
+from shardlift.messages.quoting import command
 
 home = typer.Typer(no_args_is_help=True)
 

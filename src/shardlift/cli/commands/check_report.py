@@ -9,9 +9,9 @@ import shardlift
 from shardlift.cli.commands.reports import describe_policy_for_report, save_report
 from shardlift.cli.connection.client import Document, NativeApiClient
 from shardlift.cli.display.check import format_check_verdict, format_summary_facts
-from shardlift.text.formatting import format_release, format_size, pluralize
-from shardlift.text.quoting import to_printable
-from shardlift.text.remedy import list_findings
+from shardlift.messages.formatting import format_release, format_size, pluralize
+from shardlift.messages.quoting import to_printable
+from shardlift.messages.remedy import list_findings
 
 
 def build_cluster_report(client: NativeApiClient, ref: str, check: Document, path: Document | None) -> Document:

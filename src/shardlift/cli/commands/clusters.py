@@ -23,11 +23,11 @@ from shardlift.cli.options.common import ROLES, ClusterRef, normalize_node_types
 from shardlift.cli.options.simulation import Data, Indices, Replicas, Speed, parse_simulation_options
 from shardlift.errors import BusyError, NotFoundError, ShardliftError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
+from shardlift.messages.formatting import format_main_roles, format_timestamp, pluralize
+from shardlift.messages.quoting import command, request
+from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind, InstanceType, Strategy
 from shardlift.model.values import parse_comma_list
-from shardlift.text.formatting import format_main_roles, format_timestamp, pluralize
-from shardlift.text.quoting import command, request
-from shardlift.text.remedy import advise
 
 app = typer.Typer(no_args_is_help=True)
 

@@ -18,10 +18,10 @@ from shardlift.cli.display.output import AsJson, make_stdout_console, print_json
 from shardlift.cli.display.summary import add_summary
 from shardlift.cli.options.common import ClusterRef
 from shardlift.errors import RefusedError, UsageError, parse_value
+from shardlift.messages.formatting import format_names
 from shardlift.model.job import JobKind
 from shardlift.model.values import parse_comma_list
 from shardlift.model.values.numbers import parse_duration
-from shardlift.text.formatting import format_names
 
 _INDENT = 4
 

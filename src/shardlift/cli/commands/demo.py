@@ -28,8 +28,8 @@ def demo(
     as_json: AsJson = False,
 ) -> None:
     """Start a real cluster, upgrade it under load, verify that no data was lost, and clean up."""
+    from shardlift.cli.logging_setup import configure_logs  # noqa: PLC0415 - as above
     from shardlift.demo.runner import DemoOptions, run_demo  # noqa: PLC0415 - slow to import
-    from shardlift.text.logs import configure_logs  # noqa: PLC0415 - as above
 
     reject_url_option(context)
     configure_logs()

@@ -11,7 +11,7 @@ import typer
 
 from shardlift.cli.display.manual import print_manual_page
 from shardlift.cli.display.output import AsJson, make_stdout_console, print_json, print_notice, print_table
-from shardlift.config.manual import get_manual_text, load_manual_pages, parse_headings, remove_comments
+from shardlift.manual import get_manual_text, load_manual_pages, parse_headings, remove_comments
 
 
 def docs(

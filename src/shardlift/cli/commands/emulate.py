@@ -52,12 +52,12 @@ def emulate(
 ) -> None:
     """Serve the CSS API with a simulated cluster until Ctrl-C, and print the client settings."""
     from shardlift.background.loops import run_all_loops  # noqa: PLC0415 - slow to import
+    from shardlift.cli.logging_setup import configure_logs  # noqa: PLC0415 - slow to import
     from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import
     from shardlift.emulator import server  # noqa: PLC0415 - slow to import
     from shardlift.emulator.state_dirs import create_temp_state_dir  # noqa: PLC0415 - slow to import
     from shardlift.model.requests import NodeGroup  # noqa: PLC0415 - slow to import
     from shardlift.server.serve import run  # noqa: PLC0415 - slow to import
-    from shardlift.text.logs import configure_logs  # noqa: PLC0415 - slow to import
 
     reject_url_option(context)
     configure_logs()

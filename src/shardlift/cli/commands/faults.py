@@ -12,10 +12,10 @@ from shardlift.cli.connection.session import get_api_client
 from shardlift.cli.display.output import AsJson, print_fields, print_json, print_notice, print_table
 from shardlift.cli.options.completion import complete_cluster_name
 from shardlift.errors import UsageError, parse_value
+from shardlift.messages.formatting import pluralize
+from shardlift.messages.remedy import advise
 from shardlift.model import FaultKind
 from shardlift.model.values.numbers import parse_duration
-from shardlift.text.formatting import pluralize
-from shardlift.text.remedy import advise
 
 app = typer.Typer(no_args_is_help=True, help="Inject faults into simulated clusters.")
 

@@ -22,11 +22,11 @@ from shardlift.cli.display.watch_cluster import follow_group_members
 from shardlift.cli.display.watch_path import follow_upgrade_path, print_upgrade_path_after_watch
 from shardlift.cli.options.completion import complete_cluster_name
 from shardlift.errors import RefusedError
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise
 from shardlift.model import UpgradePathStatus
 from shardlift.summary.rebuilds import describe_missing_snapshots
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import command
-from shardlift.text.remedy import advise
 
 OtherClusters = Annotated[
     list[str] | None,

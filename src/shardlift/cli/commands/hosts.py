@@ -15,7 +15,7 @@ from shardlift.cli.options.common import ClusterRef
 from shardlift.errors import UsageError
 from shardlift.hosts.agent import systemd as agent
 from shardlift.hosts.agent.compatibility import AGENT, build_install_command
-from shardlift.text.quoting import command
+from shardlift.messages.quoting import command
 
 app = typer.Typer(no_args_is_help=True)
 

@@ -18,11 +18,11 @@ from shardlift.cli.display.upgrade_path import print_upgrade_path
 from shardlift.cli.display.watch import follow_task
 from shardlift.cli.display.watch_cluster import follow_upgrade_path_in_group
 from shardlift.errors import BusyError, RefusedError
+from shardlift.messages.formatting import format_names, format_release
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import read_remedy
 from shardlift.model import TaskStatus
 from shardlift.model.values.releases import normalize_release
-from shardlift.text.formatting import format_names, format_release
-from shardlift.text.quoting import command
-from shardlift.text.remedy import read_remedy
 
 Start = Callable[[Sequence[str]], CommandResult]
 _PARTIAL_VERSION = re.compile(r"(?:[a-z]+:)?(?:latest|\d+(?:\.\d+)?)")

@@ -12,7 +12,7 @@ from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import get_api_client
 from shardlift.cli.display.operations import wait_for_operation
 from shardlift.cli.display.output import AsJson, print_fields, print_json, print_notice, print_table
-from shardlift.text.formatting import format_size
+from shardlift.messages.formatting import format_size
 
 app = typer.Typer(no_args_is_help=True)
 

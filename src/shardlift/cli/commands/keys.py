@@ -12,8 +12,8 @@ from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import get_api_client, get_cli_session, load_stored_credentials
 from shardlift.cli.display.output import AsJson, print_fields, print_json, print_notice, print_result, print_table
 from shardlift.errors import parse_value
+from shardlift.messages.formatting import format_duration, format_timestamp
 from shardlift.model.values.numbers import parse_retention_period
-from shardlift.text.formatting import format_duration, format_timestamp
 
 app = typer.Typer(no_args_is_help=True)
 master = typer.Typer(no_args_is_help=True)

@@ -28,9 +28,9 @@ from shardlift.cli.options.common import (
 )
 from shardlift.cli.options.watch_options import Timeout, Until, Watch
 from shardlift.errors import RefusedError, ShardliftError, UsageError
+from shardlift.messages.formatting import format_names
 from shardlift.model.finding import NAMES_KNOWN
 from shardlift.model.values import parse_comma_list
-from shardlift.text.formatting import format_names
 
 DryRun = Annotated[bool, typer.Option("--check", help="Only run the checks and the dry run. Makes no changes.")]
 

@@ -12,7 +12,7 @@ from shardlift.cli.connection.local_server import find_local_server
 from shardlift.cli.connection.session import get_api_client, get_cli_session, load_stored_credentials, reject_url_option
 from shardlift.cli.display.output import AsJson, print_fields, print_json, print_notice, print_table
 from shardlift.errors import NotFoundError
-from shardlift.text.remedy import advise
+from shardlift.messages.remedy import advise
 
 app = typer.Typer(no_args_is_help=True)
 

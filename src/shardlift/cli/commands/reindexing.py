@@ -15,12 +15,12 @@ from shardlift.cli.display.output import AsJson, make_stderr_console, print_json
 from shardlift.cli.display.prompts import require_confirmation
 from shardlift.cli.options.common import ClusterRef, SystemIndices
 from shardlift.errors import RefusedError
+from shardlift.messages.formatting import format_names, format_size
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise
 from shardlift.model.job import JobKind
 from shardlift.summary.rebuilds import STOP_DASHBOARDS, describe_missing_snapshots
 from shardlift.summary.wording import format_count
-from shardlift.text.formatting import format_names, format_size
-from shardlift.text.quoting import command
-from shardlift.text.remedy import advise
 
 
 def reindex(

@@ -8,8 +8,8 @@ from shardlift.cli.display.activities import post_and_show_progress
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stderr_console, make_stdout_console, print_json, print_notice
 from shardlift.cli.display.prompts import confirm_by_typing_name, require_terminal
-from shardlift.text.formatting import format_release, format_size, format_timestamp
-from shardlift.text.quoting import command
+from shardlift.messages.formatting import format_release, format_size, format_timestamp
+from shardlift.messages.quoting import command
 
 
 def confirm_and_start_rollback(session: Session, ref: str, *, yes: bool, rehearse: bool) -> Document:

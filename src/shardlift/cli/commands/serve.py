@@ -29,10 +29,10 @@ def serve(
     as_json: AsJson = False,
 ) -> None:
     """Serve the API and the web UI, and run tasks until Ctrl-C. The first start creates a project with a key."""
+    from shardlift.cli.logging_setup import configure_logs  # noqa: PLC0415 - as above
     from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import
     from shardlift.emulator.faults import create_app_with_faults  # noqa: PLC0415 - slow to import
     from shardlift.server.serve import run  # noqa: PLC0415 - as above
-    from shardlift.text.logs import configure_logs  # noqa: PLC0415 - as above
 
     reject_url_option(context)
     configure_logs(as_json=not sys.stderr.isatty())
@@ -53,9 +53,9 @@ def serve(
 
 def worker(context: typer.Context, *, as_json: AsJson = False) -> None:
     """Run tasks alongside the servers that share a database, until Ctrl-C. Others take over unfinished tasks."""
+    from shardlift.cli.logging_setup import configure_logs  # noqa: PLC0415 - slow to import
     from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import
     from shardlift.server.worker import run_worker  # noqa: PLC0415 - as above
-    from shardlift.text.logs import configure_logs  # noqa: PLC0415 - slow to import
 
     reject_url_option(context)
     configure_logs(as_json=not sys.stderr.isatty())

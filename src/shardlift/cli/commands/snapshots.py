@@ -27,11 +27,11 @@ from shardlift.cli.display.termination import InterruptedCommandError
 from shardlift.cli.options.common import ClusterRef
 from shardlift.cli.options.completion import complete_snapshot_name
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
+from shardlift.messages.formatting import format_timestamp, pluralize
+from shardlift.messages.quoting import command, quote_name
 from shardlift.model import SnapshotState
 from shardlift.model.snapshot import VerificationStatus
 from shardlift.summary.wording import to_sentence
-from shardlift.text.formatting import format_timestamp, pluralize
-from shardlift.text.quoting import command, quote_name
 
 app = typer.Typer(no_args_is_help=True)
 

@@ -10,7 +10,7 @@ from shardlift.cli.connection.session import format_watch_hint, get_cli_session
 from shardlift.cli.display.output import AsJson, print_json, print_notice
 from shardlift.cli.display.status import print_cluster_status, print_status_overview
 from shardlift.cli.options.completion import complete_cluster_name
-from shardlift.text.quoting import command
+from shardlift.messages.quoting import command
 
 
 def status(

@@ -18,7 +18,7 @@ from shardlift.cli.connection.session import reject_url_option
 from shardlift.cli.display.output import AsJson, print_json, print_notice
 from shardlift.config.state_dir import SYSTEM_SETTINGS, SYSTEM_STATE_DIR, write_private_file
 from shardlift.errors import BusyError, ShardliftError, UsageError
-from shardlift.text.remedy import advise
+from shardlift.messages.remedy import advise
 
 app = typer.Typer(no_args_is_help=True)
 

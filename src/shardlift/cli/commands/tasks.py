@@ -30,8 +30,8 @@ from shardlift.cli.options.common import ClusterRef, Gate, Verbose, Window, pars
 from shardlift.cli.options.completion import complete_cluster_name
 from shardlift.cli.options.watch_options import Timeout, Until, Watch
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
+from shardlift.messages.quoting import command
 from shardlift.model import TaskStatus, UpgradePathStatus
-from shardlift.text.quoting import command
 
 app = typer.Typer(no_args_is_help=True)
 

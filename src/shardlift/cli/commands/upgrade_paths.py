@@ -22,10 +22,10 @@ from shardlift.cli.display.watch_cluster import follow_upgrade_path_in_group
 from shardlift.cli.display.watch_path import follow_upgrade_path, print_upgrade_path_after_watch
 from shardlift.cli.options.common import ClusterRef, Verbose
 from shardlift.errors import RefusedError
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise, list_findings
 from shardlift.model import Finding, TaskStatus
 from shardlift.model.requests import RULE_FLAGS, UpgradeKind, choose_upgrade_kind
-from shardlift.text.quoting import command
-from shardlift.text.remedy import advise, list_findings
 
 app = typer.Typer(no_args_is_help=True)
 

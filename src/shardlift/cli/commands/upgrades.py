@@ -60,13 +60,13 @@ from shardlift.cli.options.credentials import (
 from shardlift.cli.options.watch_options import Timeout, Until, Watch
 from shardlift.errors import NotFoundError, RefusedError, ShardliftError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
+from shardlift.messages.formatting import format_release
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise
 from shardlift.model import Policy, Strategy, Version
 from shardlift.model.requests import RULE_FLAGS, UpgradeKind
 from shardlift.planning.full_restart_options import validate_full_restart_options
 from shardlift.summary.rebuilds import STOP_DASHBOARDS
-from shardlift.text.formatting import format_release
-from shardlift.text.quoting import command
-from shardlift.text.remedy import advise
 
 ClusterOrUrl = Annotated[
     str,

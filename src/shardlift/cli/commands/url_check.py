@@ -14,7 +14,7 @@ from shardlift.cli.display.check import render_check_report
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import print_json
 from shardlift.errors import RefusedError
-from shardlift.text.quoting import command
+from shardlift.messages.quoting import command
 
 Options = Mapping[str, object]
 

@@ -12,7 +12,7 @@ from shardlift.cli.connection.local_server import get_os_username
 from shardlift.cli.connection.session import get_cli_session
 from shardlift.cli.display.output import AsJson, print_json, print_notice
 from shardlift.errors import UsageError
-from shardlift.text.remedy import advise
+from shardlift.messages.remedy import advise
 
 
 def open_page(

@@ -18,7 +18,7 @@ from urllib.request import BaseHandler, HTTPRedirectHandler, HTTPSHandler, Proxy
 
 from shardlift.cli.connection.deadline import CommandDeadline
 from shardlift.errors import ShardliftError, UsageError, deserialize_error
-from shardlift.text.remedy import advise
+from shardlift.messages.remedy import advise
 
 Document = dict[str, Any]
 

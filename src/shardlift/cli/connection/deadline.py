@@ -9,7 +9,7 @@ import math
 import time
 
 from shardlift.errors import ShardliftError
-from shardlift.text.formatting import format_duration
+from shardlift.messages.formatting import format_duration
 
 TIMED_OUT = 6  # the exit code
 

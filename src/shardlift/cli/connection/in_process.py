@@ -16,17 +16,17 @@ from urllib.parse import unquote
 from starlette.routing import Match
 from starlette.types import Message, Scope
 
+from shardlift.backends.composite import open_home_service
 from shardlift.cli.connection.client import PROGRESS_INTERVAL_S
 from shardlift.cli.connection.local_server import find_local_server, get_os_username
 from shardlift.cli.connection.runner_detection import LockFileRunnerDetector
 from shardlift.cli.display.output import print_notice
+from shardlift.cli.logging_setup import configure_cli_logs, configure_logs
 from shardlift.config.settings import load_settings
 from shardlift.model.job import JobKind
 from shardlift.server import native
-from shardlift.server.backends import open_home_service
 from shardlift.server.bare_app import create_bare_app
 from shardlift.service.service import Service
-from shardlift.text.logs import configure_cli_logs, configure_logs
 
 T = TypeVar("T")
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from shardlift.cli.connection.client import ServerConnection
 from shardlift.config.state_dir import impersonate_owner
-from shardlift.system.process_identity import read_process_start_token
+from shardlift.processes.identity import read_process_start_token
 
 
 def find_local_server(state_dir: Path) -> ServerConnection | None:

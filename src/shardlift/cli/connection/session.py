@@ -17,7 +17,7 @@ from shardlift.cli.connection.local_server import find_local_server
 from shardlift.cli.display.output import print_notice
 from shardlift.config.state_dir import get_default_state_dir, impersonate_owner, resolve_state_dir
 from shardlift.errors import ShardliftError, UsageError
-from shardlift.text.remedy import advise
+from shardlift.messages.remedy import advise
 
 if TYPE_CHECKING:  # imported lazily at run time, because most commands only query a server
     from collections.abc import Collection
@@ -211,7 +211,7 @@ class Session:
         tls = None
         if os.environ.get("SHARDLIFT_TLS_CA_FILE"):
             from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import, and rarely needed
-            from shardlift.system.tls import create_client_tls_context  # noqa: PLC0415 - as above
+            from shardlift.tls.contexts import create_client_tls_context  # noqa: PLC0415 - as above
 
             tls = create_client_tls_context(load_settings())
         return ServerConnection(url, {"X-Auth-Token": token}, tls)

@@ -18,7 +18,7 @@ from shardlift.cli.display.screen import (
     print_log_line,
 )
 from shardlift.errors import ShardliftError
-from shardlift.text.formatting import format_duration, pluralize
+from shardlift.messages.formatting import format_duration, pluralize
 
 _MAX_LIVE_ROWS = 10
 _SPINNER_DELAY_S = 1.0  # fast requests need no spinner

@@ -9,10 +9,10 @@ from shardlift.cli.display.findings import add_findings, add_remedy
 from shardlift.cli.display.forecast import add_plan
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console
+from shardlift.messages.formatting import format_names, format_release, format_size, pluralize
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise, list_findings
 from shardlift.summary.rebuilds import describe_missing_snapshots
-from shardlift.text.formatting import format_names, format_release, format_size, pluralize
-from shardlift.text.quoting import command
-from shardlift.text.remedy import advise, list_findings
 
 
 def render_check_report(report: Document, cluster: str, *, reindex: bool = False) -> OutputBuffer:

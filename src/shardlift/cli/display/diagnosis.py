@@ -5,7 +5,7 @@ from __future__ import annotations
 from shardlift.cli.connection.client import Document
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console
-from shardlift.text.formatting import format_names, format_release, pluralize
+from shardlift.messages.formatting import format_names, format_release, pluralize
 
 _STATES = {
     "running": "cannot join its cluster",

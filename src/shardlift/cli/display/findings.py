@@ -12,9 +12,9 @@ from rich.cells import cell_len
 from rich.text import Text
 
 from shardlift.cli.display.layout import OutputBuffer
-from shardlift.text.formatting import collapse_findings, merge_repeated_findings
-from shardlift.text.quoting import to_printable
-from shardlift.text.remedy import split_at_commands
+from shardlift.messages.formatting import collapse_findings, merge_repeated_findings
+from shardlift.messages.quoting import to_printable
+from shardlift.messages.remedy import split_at_commands
 
 _INDENT = 4
 _RULE_COLUMN_MAX = 100  # any further right is hard to read

@@ -7,7 +7,7 @@ from itertools import groupby
 
 from shardlift.cli.connection.client import Document
 from shardlift.cli.display.layout import OutputBuffer
-from shardlift.text.formatting import format_names, format_size, pluralize
+from shardlift.messages.formatting import format_names, format_size, pluralize
 
 _MAX_UNGROUPED_NODES = 12
 _MIN_GROUP_SIZE = 3  # fewest nodes that share a line

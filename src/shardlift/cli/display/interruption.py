@@ -16,12 +16,12 @@ from shardlift.cli.display.task_tracker import TaskTracker
 from shardlift.cli.display.task_view import TaskView
 from shardlift.cli.display.termination import InterruptedCommandError
 from shardlift.errors import ShardliftError
+from shardlift.messages.formatting import format_names
+from shardlift.messages.remedy import advise
 from shardlift.model import SubStep, TaskStatus
 from shardlift.model.job import JobKind
 from shardlift.model.wait import OPERATOR_WAITS
 from shardlift.summary.phase import Absence
-from shardlift.text.formatting import format_names
-from shardlift.text.remedy import advise
 
 _UNATTENDED_POLL_S = 0.5
 

@@ -15,9 +15,9 @@ from rich.cells import cell_len
 from rich.console import Console, ConsoleOptions, RenderResult
 from rich.text import Text
 
-from shardlift.text.quoting import to_printable
-from shardlift.text.remedy import get_commands, split_at_commands
-from shardlift.text.scripts import format_script, is_script
+from shardlift.messages.quoting import to_printable
+from shardlift.messages.remedy import get_commands, split_at_commands
+from shardlift.messages.scripts import format_script, is_script
 
 PIPE_WIDTH = 10_000
 _GAP = "  "

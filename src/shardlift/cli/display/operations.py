@@ -18,8 +18,8 @@ from shardlift.cli.display.screen import (
 )
 from shardlift.errors import ShardliftError, deserialize_error
 from shardlift.hosts.kinds import get_cluster_type
+from shardlift.messages.formatting import format_duration, format_size
 from shardlift.model.values.releases import normalize_release
-from shardlift.text.formatting import format_duration, format_size
 
 _WAIT_S = 1
 _LINES_MAX = 4  # progress log lines per stage

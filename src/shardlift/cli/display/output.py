@@ -17,8 +17,8 @@ from rich.text import Text
 from shardlift.cli.display.findings import add_findings
 from shardlift.cli.display.layout import PIPE_WIDTH, OutputBuffer
 from shardlift.errors import RefusedError, ShardliftError
-from shardlift.text.formatting import pluralize
-from shardlift.text.remedy import Remedy, get_commands
+from shardlift.messages.formatting import pluralize
+from shardlift.messages.remedy import Remedy, get_commands
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -7,8 +7,8 @@ import sys
 import typer
 
 from shardlift.errors import UsageError
-from shardlift.text.quoting import to_printable
-from shardlift.text.remedy import advise
+from shardlift.messages.quoting import to_printable
+from shardlift.messages.remedy import advise
 
 
 def is_interactive() -> bool:

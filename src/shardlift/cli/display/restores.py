@@ -19,6 +19,9 @@ from shardlift.cli.display.screen import (
     print_log_line,
 )
 from shardlift.errors import NotFoundError
+from shardlift.messages.formatting import format_duration, format_names, format_size, pluralize
+from shardlift.messages.quoting import command, quote_name
+from shardlift.messages.remedy import advise
 from shardlift.model.restore import NO_INDICES, IndexRestore
 from shardlift.planning.restore.selection import SYSTEM_PREFIXES
 from shardlift.summary.restore_summary import (
@@ -27,9 +30,6 @@ from shardlift.summary.restore_summary import (
     iter_restore_problems,
     summarize_restore,
 )
-from shardlift.text.formatting import format_duration, format_names, format_size, pluralize
-from shardlift.text.quoting import command, quote_name
-from shardlift.text.remedy import advise
 
 _POLL_INTERVAL_S = 1.0
 _LINES_MAX = 4  # progress log lines

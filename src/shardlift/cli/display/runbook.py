@@ -5,8 +5,8 @@ from __future__ import annotations
 from shardlift.cli.connection.client import Document
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console, print_json
-from shardlift.text.quoting import quote_name
-from shardlift.text.scripts import is_script
+from shardlift.messages.quoting import quote_name
+from shardlift.messages.scripts import is_script
 
 
 def print_runbook(runbook: Document, *, as_json: bool) -> None:

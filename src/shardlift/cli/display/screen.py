@@ -19,7 +19,7 @@ from rich.text import Text
 
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stderr_console
-from shardlift.text.quoting import to_printable
+from shardlift.messages.quoting import to_printable
 
 _TICK_S = 0.125
 _WIDTH_MAX = 100  # columns; any wider, and the times are hard to match to their rows

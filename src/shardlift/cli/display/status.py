@@ -15,8 +15,8 @@ from shardlift.cli.display.output import make_stdout_console, print_notice
 from shardlift.cli.display.summary import add_next_steps, add_summary, convert_facts_to_fields
 from shardlift.cli.display.task_references import shorten_task_reference
 from shardlift.errors import BusyError, ShardliftError
-from shardlift.text.quoting import command, to_printable
-from shardlift.text.remedy import advise
+from shardlift.messages.quoting import command, to_printable
+from shardlift.messages.remedy import advise
 
 NODES_MAX = 20  # above this, similar nodes share a line
 _MAX_SIMILAR_ROWS = 3

@@ -7,8 +7,8 @@ from collections.abc import Iterable
 from shardlift.cli.connection.client import Document
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.task_references import shorten_task_reference
-from shardlift.text.formatting import format_release
-from shardlift.text.remedy import Remedy
+from shardlift.messages.formatting import format_release
+from shardlift.messages.remedy import Remedy
 
 
 def add_summary(sheet: OutputBuffer, summary: Document, first: str = "") -> OutputBuffer:

@@ -14,11 +14,11 @@ from shardlift.cli.display.output import make_stdout_console, print_table
 from shardlift.cli.display.status import NODES_MAX
 from shardlift.cli.display.summary import add_next_steps, add_summary, convert_facts_to_fields
 from shardlift.cli.display.task_tracker import format_elapsed_time
+from shardlift.messages.formatting import format_size, pluralize
+from shardlift.messages.quoting import to_printable
 from shardlift.model import StepStatus, TaskKind, TaskStatus, WaitKind
 from shardlift.summary.phase import PHASE_LABELS
 from shardlift.summary.wording import NOUNS
-from shardlift.text.formatting import format_size, pluralize
-from shardlift.text.quoting import to_printable
 
 _GATE_OPTIONS = {"on_breach", "wait_timeout_s"}  # control what a breached gate does; all other keys are limits
 _CONTEXT_NODES = 3  # in a large cluster, the number of nodes shown before and after the current ones

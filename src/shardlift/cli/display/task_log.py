@@ -7,12 +7,12 @@ import time
 from shardlift.cli.connection.client import Document
 from shardlift.cli.display.screen import print_log_line
 from shardlift.cli.display.task_tracker import TaskTracker, format_elapsed_time, is_step_done
+from shardlift.messages.formatting import format_size, pluralize
+from shardlift.messages.remedy import Remedy
 from shardlift.model import StepStatus, SubStep, WaitAction, WaitKind, build_wait_commands
 from shardlift.model.sub_step import STOPPING
 from shardlift.model.wait import CANARY_PROBLEM, CanaryProblem
 from shardlift.summary.wording import format_count
-from shardlift.text.formatting import format_size, pluralize
-from shardlift.text.remedy import Remedy
 
 _STOP_HEARTBEAT_INTERVAL_S = 20  # a stop usually takes a few seconds
 _HEARTBEAT_INTERVAL_S = 120  # after this long without output, log what the task is waiting for

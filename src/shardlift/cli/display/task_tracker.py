@@ -11,10 +11,10 @@ from datetime import UTC, datetime
 
 from shardlift.cli.connection.client import Document, NativeApiClient
 from shardlift.errors import ShardliftError
+from shardlift.messages.formatting import format_duration
 from shardlift.model import StepStatus, SubStep, TaskStatus
 from shardlift.model.task import WORK_DONE_AT
 from shardlift.model.wait import OPERATOR_WAITS
-from shardlift.text.formatting import format_duration
 
 WAIT_S = 10
 _SUMMARY_S = 5

@@ -13,11 +13,11 @@ from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.screen import add_progress_bar, add_status_row, get_max_view_height, get_spinner_frame
 from shardlift.cli.display.summary import add_next_steps, get_summary_detail
 from shardlift.cli.display.task_tracker import TaskTracker, format_elapsed_time, is_step_done
+from shardlift.messages.formatting import format_size, pluralize
+from shardlift.messages.quoting import to_printable
+from shardlift.messages.scripts import is_script
 from shardlift.model import StepStatus, SubStep, TaskStatus, Wait, WaitAction, WaitKind
 from shardlift.summary.phase import Phase
-from shardlift.text.formatting import format_size, pluralize
-from shardlift.text.quoting import to_printable
-from shardlift.text.scripts import is_script
 
 APPROVE_PROMPT = "Or press y to approve it."
 _APPROVE_OR_REJECT_PROMPT = "Or press y to approve it, or r to reject it."

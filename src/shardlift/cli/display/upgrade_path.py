@@ -6,8 +6,8 @@ from shardlift.cli.connection.client import Document, NativeApiClient
 from shardlift.cli.display.findings import add_remedy
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console, print_json
+from shardlift.messages.formatting import format_release
 from shardlift.model import TaskStatus, UpgradePathStatus
-from shardlift.text.formatting import format_release
 
 _HOPS = {"SUCCESS": ("ok", "done"), "RUNNING": ("running", "running"), "WAITING": ("later", "not started")}
 

@@ -22,9 +22,9 @@ from shardlift.cli.display.task_references import shorten_task_reference
 from shardlift.cli.display.task_tracker import WAIT_S, TaskTracker
 from shardlift.cli.display.task_view import TaskView, add_result_details, describe_task_result
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
+from shardlift.messages.quoting import command
 from shardlift.model import TaskStatus, WaitAction, WaitKind
 from shardlift.model.wait import CanaryProblem
-from shardlift.text.quoting import command
 
 _KEY_POLL_S = 0.1
 _TASK_POLL_S = 2.0

@@ -16,10 +16,10 @@ from shardlift.cli.display.output import print_notice
 from shardlift.cli.display.watch import find_upgrade_path, follow_task
 from shardlift.cli.display.watch_path import follow_upgrade_path
 from shardlift.errors import NotFoundError
+from shardlift.messages.formatting import format_release
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise
 from shardlift.model import TaskStatus, UpgradePathStatus
-from shardlift.text.formatting import format_release
-from shardlift.text.quoting import command
-from shardlift.text.remedy import advise
 
 
 def follow_current_task(session: Session, ref: str, *, can_prompt: bool) -> CommandResult:

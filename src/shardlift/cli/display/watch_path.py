@@ -26,10 +26,10 @@ from shardlift.cli.display.watch import (
     report_waiting_canary,
 )
 from shardlift.errors import ShardliftError
+from shardlift.messages.formatting import format_timestamp
+from shardlift.messages.quoting import command
 from shardlift.model import TaskStatus, UpgradePathStatus, WaitKind
 from shardlift.model.wait import OPERATOR_WAITS
-from shardlift.text.formatting import format_timestamp
-from shardlift.text.quoting import command
 
 _MAX_POLLS = 600  # a hop's checks can take minutes
 _POLL_INTERVAL_S = 1.0

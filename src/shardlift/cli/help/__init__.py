@@ -1,1 +1,1 @@
-"""The `--help` output, which `pages.py` renders from the commands' options and the texts in `words.toml`."""
+"""The `--help` output, which `pages.py` renders from the commands' options and the texts in `help_text.toml`."""

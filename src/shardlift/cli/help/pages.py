@@ -23,7 +23,7 @@ _WIDTH_MAX = 100
 
 @cache
 def load_help_texts() -> dict[str, Any]:
-    return tomllib.loads(Path(__file__).with_name("words.toml").read_text("utf-8"))
+    return tomllib.loads(Path(__file__).with_name("help_text.toml").read_text("utf-8"))
 
 
 def list_command_examples(name: str) -> list[str]:

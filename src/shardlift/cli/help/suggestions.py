@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from shardlift.text.quoting import command
-from shardlift.text.remedy import advise
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise
 
 _MOVES = ("restart", "replace", "migrate")
 _RESTORE_ARGUMENTS = 2  # of `snapshot restore`

@@ -201,7 +201,7 @@ def _read_secret(
 
 
 def _read_pem_file(file: Path, option: str) -> str:
-    from shardlift.system.pem import convert_to_pem  # noqa: PLC0415  (slow to import, and few commands get a certificate)
+    from shardlift.tls.pem import convert_to_pem  # noqa: PLC0415  (slow to import, and few commands get a certificate)
 
     try:
         return convert_to_pem(read_file_or_stdin(file, option), str(file))

@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Any
 
 from shardlift.cli.display.output import print_notice
+from shardlift.cli.options.log_files import open_log_file
 from shardlift.comparison.parsers.entries import FILE_BYTES_MAX
 from shardlift.comparison.parsers.sampling import LogSampler, join_log_entries
-from shardlift.config.log_files import open_log_file
 from shardlift.errors import UsageError
-from shardlift.text.formatting import format_size
+from shardlift.messages.formatting import format_size
 
 _LINE_MAX = 4 << 20
 # In Western text, accented letters occur alone or in pairs, within words. Other scripts decode to longer runs.

@@ -33,8 +33,8 @@ from shardlift.comparison.parsers.unused_parts import (
     normalize_name,
 )
 from shardlift.comparison.parsers.variables import has_path_variable, has_variable
+from shardlift.messages.formatting import format_names
 from shardlift.model.comparison import Origin, Query
-from shardlift.text.formatting import format_names
 
 _BULK_ACTIONS = frozenset({"index", "create", "update", "delete"})
 # Rally and OpenSearch Benchmark

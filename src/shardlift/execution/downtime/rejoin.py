@@ -22,10 +22,10 @@ from shardlift.execution.nodes.versions import start_planned_version
 from shardlift.execution.steps.cluster_rejoin import require_node_matches_plan, restore_client_traffic
 from shardlift.execution.steps.node_start import start_node_engine
 from shardlift.hosts.concurrency import map_concurrently
+from shardlift.messages.formatting import format_names
 from shardlift.model import ALLOCATION_ENABLE, Health, ObservedNode
 from shardlift.model.observation import Members
 from shardlift.model.task import UNVERIFIED
-from shardlift.text.formatting import format_names
 
 _LONG_POLL_S = 2.0
 _ROLLBACK_GRACE_S = 30.0

@@ -9,13 +9,13 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext
 from shardlift.execution.undo_log import RETRYABLE_STATUSES
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import quote_name
 from shardlift.model import ObservedSnapshot
 from shardlift.model.abandoned_history import find_unsafe_period_start, get_repository_location, list_snapshots_since
 from shardlift.planning.rules.backups import advise_repository_rotation
 from shardlift.store.recovery_journal import RecoveryJournal
-from shardlift.system.deadlines import active_timeout
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import quote_name
+from shardlift.timing.deadlines import active_timeout
 
 _INSPECTION_TIMEOUT_S = 15.0
 

@@ -19,9 +19,9 @@ from shardlift.execution.downtime.state import FullRestartState
 from shardlift.execution.host_work import get_host_operations
 from shardlift.execution.nodes.versions import verify_rollback_data
 from shardlift.execution.steps.traffic_removal import drain_client_traffic
+from shardlift.messages.formatting import format_names
+from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, NodePlan, Plan, Policy, SubStep, Task, TaskKind, TaskStatus
-from shardlift.text.formatting import format_names
-from shardlift.text.remedy import advise
 
 WAS_RUNNING = "ran"
 """Evidence key of sub-step 1: whether the node was running before the rollback."""

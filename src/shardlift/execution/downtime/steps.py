@@ -16,11 +16,11 @@ from shardlift.execution.steps.node_shutdown import check_stop_prerequisites, wa
 from shardlift.execution.steps.safety_check import run_safety_check
 from shardlift.execution.steps.traffic_removal import drain_client_traffic
 from shardlift.hosts.concurrency import map_concurrently
+from shardlift.messages.formatting import format_names, format_size
+from shardlift.messages.quoting import quote_name
+from shardlift.messages.remedy import advise
 from shardlift.model import RollbackData, SubStep
 from shardlift.model.sub_step import STOPPING
-from shardlift.text.formatting import format_names, format_size
-from shardlift.text.quoting import quote_name
-from shardlift.text.remedy import advise
 
 _KEPT_BYTES = "kept_bytes"
 

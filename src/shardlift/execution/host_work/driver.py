@@ -11,11 +11,11 @@ from shardlift.execution.nodes.process_exit import make_engine_exit_error
 from shardlift.execution.nodes.spare_nodes import take_over_spare_node_data
 from shardlift.execution.nodes.versions import start_planned_version
 from shardlift.hosts.ssh.scripts import load_script
+from shardlift.messages.formatting import pluralize
+from shardlift.messages.quoting import quote_name
 from shardlift.model import Health, SubStep
 from shardlift.model.sub_step import STOPPING
-from shardlift.system.subprocesses import format_output_suffix
-from shardlift.text.formatting import pluralize
-from shardlift.text.quoting import quote_name
+from shardlift.processes.subprocesses import format_output_suffix
 
 _PROCESS_POLL_INTERVAL_S = 2.0  # each check takes CPU time from the booting engine
 

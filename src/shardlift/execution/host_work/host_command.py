@@ -17,12 +17,12 @@ from shardlift.execution.host_work.external import (
 )
 from shardlift.execution.nodes.join_wait import JOIN_POLL_INTERVAL_S, wait_for_new_member
 from shardlift.execution.nodes.missing_member import require_no_cluster_uuid_mismatch
+from shardlift.messages.quoting import quote_name
+from shardlift.messages.remedy import advise
 from shardlift.model.observation import Members
 from shardlift.model.sub_step import STOPPING
 from shardlift.planning.rejection import is_bootstrap_impossible
-from shardlift.system.subprocesses import format_output_suffix, run_program
-from shardlift.text.quoting import quote_name
-from shardlift.text.remedy import advise
+from shardlift.processes.subprocesses import format_output_suffix, run_program
 
 # Progress keys while the script runs: the state directory ID of the server that runs it, and its deadline. If that
 # server is lost, the script keeps running, and only a server with the same state directory can see it exit.

@@ -30,6 +30,8 @@ from shardlift.execution.nodes.join_wait import JOIN_POLL_INTERVAL_S, wait_for_n
 from shardlift.execution.nodes.missing_member import diagnose_cluster_uuid_mismatch, diagnose_missing_node
 from shardlift.execution.nodes.stop_check import fetch_stop_rule_input, find_stop_blocker
 from shardlift.execution.shards.late_copies import relocate_new_shards
+from shardlift.messages.quoting import quote_name
+from shardlift.messages.remedy import get_commands, read_remedy
 from shardlift.model import (
     ALLOCATION_ENABLE,
     EXCLUDE_NAME,
@@ -50,8 +52,6 @@ from shardlift.planning.advice.manual_upgrade import (
     describe_manual_upgrade,
 )
 from shardlift.planning.rules.reallocation import copies_can_return
-from shardlift.text.quoting import quote_name
-from shardlift.text.remedy import get_commands, read_remedy
 
 # The copies_can_return rule reads the whole cluster, and an operator may take days.
 _RULE_INTERVAL_S = 15.0

@@ -7,9 +7,9 @@ from collections.abc import Iterable, Iterator
 
 from shardlift.execution.context import StepContext
 from shardlift.execution.undo_log import JOBS, LIMIT, TOKEN, VALUE
+from shardlift.messages.quoting import command, quote_name, request
 from shardlift.store.hooks import TRAFFIC
 from shardlift.store.journal import SettingChange
-from shardlift.text.quoting import command, quote_name, request
 
 
 async def build_recovery_note(ctx: StepContext) -> tuple[str, ...]:

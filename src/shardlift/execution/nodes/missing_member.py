@@ -8,13 +8,13 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import DriverError, UnresponsiveMemberError
 from shardlift.execution.context import StepContext, StepFailedError
 from shardlift.hosts.protocol import Hosts
+from shardlift.messages.quoting import quote_name
+from shardlift.messages.remedy import advise
 from shardlift.model import Node, ObservedNode, SubStep
 from shardlift.model.observation import Members
 from shardlift.model.task import WITHOUT_DATA
 from shardlift.planning.advice.discovery import advise_seed_hosts
 from shardlift.planning.discovery import Reachability, describe_seeds, format_address, predict_reachability
-from shardlift.text.quoting import quote_name
-from shardlift.text.remedy import advise
 
 
 async def report_unresponsive_members(ctx: StepContext, names: Sequence[str], progress: Mapping[str, object]) -> None:

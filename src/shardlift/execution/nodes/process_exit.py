@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from shardlift.engine_logs.failure_cause import find_rejected_jvm_option
 from shardlift.errors import DriverError
 from shardlift.execution.context import StepContext, StepFailedError
 from shardlift.model import Node
-from shardlift.text.log_cause import find_rejected_jvm_option
 
 
 async def make_engine_exit_error(

@@ -24,6 +24,8 @@ from shardlift.execution.shards.evacuation import evacuate_node
 from shardlift.execution.shards.explicit_moves import move_unreplicated_shards
 from shardlift.execution.shards.recovery_rate import run_with_raised_recovery_limit
 from shardlift.execution.undo_log import VOTING, UndoLog
+from shardlift.lease_gate import limit_pause
+from shardlift.messages.formatting import pluralize
 from shardlift.model import EXCLUDE_ID, Health, InstanceType, Node
 from shardlift.planning.plan.spare_nodes import choose_spare_roles, needs_master_eligible_spare
 from shardlift.planning.plan.temporary_master import get_temporary_master_roles
@@ -31,9 +33,7 @@ from shardlift.planning.roles import is_data_node
 from shardlift.planning.safety import find_last_copies, format_shard_names
 from shardlift.store.codec import decode_spare_node, to_json
 from shardlift.store.journal import TaskControlState
-from shardlift.system.deadlines import STOP_CHECK_VALID_S
-from shardlift.system.pausing import limit_pause
-from shardlift.text.formatting import pluralize
+from shardlift.timing.deadlines import STOP_CHECK_VALID_S
 
 _LEAVE_TIMEOUT_S = 60.0
 _HANDOVER_TIMEOUT_S = 60.0

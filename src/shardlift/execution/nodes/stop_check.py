@@ -12,13 +12,13 @@ from dataclasses import replace
 from shardlift.errors import UnresponsiveMemberError
 from shardlift.execution.context import StepContext, StepFailedError
 from shardlift.execution.rejection.obstacles import fetch_rejection_obstacle
+from shardlift.messages.formatting import format_names, pluralize
+from shardlift.messages.quoting import quote_name
+from shardlift.messages.remedy import advise
 from shardlift.model import ALLOCATION_ENABLE, Observation, ObservedNode
 from shardlift.planning.rules.availability import report_last_started_copies
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.safety import build_electorate, find_last_copies, format_shard_names
-from shardlift.text.formatting import format_names, pluralize
-from shardlift.text.quoting import quote_name
-from shardlift.text.remedy import advise
 
 
 class UnreachableMemberError(StepFailedError):

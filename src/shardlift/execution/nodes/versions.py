@@ -7,10 +7,10 @@ from collections.abc import Collection
 from shardlift.errors import DriverError
 from shardlift.execution.context import StepContext, StepFailedError
 from shardlift.hosts.protocol import EngineProcess, RollbackDriver
+from shardlift.messages.quoting import quote_name
+from shardlift.messages.remedy import advise
 from shardlift.model import Node, Version
 from shardlift.model.installed_version import advise_reinstall_or_upgrade
-from shardlift.text.quoting import quote_name
-from shardlift.text.remedy import advise
 
 
 class WrongRollbackVersionError(DriverError):

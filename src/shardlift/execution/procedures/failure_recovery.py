@@ -11,10 +11,10 @@ from shardlift.execution.downtime.state import FullRestartState
 from shardlift.execution.nodes.versions import WrongRollbackVersionError, start_planned_version, verify_rollback_data
 from shardlift.execution.procedures.procedure import RecoveryResult
 from shardlift.hosts.concurrency import map_concurrently
+from shardlift.messages.formatting import format_names
+from shardlift.messages.remedy import advise
 from shardlift.model import NodePlan, RollbackData, SubStep, TaskKind, Version
 from shardlift.model.host_report import parse_version
-from shardlift.text.formatting import format_names
-from shardlift.text.remedy import advise
 
 _RESTARTED = "all nodes are running again unchanged; a retry starts over"
 

@@ -10,9 +10,9 @@ from shardlift.execution.context import StepContext, StepFailedError
 from shardlift.execution.host_work.external import fetch_members_if_reachable, has_original_process_exited
 from shardlift.execution.host_work.host_command import CANNOT_BOOTSTRAP, HostCommandOperations
 from shardlift.execution.nodes.revert import NodeRevertResult
+from shardlift.messages.quoting import quote_name
 from shardlift.model import EXCLUDE_NAME, EngineKind, SubStep, Version
 from shardlift.planning.advice.discovery import BOOTSTRAP_REMOVAL
-from shardlift.text.quoting import quote_name
 
 
 async def restart_canary(ctx: StepContext, failed: SubStep) -> NodeRevertResult | None:

@@ -13,9 +13,9 @@ from shardlift.execution.host_work import get_host_operations
 from shardlift.execution.host_work.driver import confirm_data_paths
 from shardlift.execution.nodes.stop_check import find_stop_blocker
 from shardlift.execution.steps.task_status_update import finish_node
+from shardlift.messages.formatting import pluralize
 from shardlift.model import EXCLUDE_NAME, Health, ObservedNode, SubStep
 from shardlift.model.observation import UnresponsiveNode
-from shardlift.text.formatting import pluralize
 
 
 async def exclude_canary(ctx: StepContext) -> StepResult:

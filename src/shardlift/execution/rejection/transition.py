@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from shardlift.execution.context import ClusterContext
 from shardlift.execution.undo_log import UndoLog
+from shardlift.messages.quoting import quote_name
 from shardlift.model import Task
 from shardlift.planning.rejection import build_rejection_task
 from shardlift.store.rejection import RejectionJournal
-from shardlift.text.quoting import quote_name
 
 
 async def start_canary_rejection(context: ClusterContext, upgrade: Task) -> bool:

@@ -30,7 +30,7 @@ from shardlift.model import EXCLUDE_ID, EXCLUDE_NAME, CopyState, Explanation, Ob
 from shardlift.model.observation import UnresponsiveNode
 from shardlift.planning.advice.blocked_copies import report_stalled_copies
 from shardlift.planning.safety import find_last_copies
-from shardlift.system.deadlines import Deadline
+from shardlift.timing.deadlines import Deadline
 
 _LONG_POLL_S = 5.0
 _EXPLAINED_MAX = 200

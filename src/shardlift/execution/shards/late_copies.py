@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from shardlift.execution.context import StepContext
 from shardlift.execution.nodes.stop_check import observe_responding_cluster
 from shardlift.execution.shards.in_flight_limit import Group, start_relocations
+from shardlift.messages.formatting import format_names
 from shardlift.model import CopyState, Finding, ShardCopy
 from shardlift.planning.plan.explicit_moves import plan_evacuation
 from shardlift.planning.safety import find_last_copies, format_shard_names
-from shardlift.text.formatting import format_names
 
 _NEW = "INDEX_CREATED"
 

@@ -9,12 +9,12 @@ from contextlib import suppress
 from shardlift.engine.explanations import extract_blocking_setting
 from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import request
 from shardlift.model import Decision, Explanation, Observation, ShardCopy
 from shardlift.planning.rules.reallocation import suggest_reallocation_remedy
 from shardlift.planning.rules.unassigned import is_waiting_for_node
 from shardlift.planning.safety import format_shard_names
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import request
 
 _RETRY_INTERVAL_S = 60.0
 # The engine has found a node for the copy, or is still searching. No action is needed.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext
+from shardlift.messages.formatting import format_size
 from shardlift.model import RetentionLease
 from shardlift.planning.estimates.lease_wait import (
     choose_lease_wait_s,
@@ -12,7 +13,6 @@ from shardlift.planning.estimates.lease_wait import (
     estimate_copy_rate,
     needs_another_lease_wait,
 )
-from shardlift.text.formatting import format_size
 
 _POLL_S, _FAST_POLL_S = 2.0, 0.4  # poll intervals: normal, and shortly before a renewal
 

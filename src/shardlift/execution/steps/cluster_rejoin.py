@@ -26,6 +26,9 @@ from shardlift.execution.nodes.process_exit import make_engine_exit_error
 from shardlift.execution.shards.missing_copies import UnassignedShardExplainer
 from shardlift.execution.undo_log import VOTING
 from shardlift.hosts.protocol import Provisioner
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import quote_name
+from shardlift.messages.remedy import advise
 from shardlift.model import (
     ALLOCATION_ENABLE,
     EXCLUDE_ID,
@@ -39,9 +42,6 @@ from shardlift.model.observation import Members
 from shardlift.model.task import APPROVED_AT
 from shardlift.model.wait import CANARY_PROCESS
 from shardlift.planning.rules.unassigned import find_unexpected_unassigned_copies
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import quote_name
-from shardlift.text.remedy import advise
 
 _LONG_POLL_S = 2.0
 # How long a node that has left the cluster state may take to rejoin before the sub-step fails.

@@ -12,7 +12,7 @@ from shardlift.execution.nodes.versions import require_same_version
 from shardlift.execution.shards.late_copies import LateCopies, relocate_new_shards
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.ssh.scripts import load_script
-from shardlift.system.deadlines import STOP_CHECK_VALID_S
+from shardlift.timing.deadlines import STOP_CHECK_VALID_S
 
 # A node that is only briefly unresponsive does not count as down.
 _GRACE_PERIOD_S = 10.0

@@ -5,9 +5,9 @@ from __future__ import annotations
 from shardlift.execution.context import POLL_IDLE_FACTOR, StepContext, StepFailedError, StepResult
 from shardlift.execution.nodes.stop_check import fetch_stop_rule_input
 from shardlift.execution.shards.late_copies import relocate_new_shards
+from shardlift.messages.formatting import pluralize
 from shardlift.model import Finding, Health, Observation, Severity
 from shardlift.planning.rules.registry import check_node
-from shardlift.text.formatting import pluralize
 
 # Findings of these rules can clear without intervention, such as shards pinned for a shrink. A red cluster gets less
 # time than the others.

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 
 from shardlift.errors import HookError
 from shardlift.execution.context import StepContext, StepFailedError, StepResult
+from shardlift.messages.remedy import advise
 from shardlift.model import Leftovers, TrafficHook
-from shardlift.text.remedy import advise
 
 # A request that is already in transit can arrive right after a poll.
 _IDLE_POLLS = 2

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.node import AgentResponse
-from shardlift.text.quoting import command
-from shardlift.text.remedy import advise
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise
 
 AGENT = "/usr/local/sbin/shardlift-host"
 PROTOCOL = 7

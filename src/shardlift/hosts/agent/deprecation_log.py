@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from datetime import datetime
 
+from shardlift.engine_logs.deprecations.reading import LOGGING_FILE, find_period_start, summarize_log_file
 from shardlift.hosts.agent.node import NodeAgent
-from shardlift.hosts.deprecation_log.reading import LOGGING_FILE, find_period_start, summarize_log_file
 from shardlift.model.deprecation_log import DeprecationLog
 
 

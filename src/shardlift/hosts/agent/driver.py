@@ -17,11 +17,11 @@ from shardlift.hosts.configuration.moved_settings import plan_bootstrap_removal
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
 from shardlift.hosts.protocol import Backup, ConfigRestoreResult, Driver, EngineProcess, StopResult
 from shardlift.hosts.ssh.scripts import remove_script_state, run_script
+from shardlift.lease_gate import limit_pause
 from shardlift.model import Image, Node, ObservedPlugin
 from shardlift.model.deprecation_log import DeprecationLog
-from shardlift.system.deadlines import STOP_CHECK_VALID_S, Deadline
-from shardlift.system.pausing import limit_pause
-from shardlift.system.subprocesses import ProgramResult
+from shardlift.processes.subprocesses import ProgramResult
+from shardlift.timing.deadlines import STOP_CHECK_VALID_S, Deadline
 
 POLL_INTERVAL_S = 0.2
 _KILL_TIMEOUT_S = 10.0

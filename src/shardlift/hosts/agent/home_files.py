@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from shardlift.hosts.agent.node import AgentResponse
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import to_printable
 from shardlift.model.home_files import HomeChanges, HomeFile, TrustStoreState
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import to_printable
 
 
 def parse_home_changes(response: AgentResponse) -> HomeChanges:

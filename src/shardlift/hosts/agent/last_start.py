@@ -10,11 +10,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import dropwhile, takewhile
 
+from shardlift.engine_logs.entries import select_recent_lines
+from shardlift.engine_logs.failure_cause import ProcessExit, explain_exit, sanitize_log_text
+from shardlift.engine_logs.passwords import mask_passwords
 from shardlift.hosts.agent.node import AgentResponse, parse_decimal
-from shardlift.text.destructive_advice import add_warnings
-from shardlift.text.log_cause import ProcessExit, explain_exit, sanitize_log_text
-from shardlift.text.log_entries import select_recent_lines
-from shardlift.text.log_secrets import mask_passwords
+from shardlift.messages.destructive_advice import add_warnings
 
 TAIL_LINES = 200  # how many log and journal lines to request from an older agent
 _SETUP_STATUSES = range(200, 246)  # systemd could not set up the process, such as 203/EXEC or 217/USER

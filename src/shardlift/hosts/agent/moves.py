@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from shardlift.hosts.agent.node import AgentResponse, NodeAgent
-from shardlift.text.quoting import to_printable
+from shardlift.messages.quoting import to_printable
 
 ARCHIVE_PART_BYTES = 2 * 1024**2  # as in shell/moves.sh
 Row = Sequence[str]

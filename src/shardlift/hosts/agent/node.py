@@ -15,13 +15,13 @@ from importlib import resources
 from itertools import takewhile
 from typing import Self
 
+from shardlift.engine_logs.passwords import mask_passwords
 from shardlift.errors import DriverError
 from shardlift.hosts.protocol import Backup, CompletedCommand, EngineProcess, Host, HostUnreachableError
+from shardlift.messages.destructive_advice import add_warnings
 from shardlift.model import ObservedPlugin
 from shardlift.releases.data_entries import DATA_ENTRIES
-from shardlift.system.deadlines import Stopwatch
-from shardlift.text.destructive_advice import add_warnings
-from shardlift.text.log_secrets import mask_passwords
+from shardlift.timing.deadlines import Stopwatch
 
 CAUSE_PREFIX = "shardlift-host: "
 _REMEDY_PREFIX = "remedy: "

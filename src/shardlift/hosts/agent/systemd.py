@@ -36,13 +36,13 @@ from shardlift.hosts.agent.node import (
 )
 from shardlift.hosts.agent.programs import MissingProgramsError, find_missing_programs
 from shardlift.hosts.protocol import CompletedCommand, Host, HostUnreachableError
+from shardlift.messages.quoting import to_printable
+from shardlift.messages.remedy import advise
 from shardlift.model import HostReport, InstalledPackage, Rehearsal
 from shardlift.model.home_files import HomeChanges
 from shardlift.model.host_programs import Purpose
 from shardlift.model.host_report import PasswordSource
 from shardlift.releases.build_dates import parse_jar_build_date
-from shardlift.text.quoting import to_printable
-from shardlift.text.remedy import advise
 
 PART_BYTES = 16 * 1024**2  # as in shell/files.sh
 _REHEARSAL_TIMEOUT_S = 660.0  # up to 300 s waiting for another rehearsal, then unpacking, then up to 240 s

@@ -21,12 +21,12 @@ from shardlift.hosts.compose.project import Sources, find_defining_file
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.sidecars import check_sidecars
 from shardlift.hosts.compose.state import Upgrade
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise
 from shardlift.model import Finding, Version
 from shardlift.model.access import ComposeNode
 from shardlift.model.containers import advise_mount
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import command
-from shardlift.text.remedy import advise
 
 _UPDATERS = ("watchtower", "ouroboros", "whats-up-docker", "getwud/wud")
 _ADOPT_AGAIN = "adopt the project again"

@@ -11,10 +11,10 @@ from shardlift.hosts.compose.demo_security import select_demo_files
 from shardlift.hosts.compose.findings import make_blocker, make_warning
 from shardlift.hosts.compose.project import Sources
 from shardlift.hosts.compose.services import Services
+from shardlift.messages.formatting import format_names
 from shardlift.model import Finding
 from shardlift.model.access import ComposeNode
 from shardlift.model.containers import advise_mount
-from shardlift.text.formatting import format_names
 
 _LIST_KEYSTORE = 'test ! -e "$2" || "$1" list'
 

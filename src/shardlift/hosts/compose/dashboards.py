@@ -17,6 +17,7 @@ from typing import Any
 import aiohttp
 
 from shardlift.engine.relay import RelayConnector
+from shardlift.engine_logs.failure_cause import find_cause
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.container import Container
 from shardlift.hosts.compose.image_edits import split_image
@@ -24,11 +25,10 @@ from shardlift.hosts.compose.last_start import explain_container_exit
 from shardlift.hosts.compose.project import Sources
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.sidecars import finish_reattaching_sidecars, reattach_sidecars
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind
-from shardlift.system.deadlines import Deadline
-from shardlift.text.log_cause import find_cause
-from shardlift.text.quoting import command
-from shardlift.text.remedy import advise
+from shardlift.timing.deadlines import Deadline
 
 _NAMES = {
     EngineKind.ELASTICSEARCH: ("kibana", "kibana-oss", "kibana-wolfi"),

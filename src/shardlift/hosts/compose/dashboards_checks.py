@@ -11,8 +11,8 @@ from shardlift.hosts.compose.findings import make_blocker, make_warning
 from shardlift.hosts.compose.project import Sources
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import parse_settings
+from shardlift.messages.remedy import advise
 from shardlift.model import Finding, Version
-from shardlift.text.remedy import advise
 
 _KIBANA = "/usr/share/kibana"
 _DASHBOARDS = "/usr/share/opensearch-dashboards"

@@ -6,10 +6,7 @@ import asyncio
 from dataclasses import replace
 from datetime import datetime
 
-from shardlift.hosts.agent.node import assemble_script
-from shardlift.hosts.compose.container import Container
-from shardlift.hosts.compose.services import Services
-from shardlift.hosts.deprecation_log.reading import (
+from shardlift.engine_logs.deprecations.reading import (
     LOG_BYTES_MAX,
     LOGGING_FILE,
     find_period_start,
@@ -17,6 +14,9 @@ from shardlift.hosts.deprecation_log.reading import (
     summarize_entries,
     summarize_log_file,
 )
+from shardlift.hosts.agent.node import assemble_script
+from shardlift.hosts.compose.container import Container
+from shardlift.hosts.compose.services import Services
 from shardlift.model.access import ComposeNode
 from shardlift.model.deprecation_log import DeprecationLog
 

@@ -14,10 +14,10 @@ from shardlift.hosts.compose.container import LABEL, Container
 from shardlift.hosts.compose.docker import Docker, build_command_error, summarize_error
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.ssh.commands import SshHost
+from shardlift.messages.formatting import format_names
+from shardlift.messages.remedy import advise
 from shardlift.model.access import ComposeNode, ComposeProject
-from shardlift.system.deadlines import active_timeout
-from shardlift.text.formatting import format_names
-from shardlift.text.remedy import advise
+from shardlift.timing.deadlines import active_timeout
 
 _TIMEOUT_S = 60.0
 _HTTP_PORTS = range(9200, 9300)

@@ -19,7 +19,7 @@ from shardlift.hosts.configuration.change import redact_config
 from shardlift.hosts.protocol import CompletedCommand, HostUnreachableError
 from shardlift.hosts.ssh.commands import SshHost
 from shardlift.model.access import ComposeProject
-from shardlift.system.deadlines import Stopwatch
+from shardlift.timing.deadlines import Stopwatch
 
 LONG_TIMEOUT_S = 3600.0
 _TIMEOUT_S = 120.0

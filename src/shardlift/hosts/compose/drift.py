@@ -17,9 +17,9 @@ from shardlift.hosts.compose.variables import (
     list_references,
     parse_env_file,
 )
+from shardlift.messages.formatting import format_names
+from shardlift.messages.remedy import advise
 from shardlift.model import Finding
-from shardlift.text.formatting import format_names
-from shardlift.text.remedy import advise
 
 _DRIFT_REASON = "the Compose files differ from the running container"
 _INJECTION_DIRECTORIES = {"configs": "/", "secrets": "/run/secrets"}

@@ -40,10 +40,10 @@ from shardlift.hosts.protocol import (
 )
 from shardlift.hosts.ssh.scripts import remove_script_state, run_script
 from shardlift.images.catalog import ImageCatalog
+from shardlift.messages.destructive_advice import add_warnings
 from shardlift.model import Image, Node, ObservedPlugin, Severity, Version
 from shardlift.model.system_indices import StartupSettings
-from shardlift.system.subprocesses import ProgramResult
-from shardlift.text.destructive_advice import add_warnings
+from shardlift.processes.subprocesses import ProgramResult
 
 _REVERT_STOP_S = 60.0
 

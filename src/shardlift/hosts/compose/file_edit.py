@@ -8,7 +8,7 @@ from difflib import SequenceMatcher, unified_diff
 
 from shardlift.errors import DriverError
 from shardlift.hosts.configuration.change import redact_config
-from shardlift.text.remedy import advise
+from shardlift.messages.remedy import advise
 
 
 class EditConflictError(DriverError):

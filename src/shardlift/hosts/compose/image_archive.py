@@ -10,7 +10,7 @@ from pydantic import BaseModel, Field, TypeAdapter, ValidationError
 
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.node import AgentResponse
-from shardlift.text.remedy import advise
+from shardlift.messages.remedy import advise
 
 _BLOBS = "blobs/sha256/"  # since Docker 25, and with the containerd store; older formats are complete or not written
 

@@ -16,8 +16,8 @@ from shardlift.errors import DriverError
 from shardlift.hosts.compose.compose_file import ComposeFile, Path
 from shardlift.hosts.compose.file_edit import File, FileEdit
 from shardlift.hosts.compose.project import Sources, find_defining_file
-from shardlift.text.formatting import format_names
-from shardlift.text.remedy import advise
+from shardlift.messages.formatting import format_names
+from shardlift.messages.remedy import advise
 
 IMAGE_OVERRIDE = "x-shardlift-image"
 _VENDOR = re.compile(

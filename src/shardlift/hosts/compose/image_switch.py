@@ -13,7 +13,7 @@ from shardlift.hosts.compose.file_edit import EditConflictError, FileEdit
 from shardlift.hosts.compose.image_edits import FinalEdits
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.state import ProjectState, Upgrade
-from shardlift.text.formatting import format_names
+from shardlift.messages.formatting import format_names
 
 
 async def switch_to_new_image(services: Services, service: str) -> None:

@@ -25,13 +25,13 @@ from shardlift.hosts.compose.upgrade_plan import plan_upgrade
 from shardlift.hosts.configuration.translation import EngineRelease
 from shardlift.hosts.protocol import Hosts, HostUnreachableError
 from shardlift.images.catalog import ImageCatalog
+from shardlift.messages.formatting import format_names
 from shardlift.model import EngineKind, Finding, HostReport, Image, InstalledPackage, NewHost, Node, Severity, Version
 from shardlift.model.access import ComposeNode
 from shardlift.model.deprecation_log import DeprecationLog
 from shardlift.model.discovery import DiscoveryConfig
 from shardlift.releases.build_dates import JAR_HEAD_BYTES, parse_jar_build_date
 from shardlift.releases.built_in_plugins import is_built_in_plugin
-from shardlift.text.formatting import format_names
 
 
 class ComposeInspection(Hosts):

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from shardlift.engine_logs.failure_cause import ProcessExit, explain_exit
 from shardlift.hosts.compose.container import Container
 from shardlift.hosts.compose.services import Services
-from shardlift.text.log_cause import ProcessExit, explain_exit
 
 _LINES = 400
 _EVENT_MARGIN_S = 60

@@ -8,8 +8,8 @@ from shardlift.hosts.compose.container import LABEL, Container
 from shardlift.hosts.compose.discovery import SEPARATE_PROJECTS_REMEDY, list_label_files
 from shardlift.hosts.compose.docker import Docker
 from shardlift.hosts.compose.findings import make_blocker
+from shardlift.messages.formatting import format_names
 from shardlift.model import Finding
-from shardlift.text.formatting import format_names
 
 
 async def check_other_projects(

@@ -14,10 +14,10 @@ from shardlift.hosts.compose.docker import Docker
 from shardlift.hosts.compose.project import Model, ProjectFiles
 from shardlift.hosts.compose.settings_edits import decode_setting
 from shardlift.hosts.compose.state import Definition, StateFile
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise
 from shardlift.model.discovery import BOOTSTRAP, get_bootstrap_replacement
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import command
-from shardlift.text.remedy import advise
 
 
 class PendingEditError(DriverError):

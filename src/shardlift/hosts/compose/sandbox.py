@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from shardlift.engine_logs.failure_cause import ProcessExit, explain_exit
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.node import AgentResponse, require_success
 from shardlift.hosts.agent.systemd import build_tar_archive
@@ -21,8 +22,7 @@ from shardlift.hosts.compose.project import Model
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import Variables, decode_setting
 from shardlift.model.access import ComposeNode
-from shardlift.system.deadlines import Deadline
-from shardlift.text.log_cause import ProcessExit, explain_exit
+from shardlift.timing.deadlines import Deadline
 
 _LABEL = "shardlift.sandbox"
 _INHERITED = (

@@ -10,6 +10,7 @@ import asyncio
 import io
 import tarfile
 
+from shardlift.engine_logs.passwords import mask_passwords
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.container import Container, list_sidecars
 from shardlift.hosts.compose.docker import Docker, build_command_error
@@ -21,11 +22,10 @@ from shardlift.hosts.compose.project import ProjectFiles, find_defining_file
 from shardlift.hosts.compose.shutdown import stop_service
 from shardlift.hosts.compose.state import ProjectState, StateFile
 from shardlift.hosts.protocol import StopResult
+from shardlift.lease_gate import limit_pause
+from shardlift.messages.remedy import advise
 from shardlift.model.access import ComposeNode
-from shardlift.system.deadlines import STOP_CHECK_VALID_S
-from shardlift.system.pausing import limit_pause
-from shardlift.text.log_secrets import mask_passwords
-from shardlift.text.remedy import advise
+from shardlift.timing.deadlines import STOP_CHECK_VALID_S
 
 _START_ACTIONS = frozenset({"configs", "secrets", "pre_start", "post_start"})
 

@@ -11,8 +11,8 @@ import re
 from shardlift.hosts.agent.node import get_loop_time
 from shardlift.hosts.compose.docker import Docker
 from shardlift.hosts.protocol import StopResult
-from shardlift.system.deadlines import STOP_CHECK_VALID_S
-from shardlift.system.pausing import limit_pause
+from shardlift.lease_gate import limit_pause
+from shardlift.timing.deadlines import STOP_CHECK_VALID_S
 
 _KILLED = 137
 # Prints the ID, parent and kind of each process. The root mount excludes containers that share the namespace.

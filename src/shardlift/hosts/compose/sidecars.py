@@ -17,8 +17,8 @@ from shardlift.hosts.compose.findings import make_blocker, make_warning
 from shardlift.hosts.compose.last_start import explain_container_exit
 from shardlift.hosts.compose.project import Sources
 from shardlift.hosts.compose.services import Services
+from shardlift.messages.formatting import format_names
 from shardlift.model import Finding
-from shardlift.text.formatting import format_names
 
 _TEMPORARY = ("/tmp", "/var/tmp", "/run", "/var/run", "/var/cache", "/var/log")  # noqa: S108
 

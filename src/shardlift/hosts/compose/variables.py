@@ -7,8 +7,8 @@ import re
 from collections.abc import Collection, Iterable
 
 from shardlift.hosts.compose.invocation import INHERITED_VARIABLES
+from shardlift.messages.formatting import format_names
 from shardlift.model.access import ComposeProject
-from shardlift.text.formatting import format_names
 
 # Anything else after a `$` could be part of a password, and must not be printed.
 _REFERENCE = re.compile(r"\$\{([A-Za-z_]\w{0,200})|(?<!\w)\$([A-Z_][A-Z0-9_]{0,200})\b")

@@ -14,9 +14,9 @@ from shardlift.hosts.compose.drift import check_drift
 from shardlift.hosts.compose.project import Sources
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.sidecars import check_sidecars
+from shardlift.messages.remedy import advise
 from shardlift.model import Finding, Severity, Version
 from shardlift.model.access import ComposeNode
-from shardlift.text.remedy import advise
 
 
 async def verify_node(services: Services, node: ComposeNode, version: str) -> None:

@@ -18,7 +18,7 @@ from shardlift.hosts.compose.service_editor import ServiceEditor
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import decode_setting
 from shardlift.hosts.compose.state import ServicePlan
-from shardlift.text.formatting import format_names
+from shardlift.messages.formatting import format_names
 
 _VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w{0,200})")
 _ASSIGNMENT = re.compile(r"""(?m)^\ufeff?[ \t]*(?:export[ \t]+)?(\w+)[ \t]*[=:][ \t]*["']?([^\s"'$#]+)""")

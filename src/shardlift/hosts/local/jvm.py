@@ -19,10 +19,10 @@ from shardlift.config.state_dir import create_file_lock, make_dirs, validate_pat
 from shardlift.errors import DriverError
 from shardlift.hosts.local.users import NodeUser
 from shardlift.images.store import UnpackedImage
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise
 from shardlift.model import Image, format_java_requirement
-from shardlift.system.subprocesses import run_command
-from shardlift.text.quoting import command
-from shardlift.text.remedy import advise
+from shardlift.processes.subprocesses import run_command
 
 VECTOR = "jdk.incubator.vector"
 _EXTRA_FEATURE = 21  # the Java version in the `java` extra

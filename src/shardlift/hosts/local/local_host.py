@@ -13,7 +13,7 @@ from typing import TypeVar
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.node import NodeAgent, assemble_script
 from shardlift.hosts.protocol import CompletedCommand
-from shardlift.system.subprocesses import run_command
+from shardlift.processes.subprocesses import run_command
 
 T = TypeVar("T")
 PARTS = ("files", "data_entries", "restore_configuration", "kept", "deprecation_log", "folder")

@@ -20,8 +20,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from shardlift.errors import DriverError
-from shardlift.text.quoting import command
-from shardlift.text.remedy import advise
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise
 
 _DEPTH_MAX = 64
 _COPY = ".shardlift-copy"

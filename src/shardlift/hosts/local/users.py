@@ -21,9 +21,9 @@ from shardlift.config.state_dir import create_file_lock
 from shardlift.errors import DriverError, UsageError
 from shardlift.hosts.local import untrusted_dirs
 from shardlift.hosts.local.layout import NodePaths
-from shardlift.system.subprocesses import run_command
-from shardlift.text.quoting import command
-from shardlift.text.remedy import advise
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise
+from shardlift.processes.subprocesses import run_command
 
 
 @dataclass(frozen=True, slots=True)

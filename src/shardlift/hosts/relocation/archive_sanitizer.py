@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from pathlib import Path, PurePosixPath
 
 from shardlift.errors import DriverError
-from shardlift.text.quoting import quote_name
+from shardlift.messages.quoting import quote_name
 
 
 def sanitize_archive(source: Path, target: Path, replaced: Mapping[str, bytes]) -> None:

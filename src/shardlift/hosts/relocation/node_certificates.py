@@ -14,10 +14,10 @@ from cryptography.x509.oid import NameOID
 
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
 from shardlift.hosts.relocation.spare_host_checks import make_blocker, make_warning
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import quote_name
+from shardlift.messages.remedy import advise
 from shardlift.model import Finding
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import quote_name
-from shardlift.text.remedy import advise
 
 HTTP = "http"
 TRANSPORT = "transport"

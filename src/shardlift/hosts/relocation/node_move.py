@@ -41,10 +41,10 @@ from shardlift.hosts.relocation.spare_host_checks import (
 )
 from shardlift.hosts.ssh.systemd_driver import SystemdDriver
 from shardlift.images.archive import compute_file_sha256
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import quote_name
 from shardlift.model import Access, Finding, NewHost, Node
 from shardlift.model.discovery import HOSTS_FILE
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import quote_name
 
 Files = dict[str, bytes]
 """A node's files that contain host names: its settings file and, if present, `HOSTS_FILE`."""

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from functools import partial
 
 from shardlift.hosts.agent.moves import Footprint, NodeDirectory, PathStatus, Row, SpareHostReport
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import command, quote_name, to_printable
+from shardlift.messages.remedy import advise, get_commands
 from shardlift.model import Finding, Severity
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import command, quote_name, to_printable
-from shardlift.text.remedy import advise, get_commands
 
 RULE = "spare_host_fits"
 _PACKAGED_MAP_COUNT = 262_144  # every vendor package sets at least this value

@@ -10,8 +10,8 @@ from shardlift.hosts.agent.systemd import DiscoveredEngine, HostAgent
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.ssh.command_log import CommandLog
 from shardlift.hosts.ssh.commands import SshHosts
+from shardlift.hosts.this_machine import is_local_address
 from shardlift.model import SshAccess
-from shardlift.system.machine import is_local_address
 
 
 class HostAgents:

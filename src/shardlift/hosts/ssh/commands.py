@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING
 from shardlift.errors import DriverError, ShardliftError
 from shardlift.hosts.local.connections import LocalConnections
 from shardlift.hosts.protocol import CompletedCommand, HostUnreachableError
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise
 from shardlift.model import SshAccess
-from shardlift.system.deadlines import active_timeout
-from shardlift.system.subprocesses import flatten_output
-from shardlift.text.quoting import command
-from shardlift.text.remedy import advise
+from shardlift.processes.subprocesses import flatten_output
+from shardlift.timing.deadlines import active_timeout
 
 if TYPE_CHECKING:
     from shardlift.hosts.ssh.ssh_connection import Connections

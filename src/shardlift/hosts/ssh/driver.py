@@ -24,12 +24,12 @@ from shardlift.hosts.relocation.node_move import (
     replace_address,
 )
 from shardlift.hosts.ssh.systemd_driver import SystemdDriver
+from shardlift.messages.remedy import advise, join_remedies
 from shardlift.model import Access, Finding, ForcedZones, InstanceType, NewHost, Node, Severity
 from shardlift.model.discovery import HOSTS_FILE
 from shardlift.model.host_programs import Purpose
 from shardlift.model.installed_version import advise_reinstall_or_upgrade
-from shardlift.system.deadlines import Deadline
-from shardlift.text.remedy import advise, join_remedies
+from shardlift.timing.deadlines import Deadline
 
 _POLL_INTERVAL_S = 2.0
 _NON_DATA_TYPES = (InstanceType.MASTER, InstanceType.CLIENT)

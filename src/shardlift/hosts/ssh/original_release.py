@@ -20,9 +20,9 @@ from shardlift.hosts.agent.systemd import PART_BYTES, HostAgent
 from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
+from shardlift.messages.remedy import advise
 from shardlift.model import HostReport, InstalledPackage
 from shardlift.model.home_files import TRUST_STORE, HomeChanges
-from shardlift.text.remedy import advise
 
 
 @dataclass(frozen=True, slots=True)

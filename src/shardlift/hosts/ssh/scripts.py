@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from shardlift.config.text_files import decode_text, read_file_or_stdin
 from shardlift.errors import DriverError, UsageError
 from shardlift.hosts.agent.node import NodeAgent
-from shardlift.system.subprocesses import ProgramResult, flatten_output, format_output_suffix
+from shardlift.processes.subprocesses import ProgramResult, flatten_output, format_output_suffix
 
 _POLL_INTERVAL_S = 0.5
 _ENTER_DIRECTORY = 'cd "$HOME" && umask 077 && mkdir -p .cache/shardlift && cd .cache/shardlift || exit\n'

@@ -25,10 +25,10 @@ import asyncssh
 from shardlift.errors import DriverError
 from shardlift.hosts.protocol import CompletedCommand, HostUnreachableError
 from shardlift.hosts.ssh.ssh_config import convert_for_asyncssh
-from shardlift.system.deadlines import active_timeout
-from shardlift.system.pausing import create_unpausable_context
-from shardlift.text.quoting import command
-from shardlift.text.remedy import advise
+from shardlift.lease_gate import create_unpausable_context
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise
+from shardlift.timing.deadlines import active_timeout
 
 _STDOUT_MAX = 4 * 2**20
 _STDERR_KEPT = _GREETING_MAX = 64 * 2**10

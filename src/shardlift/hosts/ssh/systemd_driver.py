@@ -42,12 +42,12 @@ from shardlift.hosts.ssh.startup_settings import read_unit_settings
 from shardlift.images.archive import compute_file_sha256, is_gzip
 from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
+from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind, HostReport, Image, InstalledPackage, Node, Rehearsal, Version
 from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.host_programs import Purpose
 from shardlift.model.system_indices import StartupSettings
-from shardlift.system.deadlines import Deadline
-from shardlift.text.remedy import advise
+from shardlift.timing.deadlines import Deadline
 
 _START_TIMEOUT_S = 20.0  # from the start request until systemd reports a process
 _PRE_START_TIMEOUT_S = 900.0  # the same, while ExecStartPre= commands are running

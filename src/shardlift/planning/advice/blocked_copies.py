@@ -6,15 +6,15 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 
+from shardlift.messages.formatting import pluralize
+from shardlift.messages.quoting import request
+from shardlift.messages.remedy import advise
 from shardlift.model import Decision, Explanation, Finding, Forecast, MoveVerdict, StuckCopies, TaskKind
 from shardlift.planning.advice.remedies import suggest_allocation_remedy
 from shardlift.planning.allocation.deciders import list_objections
 from shardlift.planning.allocation.state import AllocationCopy, AllocationNode, AllocationState
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.safety import find_last_copies
-from shardlift.text.formatting import pluralize
-from shardlift.text.quoting import request
-from shardlift.text.remedy import advise
 
 RULE = "drain_can_end"
 _FINDINGS_MAX = 20

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from shardlift.messages.formatting import format_release
+from shardlift.messages.quoting import request
+from shardlift.messages.remedy import Remedy, advise, join_remedies
 from shardlift.model import EngineKind, Image, Observation
 from shardlift.releases.changed_defaults import ReviewedDefault, SettingPlace
-from shardlift.text.formatting import format_release
-from shardlift.text.quoting import request
-from shardlift.text.remedy import Remedy, advise, join_remedies
 
 
 def advise_keeping_defaults(entries: Sequence[ReviewedDefault], seen: Observation, target: Image) -> str:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from shardlift.errors import ConnectionProblem
+from shardlift.messages.remedy import advise
 from shardlift.model import Cluster
 from shardlift.model.containers import advise_adoption
 from shardlift.planning.advice.diagnose_commands import advise_diagnosis
-from shardlift.text.remedy import advise
 
 CONNECTION_PHRASES = {
     ConnectionProblem.CREDENTIALS: "rejects Shardlift's credentials",

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 
+from shardlift.messages.scripts import comment
 from shardlift.releases.data_entries import DATA_ENTRIES
-from shardlift.text.scripts import comment
 
 SET_ASIDE_PREFIX = ".rejected-"  # a data path is often a mount point, so the data stays inside it
 _PATH = re.compile(r"(?:/\w[\w.@ -]{0,200}){1,30}/?", re.ASCII)

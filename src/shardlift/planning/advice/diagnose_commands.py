@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
+from shardlift.messages.diagnose_hints import build_host_diagnose_command, format_diagnose_command, list_compose_options
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise
 from shardlift.model import ADOPTED, SSH, Access, Cluster, SshAccess
 from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE
-from shardlift.text.diagnose_hints import build_host_diagnose_command, format_diagnose_command, list_compose_options
-from shardlift.text.quoting import command
-from shardlift.text.remedy import advise
 
 _HOSTS_MAX = 5
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 import json
 from collections.abc import Collection, Mapping
 
+from shardlift.messages.remedy import Remedy, advise
 from shardlift.model import ObservedNode
 from shardlift.model.discovery import SEED_HOSTS, DiscoveryConfig
-from shardlift.text.remedy import Remedy, advise
 
 BOOTSTRAP_REMOVAL = (
     "make sure that discovery.seed_hosts or an equivalent setting lists the master-eligible nodes, and remove "

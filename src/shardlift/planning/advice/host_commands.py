@@ -10,10 +10,10 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
+from shardlift.messages.quoting import command
+from shardlift.messages.scripts import build_script, comment
 from shardlift.model import EngineKind, Image
 from shardlift.releases.built_in_plugins import is_built_in_plugin
-from shardlift.text.quoting import command
-from shardlift.text.scripts import build_script, comment
 
 DEMO_GUARD = "plugins.security.shardlift: true"
 FIRST_MAJOR_WITH_JAVA_AGENT = 3

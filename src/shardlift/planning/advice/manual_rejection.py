@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from shardlift.messages.remedy import advise
+from shardlift.messages.scripts import comment
 from shardlift.model import Image, ObservedNode
 from shardlift.planning.advice.data_paths import (
     SET_ASIDE_PREFIX,
@@ -17,8 +19,6 @@ from shardlift.planning.advice.manual_upgrade import (
     get_canary_backup_files,
     iter_install_commands,
 )
-from shardlift.text.remedy import advise
-from shardlift.text.scripts import comment
 
 _BOOTSTRAP_LINE = "^[^#]*initial_(master|cluster_manager)_nodes"
 

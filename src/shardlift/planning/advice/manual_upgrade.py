@@ -5,14 +5,14 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 
+from shardlift.messages.quoting import command, quote_name
+from shardlift.messages.remedy import advise, join_remedies
+from shardlift.messages.scripts import build_script, comment
 from shardlift.model import EngineKind, Image, NodePlan, ObservedNode, Policy, Version
 from shardlift.planning.advice.data_paths import describe_data_move
 from shardlift.planning.advice.discovery import BOOTSTRAP_REMOVAL
 from shardlift.planning.advice.host_commands import EngineService, PackageInstallation, is_official_plugin
 from shardlift.releases.packages import detect_product, find_systemd_unit, get_vendor_package_name, is_vendor_packaged
-from shardlift.text.quoting import command, quote_name
-from shardlift.text.remedy import advise, join_remedies
-from shardlift.text.scripts import build_script, comment
 
 _ZYPPER = ". On a host with zypper, use it for the same steps: download, stop, install, start"
 _STOP_ALL_FIRST = "Stop all nodes before you start any, and stop the master-eligible nodes last"

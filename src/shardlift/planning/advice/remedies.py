@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from shardlift.messages.quoting import request
+from shardlift.messages.remedy import advise, join_remedies
 from shardlift.model import ALLOCATION_ENABLE, AWARENESS_ATTRIBUTES, ObservedIndex, Strategy, TaskKind
 from shardlift.planning.advice.remedy_requests import (
     format_index_deletion,
@@ -14,8 +16,6 @@ from shardlift.planning.advice.remedy_requests import (
 from shardlift.planning.allocation.filters import AllocationFilter, list_tier_settings, parse_allocation_filters
 from shardlift.planning.allocation.limits import parse_limit_setting
 from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.text.quoting import request
-from shardlift.text.remedy import advise, join_remedies
 
 _CAPACITY_DECIDERS = frozenset({"data_role", "data_tier", "disk_threshold", "no_node"})
 _INDEX_LIMIT = "index.routing.allocation.total_shards_per_node"

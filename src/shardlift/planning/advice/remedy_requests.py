@@ -10,10 +10,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from urllib.parse import quote
 
+from shardlift.messages.formatting import pluralize
+from shardlift.messages.quoting import request
+from shardlift.messages.remedy import advise
 from shardlift.model import ClusterSettings, ObservedIndex
-from shardlift.text.formatting import pluralize
-from shardlift.text.quoting import request
-from shardlift.text.remedy import advise
 
 _LAYERS = ("persistent", "transient")
 _PATH_MAX = 2000  # the engines limit the request line to 4 kB

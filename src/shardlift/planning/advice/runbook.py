@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
+from shardlift.messages.quoting import quote_name, request
 from shardlift.model import ALLOCATION_ENABLE, EXCLUDE_ID, EXCLUDE_NAME, REBALANCE, RECOVERIES, NodePlan, Plan
 from shardlift.planning.advice.manual_upgrade import (
     build_download_and_stop_commands,
@@ -15,7 +16,6 @@ from shardlift.planning.advice.manual_upgrade import (
 from shardlift.planning.advice.remedy_requests import format_settings_update, iter_index_updates
 from shardlift.planning.rules.archived_settings import find_dropped_settings, format_archived_settings_removal
 from shardlift.planning.rules.rule_input import RuleInput, format_cluster_setting_request
-from shardlift.text.quoting import quote_name, request
 
 _REJOIN_RECOVERIES = 64
 _REBUILD_RECOVERIES = 8

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import re
 
+from shardlift.messages.quoting import request
+from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind, Image, Observation, ObservedIndex, ObservedNode, Version
-from shardlift.text.quoting import request
-from shardlift.text.remedy import advise
 
 # Older releases do not mark these as system indices in the cluster state.
 _ELASTIC_SECURITY = ".security"

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 
+from shardlift.messages.formatting import pluralize
 from shardlift.model import Finding, Observation, ObservedIndex
 from shardlift.planning.rules.rule_input import warns
-from shardlift.text.formatting import pluralize
 
 RULE = "new_indices_due"
 _WEEK = timedelta(days=7)

@@ -1,1 +1,1 @@
-"""Upgrade paths: the supported version transitions, and the indices that must be rebuilt along the way."""
+"""Finding a sequence of supported upgrades between two releases."""

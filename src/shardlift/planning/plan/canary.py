@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import quote_name
 from shardlift.model import Node, TaskKind
 from shardlift.planning.rejection import list_closed_indices_without_routing
 from shardlift.planning.roles import get_node_roles, get_tier_rank, is_data_node, is_master_eligible
 from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import quote_name
 
 
 def move_non_ml_node_first(ordered: Sequence[Node], rule_input: RuleInput) -> Sequence[Node]:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from shardlift.messages.quoting import quote_name
 from shardlift.model import Forecast, NodeForecast, NodePlan, Plan, Strategy
 from shardlift.planning.estimates.downtime import estimate_downtime_s
 from shardlift.planning.plan.batches import order_nodes
 from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.text.quoting import quote_name
 
 
 def plan_full_restart(rule_input: RuleInput) -> Plan:

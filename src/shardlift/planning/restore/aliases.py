@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import quote_name, request
 from shardlift.model.cluster_objects import Body, ClusterObjects
 from shardlift.model.restore import MissingDependency
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import quote_name, request
 
 _WRITES = "is_write_index"
 

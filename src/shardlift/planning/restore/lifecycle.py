@@ -6,9 +6,9 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
+from shardlift.messages.quoting import request
 from shardlift.model.cluster_objects import Body, ClusterObjects, IndexLinks, ObjectKind
 from shardlift.planning.restore.patterns import PatternIndex
-from shardlift.text.quoting import request
 
 ILM_POLICY = "index.lifecycle.name"
 # Before OpenSearch 3.4, the first of these has no effect without the second.

@@ -9,6 +9,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from shardlift.errors import RefusedError, UsageError
+from shardlift.messages.formatting import format_names, format_release, format_size
+from shardlift.messages.quoting import quote_name
 from shardlift.model import ClusterSettings, EngineKind, ObservedNode, ObservedSnapshot, Version
 from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.model.disk import get_high_watermark_headroom, is_disk_threshold_enabled
@@ -22,8 +24,6 @@ from shardlift.planning.restore.selection import (
     select_features,
     select_snapshot_indices,
 )
-from shardlift.text.formatting import format_names, format_release, format_size
-from shardlift.text.quoting import quote_name
 
 _REPLACEABLE = (NameKind.INDEX, NameKind.CLOSED)
 _NAME_BYTES_MAX = 255

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import quote_name, request
 from shardlift.model import EngineKind
 from shardlift.model.cluster_objects import ClusterObjects, IndexLinks, ObjectKind
 from shardlift.model.restore import MissingDependency
 from shardlift.planning.restore.dependencies import Dependency
 from shardlift.planning.restore.plan import RestorePlan
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import quote_name, request
 
 
 def report_unknown_object(needed: Dependency) -> MissingDependency:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Sequence
 
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import quote_name
 from shardlift.model import ShardCopy
 from shardlift.model.restore import SnapshotContents
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import quote_name
 
 _UNREADABLE_SHARD = re.compile(r"primary shard (is not allocated|hasn't been started)|CorruptIndexException")
 # The engine checks the repository's own files with Lucene, too. It wraps such an error in this exception.

@@ -8,11 +8,11 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from shardlift.errors import UsageError
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import quote_name
 from shardlift.model.restore import NO_INDICES, RestoreOptions, SnapshotContents
 from shardlift.model.values.names import format_name_suggestion
 from shardlift.planning.restore.patterns import is_pattern_match
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import quote_name
 
 # Names that start with a dot belong to the engine and its plugins. Each cluster also fills the others automatically.
 SYSTEM_PREFIXES = (".", "ilm-history-", "top_queries-")

@@ -5,14 +5,14 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
+from shardlift.messages.formatting import format_names, format_release
+from shardlift.messages.quoting import request
+from shardlift.messages.remedy import advise
 from shardlift.model import ClusterSettings, EngineKind, Finding, Version
 from shardlift.planning.rules.leftovers import format_settings_removal
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RuleStage, rule
 from shardlift.releases.removed_settings import RemovedSetting, find_removed_setting
-from shardlift.text.formatting import format_names, format_release
-from shardlift.text.quoting import request
-from shardlift.text.remedy import advise
 
 ARCHIVED = "archived."
 _SECRET = re.compile("password|passphrase|secret|token", re.IGNORECASE)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from shardlift.messages.quoting import quote_name
 from shardlift.model import Finding
 from shardlift.planning.rules.readiness import find_known_issues, is_release_change
 from shardlift.planning.rules.rule_input import RuleInput, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, rule
-from shardlift.text.quoting import quote_name
 
 UNTESTED = "untested authentication methods: "
 _SECURITY_CONFIG = "/_security/api/securityconfig"

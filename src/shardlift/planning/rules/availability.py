@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from shardlift.messages.formatting import format_names, pluralize
+from shardlift.messages.quoting import quote_name, request
+from shardlift.messages.remedy import advise, join_remedies
 from shardlift.model import Finding, ObservedIndex, Strategy, TaskKind
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.diagnose_commands import advise_diagnosis
@@ -24,9 +27,6 @@ from shardlift.planning.safety import (
     format_shard_names,
     has_legacy_discovery,
 )
-from shardlift.text.formatting import format_names, pluralize
-from shardlift.text.quoting import quote_name, request
-from shardlift.text.remedy import advise, join_remedies
 
 # The CSS API evacuates each node, so it rejects upgrades with fewer data nodes than this (CSS.0074).
 _DATA_NODES_MIN = 3

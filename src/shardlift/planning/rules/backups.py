@@ -6,15 +6,15 @@ from collections import Counter
 from collections.abc import Iterator
 from datetime import timedelta
 
+from shardlift.messages.formatting import format_names, pluralize
+from shardlift.messages.quoting import quote_name, request
+from shardlift.messages.remedy import advise
 from shardlift.model import ADOPTED, SSH, EngineKind, Finding, Observation, ObservedRepository, TaskKind, Version
 from shardlift.model.backups import choose_default_repository
 from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE
 from shardlift.model.finding import FindingTag
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RuleStage, rule
-from shardlift.text.formatting import format_names, pluralize
-from shardlift.text.quoting import quote_name, request
-from shardlift.text.remedy import advise
 
 _BACKUP_AGE_MAX = timedelta(days=2)
 _ADOPTED_DRIVERS = frozenset({ADOPTED, SSH, HERE, COMPOSE, COMPOSE_SSH})

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 
+from shardlift.messages.formatting import format_names, format_release, pluralize
 from shardlift.model import Finding, Observation, ObservedIndex, Readiness
 from shardlift.planning.advice.changed_defaults import advise_keeping_defaults
 from shardlift.planning.paths.versions import find_upgrade_problem
@@ -15,7 +16,6 @@ from shardlift.releases.changed_defaults import (
     load_last_reviewed_versions,
     load_reviewed_defaults,
 )
-from shardlift.text.formatting import format_names, format_release, pluralize
 
 _CONDITIONS: Mapping[str, Callable[[Observation], bool]] = {
     "one_data_node": lambda seen: sum(node.is_data_node for node in seen.nodes) == 1,

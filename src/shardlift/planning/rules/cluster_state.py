@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import request
+from shardlift.messages.remedy import advise
 from shardlift.model import ALLOCATION_ENABLE, Finding, Health, Observation, ObservedNode
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.remedy_requests import format_replica_update
@@ -14,9 +17,6 @@ from shardlift.planning.rules.unassigned import (
     is_replica_awaiting_rejoin,
     is_waiting_for_node,
 )
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import request
-from shardlift.text.remedy import advise
 
 # The limits of the CSS load check, from its user guide.
 _SEARCH_QUEUE_MAX = 1000

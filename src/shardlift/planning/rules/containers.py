@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from shardlift.messages.remedy import advise
 from shardlift.model import Finding, ObservedNode, TaskKind
 from shardlift.model.containers import advise_mount
 from shardlift.model.readiness import DataMount
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
-from shardlift.text.remedy import advise
 
 _IN_MEMORY = frozenset({"tmpfs", "ramfs"})
 

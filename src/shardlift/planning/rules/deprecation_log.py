@@ -6,12 +6,12 @@ from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import replace
 
+from shardlift.messages.formatting import format_names, format_release, pluralize
+from shardlift.messages.remedy import advise, join_remedies
 from shardlift.model import EngineKind, Finding, Image, ObservedNode, Version
 from shardlift.model.deprecation_log import DeprecatedUse, DeprecationLog, merge_uses
 from shardlift.planning.rules.rule_input import RuleInput, format_cluster_setting_request, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, rule
-from shardlift.text.formatting import format_names, format_release, pluralize
-from shardlift.text.remedy import advise, join_remedies
 
 _MESSAGES_MAX = 50
 _QUIET_LEVELS = frozenset({"off", "fatal", "error", "critical"})

@@ -8,6 +8,8 @@ from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import replace
 
+from shardlift.messages.formatting import format_names
+from shardlift.messages.remedy import advise
 from shardlift.model import Finding, ObservedNode, Severity, TaskKind
 from shardlift.model.discovery import BOOTSTRAP, DISCOVERY_TYPE, SEED_SETTINGS, DiscoveryConfig
 from shardlift.planning.advice.discovery import advise_seed_hosts, advise_setting
@@ -20,8 +22,6 @@ from shardlift.planning.discovery import (
 )
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RuleStage, rule
-from shardlift.text.formatting import format_names
-from shardlift.text.remedy import advise
 
 _NOT_RECOVERIES = frozenset(TaskKind) - {TaskKind.ROLLING_BACK, TaskKind.REJECTING}
 _RUNNING = "these are the running node's settings, and its files may have changed since"

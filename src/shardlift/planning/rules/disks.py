@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, replace
 
+from shardlift.messages.formatting import format_size, pluralize
 from shardlift.model import (
     WATERMARK_LOW,
     ClusterSettings,
@@ -28,7 +29,6 @@ from shardlift.planning.roles import get_expected_data_nodes
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
 from shardlift.planning.rules.zones import get_settings_during_move
-from shardlift.text.formatting import format_size, pluralize
 
 # CSS requires 20% of the disk to stay free while the other nodes hold one node's data. This is also below the engines'
 # low watermark of 85%.

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from shardlift.messages.formatting import format_names, pluralize
+from shardlift.messages.remedy import advise
 from shardlift.model import ALLOCATION_ENABLE, Finding, ObservedHost, Severity, TaskKind
 from shardlift.model.containers import advise_adoption
 from shardlift.model.finding import FindingTag
@@ -17,8 +19,6 @@ from shardlift.planning.rules.rule_input import RuleInput, blocks, format_cluste
 from shardlift.planning.rules.scope import RestartMode, RuleStage, has_readiness_data, rule
 from shardlift.planning.safety import supports_rolling_restart
 from shardlift.releases.removed_settings import find_removed_setting
-from shardlift.text.formatting import format_names, pluralize
-from shardlift.text.remedy import advise
 
 _HARMLESS = {ALLOCATION_ENABLE: "all", **dict.fromkeys(READ_ONLY, "false")}
 _TOO_SMALL = frozenset({"data_nodes_minimum", "master_quorum", "last_started_copy", RULE})

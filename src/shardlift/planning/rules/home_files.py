@@ -6,6 +6,9 @@ from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import replace
 
+from shardlift.messages.formatting import format_names, pluralize
+from shardlift.messages.quoting import command, to_printable
+from shardlift.messages.remedy import advise
 from shardlift.model import Finding, HostReport
 from shardlift.model.home_files import (
     COPIES_DIR,
@@ -18,9 +21,6 @@ from shardlift.model.home_files import (
 )
 from shardlift.planning.rules.rule_input import RuleInput, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, rule
-from shardlift.text.formatting import format_names, pluralize
-from shardlift.text.quoting import command, to_printable
-from shardlift.text.remedy import advise
 
 _FILES_SHOWN = 10
 

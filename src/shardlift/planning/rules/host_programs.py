@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
+from shardlift.messages.formatting import format_names
 from shardlift.model import Finding, HostReport, TaskKind
 from shardlift.model.host_programs import MissingPrograms, Purpose
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RuleStage, rule
-from shardlift.text.formatting import format_names
 
 
 def _has_host_installations(rule_input: RuleInput) -> bool:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
+from shardlift.messages.formatting import format_names, format_release
+from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind, Finding, HostReport, Image, ObservedIndex, ObservedPlugin, Rehearsal, Version
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.remedy_requests import format_index_deletion
@@ -15,16 +17,14 @@ from shardlift.planning.advice.system_indices import (
     is_stack_index,
     is_system_index,
 )
-from shardlift.planning.paths.rebuild_obstacles import advise_write_block
 from shardlift.planning.paths.versions import find_index_incompatibility, find_upgrade_problem, is_out_of_order
+from shardlift.planning.reindex.obstacles import advise_write_block
 from shardlift.planning.rules.next_start import check_host_environment
 from shardlift.planning.rules.release_order import advise_later_release, check_release_order
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_host_reports, rule
 from shardlift.releases.built_in_plugins import is_built_in_plugin
 from shardlift.releases.dates import list_known_releases
-from shardlift.text.formatting import format_names, format_release
-from shardlift.text.remedy import advise
 
 _REHEARSAL_FINDINGS = {  # the finding constructor, reason and remedy for each rehearsal result
     "fails": (

@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import request
+from shardlift.messages.remedy import advise, join_remedies
 from shardlift.model import ALLOCATION_ENABLE, ClusterSettings, Finding, TaskKind
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.remedy_requests import format_index_update, format_settings_reset, format_settings_update
@@ -18,9 +21,6 @@ from shardlift.planning.rules.rule_input import (
     warns,
 )
 from shardlift.planning.rules.scope import RuleStage, rule
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import request
-from shardlift.text.remedy import advise, join_remedies
 
 _INDEX_ENABLE = "index.routing.allocation.enable"
 READ_ONLY = ("cluster.blocks.read_only", "cluster.blocks.read_only_allow_delete")

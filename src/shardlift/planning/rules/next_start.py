@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import command
+from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind, Finding, HostReport, Readiness, TaskKind
 from shardlift.model.security_default import KEEP_SECURITY_REMEDY, SECURITY
 from shardlift.planning.advice.discovery import advise_setting
@@ -11,9 +14,6 @@ from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RuleStage, has_host_reports, rule
 from shardlift.planning.rules.versions import check_installed_version
 from shardlift.releases.removed_settings import find_removed_setting
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import command
-from shardlift.text.remedy import advise
 
 _CERTIFICATE_S = 14 * 86_400
 _CLOCK_S = 60

@@ -9,13 +9,13 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from shardlift.messages.formatting import format_names, pluralize
 from shardlift.model import EngineKind, Finding, Node
 from shardlift.planning.plan.votes import count_stoppable_masters
 from shardlift.planning.roles import TIERS, get_expected_masters, get_tier_rank, is_master_eligible
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
 from shardlift.planning.safety import find_last_copies
-from shardlift.text.formatting import format_names, pluralize
 
 _TIER_NAMES = (*TIERS, "data", "without data", "dedicated masters")
 

@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from shardlift.messages.formatting import format_names, pluralize
+from shardlift.messages.quoting import request
+from shardlift.messages.remedy import advise
 from shardlift.model import (
     AWARENESS_ATTRIBUTES,
     EngineKind,
@@ -25,9 +28,6 @@ from shardlift.planning.allocation.limits import parse_list_setting
 from shardlift.planning.roles import get_expected_data_nodes
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
-from shardlift.text.formatting import format_names, pluralize
-from shardlift.text.quoting import request
-from shardlift.text.remedy import advise
 
 _SHARDS_MAX = "cluster.max_shards_per_node"
 _SHARDS_MAX_DEFAULT = 1000

@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
+from shardlift.messages.formatting import format_names
 from shardlift.model import EngineKind, Finding, Image, Version
 from shardlift.planning.rules.readiness import is_release_change
 from shardlift.planning.rules.rule_input import RuleInput, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_readiness_data, rule
 from shardlift.releases.packages import DATA_NODE, WAZUH, Product, detect_product
-from shardlift.text.formatting import format_names
 
 _OPENSEARCH_3 = Version(3, 0, 0)
 _WAZUH_INDEX = "wazuh-alerts-"

@@ -6,6 +6,9 @@ import re
 from collections.abc import Iterator
 from datetime import timedelta
 
+from shardlift.messages.formatting import format_names, format_release
+from shardlift.messages.quoting import request
+from shardlift.messages.remedy import advise, join_remedies
 from shardlift.model import Deprecation, EngineKind, Finding, Image, ObservedHost, TaskKind, Version
 from shardlift.model.cluster import COMPOSE, COMPOSE_SSH
 from shardlift.model.finding import FindingTag
@@ -17,9 +20,6 @@ from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_readiness_da
 from shardlift.releases.jvm_options import list_incompatible_jvm_options
 from shardlift.releases.known_issues import REMOTE_CLUSTER, KnownIssue, format_documents_condition, list_release_issues
 from shardlift.releases.removed_settings import find_removed_setting
-from shardlift.text.formatting import format_names, format_release
-from shardlift.text.quoting import request
-from shardlift.text.remedy import advise, join_remedies
 
 OVERRIDE = "compatibility.override_main_response_version"
 _SECURITY = "/_plugins/_security/api/validate"

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import quote_name
 from shardlift.model import ALLOCATION_ENABLE, AWARENESS_ATTRIBUTES, ClusterSettings, EngineKind, Finding, Severity
 from shardlift.planning.advice.remedies import suggest_allocation_remedy
 from shardlift.planning.allocation.limits import parse_list_setting
@@ -13,8 +15,6 @@ from shardlift.planning.rules.leftovers import iter_external_allocation_exclusio
 from shardlift.planning.rules.placement import zones_present
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RuleStage, rule
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import quote_name
 
 _EXCLUDE = "cluster.routing.allocation.exclude."
 _COPIES_MAX = 200

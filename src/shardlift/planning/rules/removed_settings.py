@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import request
+from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind, Finding, ObservedIndex, Readiness
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.remedy_requests import format_index_deletion, format_index_update
-from shardlift.planning.paths.reindexing import is_copied_on_rebuild
 from shardlift.planning.paths.versions import find_index_incompatibility
+from shardlift.planning.reindex.plan import is_copied_on_rebuild
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_readiness_data, rule
 from shardlift.releases.removed_settings import RemovedSetting, find_removed_setting
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import request
-from shardlift.text.remedy import advise
 
 _ARCHIVED = "archived."
 _OPENSEARCH_2 = 2

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from shardlift.messages.formatting import format_names
+from shardlift.messages.remedy import advise
 from shardlift.model import (
     AWARENESS_ATTRIBUTES,
     BALANCE,
@@ -20,8 +22,6 @@ from shardlift.model import (
 from shardlift.planning.advice.remedy_requests import format_settings_update
 from shardlift.planning.allocation.limits import parse_list_setting
 from shardlift.planning.rules.rule_input import blocks, warns
-from shardlift.text.formatting import format_names
-from shardlift.text.remedy import advise
 
 
 def is_replica_balance_enforced(settings: ClusterSettings) -> bool:

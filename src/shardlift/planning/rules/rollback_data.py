@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from shardlift.messages.formatting import format_names, format_release, format_size
+from shardlift.messages.remedy import advise
 from shardlift.model import (
     Finding,
     Observation,
@@ -19,8 +21,6 @@ from shardlift.planning.rules.backups import check_snapshot_coverage, suggest_sn
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import UPGRADES, RestartMode, RuleStage, rule
 from shardlift.releases.node_storage import find_external_storage
-from shardlift.text.formatting import format_names, format_release, format_size
-from shardlift.text.remedy import advise
 
 _REFUSED = {
     TaskKind.UPGRADING: "another upgrade",

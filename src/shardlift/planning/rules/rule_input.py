@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
+from shardlift.messages.quoting import request
 from shardlift.model import (
     Cluster,
     Finding,
@@ -24,7 +25,6 @@ from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.finding import FindingTag
 from shardlift.model.requests import RuleOptions
 from shardlift.planning.allocation import limits
-from shardlift.text.quoting import request
 
 
 @dataclass(frozen=True, slots=True)

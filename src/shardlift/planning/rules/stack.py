@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from shardlift.messages.formatting import format_names
 from shardlift.model import EngineKind, Finding, Version
 from shardlift.model.cluster import COMPOSE, COMPOSE_SSH
 from shardlift.planning.paths.versions import find_upgrade_problem
@@ -11,7 +12,6 @@ from shardlift.planning.rules.readiness import find_old_releases, is_release_cha
 from shardlift.planning.rules.rule_input import RuleInput, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_readiness_data, rule
 from shardlift.releases.dates import list_known_releases
-from shardlift.text.formatting import format_names
 
 KIBANA_REASON = "Kibana uses this cluster, and must also be upgraded to "
 _DASHBOARDS = ".kibana"

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from shardlift.messages.remedy import advise
 from shardlift.model import Finding, HostReport, TaskKind
 from shardlift.model.finding import FindingTag
 from shardlift.model.installed_version import advise_reinstall_or_upgrade
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
-from shardlift.text.remedy import advise
 
 
 def check_installed_version(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:

@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
+from shardlift.messages.formatting import format_names, format_release
+from shardlift.messages.quoting import quote_name, request
 from shardlift.model import EngineKind, Finding
 from shardlift.planning.rules.readiness import OVERRIDE
 from shardlift.planning.rules.rule_input import RuleInput, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_readiness_data, rule
-from shardlift.text.formatting import format_names, format_release
-from shardlift.text.quoting import quote_name, request
 
 _SHIPPERS = ("filebeat", "metricbeat", "auditbeat", "packetbeat", "winlogbeat", "heartbeat", "logstash", "fluent")
 _FIRST_WITHOUT_TYPES = {EngineKind.OPENSEARCH: 2, EngineKind.ELASTICSEARCH: 8}

@@ -6,6 +6,8 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 
+from shardlift.messages.formatting import format_names
+from shardlift.messages.remedy import advise
 from shardlift.model import (
     AWARENESS_ATTRIBUTES,
     ClusterSettings,
@@ -22,8 +24,6 @@ from shardlift.planning.rules.placement import get_min_replicas
 from shardlift.planning.rules.replica_balance import check_replica_balance
 from shardlift.planning.rules.rule_input import RuleInput, blocks, format_cluster_setting_request, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
-from shardlift.text.formatting import format_names
-from shardlift.text.remedy import advise
 
 
 def plan_forced_zones(rule_input: RuleInput) -> ForcedZones | None:

@@ -40,7 +40,7 @@ from shardlift.server.errors import (
 )
 from shardlift.server.names import is_uuid, normalize_client_address
 from shardlift.store.keys import Key
-from shardlift.system.clock import Clock
+from shardlift.timing.clock import Clock
 
 if TYPE_CHECKING:
     from shardlift.service.service import Service

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 
 from fastapi.responses import JSONResponse
 
+from shardlift.cache import Cache
 from shardlift.config.settings import Settings
 from shardlift.server.errors import ApiError, ErrorSpec
-from shardlift.system.cache import Cache
 
 THROTTLED = ErrorSpec(429, "APIGW.0308", "The throttling threshold has been reached.")
 

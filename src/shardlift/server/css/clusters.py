@@ -12,6 +12,7 @@ from pydantic import Field
 from shardlift.access.permissions import Permission, authorize_as
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.kinds import get_cluster_type
+from shardlift.messages.formatting import format_names
 from shardlift.model import Cluster, ClusterStatus, Image, Node, StepStatus, SubStep, Task, TaskKind, TaskStatus
 from shardlift.model.task import IMAGE_CHANGING_KINDS
 from shardlift.monitoring.membership import ClusterMembership
@@ -20,7 +21,6 @@ from shardlift.server.css.documents import CssDocument, format_css_time
 from shardlift.server.css.pages import find_catalog_image
 from shardlift.server.css.schemas import Limit, Offset, Start
 from shardlift.server.errors import SERVER_ERROR
-from shardlift.text.formatting import format_names
 
 if TYPE_CHECKING:
     from shardlift.service.service import Service

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from fastapi import Request
 
-from shardlift.work.admission import RequestDeadline
+from shardlift.admission.admission import RequestDeadline
 
 PREPARATION_TIMEOUT_S = 50.0  # the SDKs time out after 120 s, and nginx after 60 s
 

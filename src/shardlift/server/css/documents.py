@@ -11,8 +11,8 @@ from typing import Annotated, Any, Literal, Self
 from pydantic import AliasGenerator, AliasPath, BaseModel, BeforeValidator, ConfigDict, Field
 from pydantic.alias_generators import to_camel
 
+from shardlift.messages.destructive_advice import add_warnings, strip_warnings
 from shardlift.model import Image, NodePlan, StepRow, StepStatus, SubStep, Task, TaskKind, TaskStatus, Wait
-from shardlift.text.destructive_advice import add_warnings, strip_warnings
 
 _EVIDENCE_MAX_CHARS = 1500
 _TAIL_LINES = 5

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from shardlift.cache import Cache
 from shardlift.errors import NotFoundError
 from shardlift.model import Image, TaskKind, TaskStatus
 from shardlift.releases.references import parse_release_reference
 from shardlift.server.css.documents import UpgradeDetailInfo
-from shardlift.system.cache import Cache
 
 if TYPE_CHECKING:
     from shardlift.service.service import Service

@@ -18,6 +18,7 @@ from shardlift.model import Cluster, EngineKind, Snapshot, SnapshotSettings, Sna
 from shardlift.model.restore import RestoreOptions
 from shardlift.model.values import InvalidValueError
 from shardlift.model.values.renaming import RenamePattern
+from shardlift.restores.service import RestoreService, RestoreStatus
 from shardlift.server.auth.callers import ClusterCaller, CssCluster
 from shardlift.server.bodies import parse_css_body
 from shardlift.server.css.deadline import create_request_deadline
@@ -33,9 +34,8 @@ from shardlift.server.errors import (
     ApiError,
     to_css_error,
 )
+from shardlift.snapshots.service import SnapshotService
 from shardlift.summary.restore_summary import iter_restore_problems
-from shardlift.work.restores import RestoreService, RestoreStatus
-from shardlift.work.snapshots import SnapshotService
 
 router = APIRouter(prefix="/v1.0/{project_id}/clusters/{cluster_id}", tags=["CSS"])
 

@@ -13,6 +13,7 @@ from shardlift.access.permissions import Permission, authorize_as, require_permi
 from shardlift.comparison.gate import list_gate_failures
 from shardlift.comparison.parsers.entries import Skip
 from shardlift.comparison.verdict import build_completion_command
+from shardlift.jobs.operations import convert_job_to_operation
 from shardlift.model.comparison import Change, Example, Omission, Origin, Outcome, Source
 from shardlift.model.job import Job
 from shardlift.model.values import parse_comma_list
@@ -23,7 +24,6 @@ from shardlift.server.native.access import ClusterDep
 from shardlift.server.native.operations import OperationDocument
 from shardlift.server.native.schemas.base import Document, ImageRef, RequestBody, Text
 from shardlift.server.native.schemas.summaries import SummaryDocument
-from shardlift.service.operations import convert_job_to_operation
 from shardlift.service.tasks.comparisons import CompareRequest, Comparisons
 from shardlift.summary.comparison_summary import describe_difference_locations, summarize_comparison_result
 

@@ -6,6 +6,7 @@ from fastapi import APIRouter
 from pydantic import Field
 
 from shardlift.access.permissions import authorize_as
+from shardlift.reindex.service import IndexRebuilder
 from shardlift.server.bodies import parse_native_body
 from shardlift.server.css.schemas import LenientBool
 from shardlift.server.docs import build_body_spec
@@ -13,7 +14,6 @@ from shardlift.server.native.access import ClusterDep
 from shardlift.server.native.operations import OperationDocument
 from shardlift.server.native.schemas.base import Document, ImageRef, RequestBody
 from shardlift.server.native.schemas.checks import FindingDocument
-from shardlift.service.tasks.reindexing import IndexRebuilder
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}/reindex", tags=["native"])
 

@@ -10,14 +10,14 @@ from pydantic import BaseModel, ConfigDict, Field
 from shardlift.access.permissions import Permission, authorize_as
 from shardlift.model.restore import RestoreOptions
 from shardlift.model.values import parse_comma_list
+from shardlift.restores.service import RestoreService, parse_rename_template
 from shardlift.server.bodies import parse_native_body
 from shardlift.server.css.schemas import CreateSnapshotBody, LenientBool
 from shardlift.server.docs import build_body_spec
 from shardlift.server.native.access import ClusterDep
 from shardlift.server.native.schemas.base import Document, RequestBody, Timestamp, make_nested_field
 from shardlift.server.native.schemas.clusters import SnapshotDocument
-from shardlift.work.restores import RestoreService, parse_rename_template
-from shardlift.work.snapshots import SnapshotService
+from shardlift.snapshots.service import SnapshotService
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}", tags=["native"])
 

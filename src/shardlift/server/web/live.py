@@ -21,12 +21,12 @@ from fastapi.sse import format_sse_event
 from starlette.responses import RedirectResponse, Response
 
 from shardlift.access.sessions import SessionService
+from shardlift.cache import Cache
 from shardlift.errors import ShardliftError
 from shardlift.server.long_requests import ConcurrencyLimiter
 from shardlift.server.native.events import EventStream
 from shardlift.server.web.rendering import PageContent, render_full_page
 from shardlift.server.web.visitors import Visitor, VisitorDep
-from shardlift.system.cache import Cache
 
 _log = structlog.get_logger(__name__)
 

@@ -17,7 +17,7 @@ from shardlift.config.settings import Settings
 from shardlift.config.text_files import parse_secret, read_file_or_stdin
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.server.web.visitors import ForbiddenError, get_app_service, set_session_cookie
-from shardlift.system.tls import create_client_tls_context
+from shardlift.tls.contexts import create_client_tls_context
 
 if TYPE_CHECKING:
     from authlib.integrations.starlette_client import StarletteOAuth2App

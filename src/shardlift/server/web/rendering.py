@@ -12,6 +12,9 @@ from markupsafe import Markup
 from starlette.responses import HTMLResponse
 
 from shardlift import __version__
+from shardlift.messages.quoting import to_printable
+from shardlift.messages.remedy import get_commands, split_at_commands
+from shardlift.messages.scripts import format_script
 from shardlift.server.web.views import nodes
 from shardlift.server.web.views.buttons import build_button
 from shardlift.server.web.views.cluster import highlight_cause
@@ -20,9 +23,6 @@ from shardlift.server.web.visitors import Visitor
 from shardlift.summary import wording
 from shardlift.summary.data import SummaryState
 from shardlift.summary.phase import Phase
-from shardlift.text.quoting import to_printable
-from shardlift.text.remedy import get_commands, split_at_commands
-from shardlift.text.scripts import format_script
 
 ASSETS = {"page.css": "text/css", "page.js": "text/javascript"}
 # Renderings are shared between users, so their forms have no CSRF token. `render_full_page` and page.js insert it.

@@ -6,7 +6,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from shardlift.admission.checks.task_history import estimate_node_duration_s
 from shardlift.hosts.kinds import get_cluster_type
+from shardlift.jobs.operations import convert_job_to_operation
 from shardlift.model import Cluster, Task
 from shardlift.model.comparison import Example
 from shardlift.model.interruption import Interruption
@@ -15,7 +17,6 @@ from shardlift.planning.estimates.initial_estimate import estimate_batch_duratio
 from shardlift.server.web.rendering import PageContent, render_content, render_standalone_html
 from shardlift.server.web.views import history
 from shardlift.server.web.views.nodes import build_task_chart
-from shardlift.service.operations import convert_job_to_operation
 from shardlift.service.service import Service
 from shardlift.store.journal import load_undo_log
 from shardlift.summary import state_loader, summaries
@@ -23,7 +24,6 @@ from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.comparison_summary import describe_difference_locations, summarize_comparison_job
 from shardlift.summary.interruptions import build_interruption_segments, list_task_interruptions
 from shardlift.summary.phase import Phase
-from shardlift.work.checks.task_history import estimate_node_duration_s
 
 
 @dataclass(frozen=True, slots=True)

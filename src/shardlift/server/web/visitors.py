@@ -19,10 +19,10 @@ from shardlift.access.audit import get_audit_entry
 from shardlift.access.permissions import AccessLevel, Permission, set_access_level
 from shardlift.access.sessions import SessionUser
 from shardlift.errors import NotPermittedError, ShardliftError, UsageError
+from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Task
 from shardlift.server.auth.callers import get_rate_limits, read_body
 from shardlift.server.auth.limits import ThrottledError
-from shardlift.text.remedy import advise
 
 if TYPE_CHECKING:
     from shardlift.service.service import Service

@@ -23,6 +23,9 @@ from shardlift.errors import (
 )
 from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.kinds import get_cluster_type, select_driver
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import quote_name
+from shardlift.messages.remedy import advise
 from shardlift.model import SSH, Access, Cluster, Node, ObservedNode, SshAccess, Task, TaskStatus
 from shardlift.model.access import ComposeProject
 from shardlift.model.cluster import HERE
@@ -36,10 +39,7 @@ from shardlift.store.hooks import decrypt_connection_settings, encrypt_connectio
 from shardlift.store.journal import Journal
 from shardlift.store.leases import Lease, LeaseAcquirer, retry_on_late_renewal
 from shardlift.store.store import Store, require_idle
-from shardlift.system.clock import Clock
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import quote_name
-from shardlift.text.remedy import advise
+from shardlift.timing.clock import Clock
 
 if TYPE_CHECKING:  # slow to import
     from shardlift.hosts.agent.systemd import DiscoveredEngine

@@ -13,11 +13,11 @@ from shardlift.hosts.compose.connection import ComposeConnection
 from shardlift.hosts.compose.discovery import detect_scheme, discover_project
 from shardlift.hosts.compose.docker import Docker
 from shardlift.hosts.compose.node_containers import is_node_container
+from shardlift.messages.formatting import format_names
 from shardlift.model import Access, ObservedNode
 from shardlift.model.access import ComposeProject
 from shardlift.planning.advice.diagnose_commands import build_access_diagnose_command
 from shardlift.service.clusters.discovery import DiscoveredCluster
-from shardlift.text.formatting import format_names
 
 
 async def discover_compose_cluster(access: Access, settings: Settings) -> DiscoveredCluster:

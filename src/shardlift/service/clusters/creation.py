@@ -14,6 +14,7 @@ from shardlift.errors import DriverError, EngineError, NotFoundError, ShardliftE
 from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.hosts.protocol import Provisioner, require_capability
+from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, ClusterStatus, EngineKind, Health, Image, InstanceType, Node, Simulation
 from shardlift.model.requests import CreateClusterRequest
 from shardlift.service.clusters.names import validate_cluster_name
@@ -24,9 +25,8 @@ from shardlift.store.journal import Journal
 from shardlift.store.leases import Lease, Leases, retry_on_late_renewal
 from shardlift.store.scheduling import SPARE
 from shardlift.store.store import Store, mark_cluster_available, require_available, require_idle, start_cluster_removal
-from shardlift.system.clock import Clock
-from shardlift.system.deadlines import Deadline
-from shardlift.text.remedy import advise
+from shardlift.timing.clock import Clock
+from shardlift.timing.deadlines import Deadline
 
 _log = structlog.get_logger(__name__)
 

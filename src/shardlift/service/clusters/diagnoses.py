@@ -15,6 +15,9 @@ from shardlift.config.settings import Settings
 from shardlift.errors import EngineError, UsageError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.kinds import get_cluster_type
+from shardlift.hosts.this_machine import read_machine_id
+from shardlift.messages.diagnose_hints import list_compose_options, list_ssh_options
+from shardlift.messages.remedy import advise
 from shardlift.model import Access, Cluster, SshAccess, TaskStatus
 from shardlift.model.access import ComposeProject
 from shardlift.planning.advice.connection import ACCESS_PROBLEMS, CONNECTION_PHRASES, advise_connection
@@ -23,10 +26,7 @@ from shardlift.service.clusters.discovery import add_host_access, validate_host
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import decrypt_connection_settings
 from shardlift.store.store import Store
-from shardlift.system.clock import Clock
-from shardlift.system.machine import read_machine_id
-from shardlift.text.diagnose_hints import list_compose_options, list_ssh_options
-from shardlift.text.remedy import advise
+from shardlift.timing.clock import Clock
 
 if TYPE_CHECKING:  # slow to import
     from shardlift.diagnosis.examination import Examination

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 
 from shardlift.errors import UsageError
+from shardlift.hosts.this_machine import read_machine_id
 from shardlift.model import (
     Access,
     Cluster,
@@ -20,7 +21,6 @@ from shardlift.model import (
     Strategy,
 )
 from shardlift.model.access import DOCKER_CLIENT_VARIABLES, ComposeProject
-from shardlift.system.machine import read_machine_id
 
 _HOST = re.compile(r"\w[\w.-]{0,254}|[\da-fA-F]{0,4}(:[\da-fA-F.]{0,15}){2,7}")
 

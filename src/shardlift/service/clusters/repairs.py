@@ -11,10 +11,10 @@ from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.claims import ClusterClaim
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.protocol import Driver, require_capability
+from shardlift.messages.formatting import format_names
 from shardlift.model import ALLOCATION_ENABLE, Cluster, Task, TaskStatus
 from shardlift.store.leases import LeaseAcquirer, retry_on_late_renewal
 from shardlift.store.store import Store, require_not_busy
-from shardlift.text.formatting import format_names
 
 
 def get_interrupted_nodes(task: Task | None) -> tuple[str, ...]:

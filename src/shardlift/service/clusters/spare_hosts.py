@@ -10,6 +10,7 @@ from shardlift.access.permissions import Permission, deny_by_default, needs_perm
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.protocol import Provisioner
+from shardlift.messages.formatting import format_names
 from shardlift.model import Cluster
 from shardlift.model.values.names import format_name_suggestion
 from shardlift.service.tasks.moves import ZONE
@@ -17,7 +18,6 @@ from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import decrypt_connection_settings, encrypt_connection_settings
 from shardlift.store.leases import LeaseAcquirer, retry_on_late_renewal
 from shardlift.store.store import Store, save_connection_settings
-from shardlift.text.formatting import format_names
 
 
 @deny_by_default

@@ -7,7 +7,13 @@ from dataclasses import dataclass, replace
 from urllib.parse import urlsplit
 
 from shardlift.access.permissions import Permission, needs_permission
+from shardlift.admission.checks.check import as_full_cluster_restart, build_rule_input
+from shardlift.admission.checks.observation import observe_cluster_for_check
+from shardlift.admission.checks.path_check import check_hops, fetch_rebuild_input, find_hops
+from shardlift.admission.checks.reports import CheckReport, UpgradePathReport
+from shardlift.admission.checks.threads import run_in_thread_if_large
 from shardlift.execution.backend import ClusterBackend
+from shardlift.hosts.this_machine import is_local_address
 from shardlift.model import (
     ALLOCATION_ENABLE,
     Access,
@@ -24,20 +30,14 @@ from shardlift.planning.estimates.initial_estimate import estimate_duration_rang
 from shardlift.planning.estimates.new_indices import warn_about_new_indices
 from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT
 from shardlift.planning.full_restart_options import validate_full_restart_options
-from shardlift.planning.paths.rebuild_forecast import RebuildInput
 from shardlift.planning.paths.upgrade_path import choose_next_release
 from shardlift.planning.plan.dry_run import plan_and_forecast
+from shardlift.planning.reindex.forecast import RebuildInput
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.releases.references import add_known_releases, resolve_release_reference
 from shardlift.service.clusters.discovery import build_observed_cluster
 from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade
-from shardlift.system.clock import SystemClock
-from shardlift.system.machine import is_local_address
-from shardlift.work.checks.check import as_full_cluster_restart, build_rule_input
-from shardlift.work.checks.observation import observe_cluster_for_check
-from shardlift.work.checks.path_check import check_hops, fetch_rebuild_input, find_hops
-from shardlift.work.checks.reports import CheckReport, UpgradePathReport
-from shardlift.work.checks.threads import run_in_thread_if_large
+from shardlift.timing.clock import SystemClock
 
 _NODE_DOWN_REASONS = {"NODE_LEFT", "NODE_RESTARTING"}  # Reasons that the engine gives for an unassigned shard copy.
 

@@ -20,12 +20,12 @@ from typing import IO, Any
 from shardlift.config.settings import Settings
 from shardlift.config.state_dir import hold_server_lock, load_state_dir_id, prepare_state_dir, write_private_file
 from shardlift.errors import UsageError
+from shardlift.messages.remedy import advise
 from shardlift.service.startup import import_postgresql
 from shardlift.store import sqlite
 from shardlift.store.copying import copy_rows, count_rows, pause_restored_tasks, reassign_clusters
 from shardlift.store.encryption import Encryption, load_used_key_ids
 from shardlift.store.sqlite_schema import is_empty
-from shardlift.text.remedy import advise
 
 _DATABASE = "shardlift.db"
 _KEY = "master.key"

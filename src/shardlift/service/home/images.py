@@ -14,9 +14,9 @@ from shardlift.config.state_dir import prepare_state_dir
 from shardlift.errors import UsageError
 from shardlift.images.catalog import ImageCatalog
 from shardlift.images.extras import Extras, identify_extra_file
+from shardlift.jobs.operations import Progress
 from shardlift.model import EngineKind, Image
 from shardlift.releases.references import resolve_release_reference
-from shardlift.service.operations import Progress
 
 if TYPE_CHECKING:
     from shardlift.images.store import ImageStore

@@ -14,9 +14,9 @@ import structlog
 from shardlift.config.state_dir import write_private_file
 from shardlift.config.text_files import parse_toml
 from shardlift.errors import UsageError
+from shardlift.messages.remedy import advise
 from shardlift.model.requests import Credentials
 from shardlift.model.values.addresses import build_url
-from shardlift.text.remedy import advise
 
 if TYPE_CHECKING:  # The CLI reads the profile without the service, which is slow to import.
     from shardlift.service.service import Service

@@ -17,10 +17,14 @@ from shardlift.comparison.gate import parse_selectors
 from shardlift.comparison.parsers.entries import FILE_BYTES_MAX
 from shardlift.comparison.parsers.query_file import QueryFile
 from shardlift.comparison.parsers.sampling import SAMPLE_BYTES_MAX
+from shardlift.comparison.sandbox.sensitive_values import SensitiveValueCache, SensitiveValues
 from shardlift.engine.protocol import SamplesApi
 from shardlift.errors import DriverError, EngineError, NotFoundError, RefusedError, UsageError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.concurrency import map_concurrently
+from shardlift.jobs.operations import build_job
+from shardlift.messages.formatting import format_names, format_release, format_size
+from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, EngineKind, Image, Node, Observation, ObservedNode, Wait, WaitKind
 from shardlift.model.comparison import Comparison, Example, Omission, SandboxCapacity
 from shardlift.model.job import Job, JobKind
@@ -28,13 +32,9 @@ from shardlift.model.values import normalize_keyword
 from shardlift.model.values.names import format_name_suggestion
 from shardlift.planning.paths.versions import find_upgrade_problem
 from shardlift.service.clusters.adoption import Adoption
-from shardlift.service.operations import build_job
 from shardlift.store.jobs import JobStore, make_job_conflict_error
 from shardlift.store.store import Store, require_idle, require_not_busy
-from shardlift.system.clock import Clock
-from shardlift.text.formatting import format_names, format_release, format_size
-from shardlift.text.remedy import advise
-from shardlift.work.comparison.sensitive_values import SensitiveValueCache, SensitiveValues
+from shardlift.timing.clock import Clock
 
 LISTEN_MAX_S = 4 * 3600
 _RESERVATION_S = 30.0  # Reserves a new job for this process, which alone has its queries and may keep its values.

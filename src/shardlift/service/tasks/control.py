@@ -13,13 +13,13 @@ from functools import partial
 from shardlift.access.permissions import Permission, require_permission
 from shardlift.errors import NotFoundError, RefusedError, UsageError
 from shardlift.execution.claims import ClusterClaim
+from shardlift.messages.formatting import pluralize
+from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Image, Task, TaskKind, TaskStatus, Wait, WaitKind, describe_partial_progress
 from shardlift.model.requests import PolicyChange
 from shardlift.service.tasks.policies import apply_policy_change
 from shardlift.store.store import Store, set_policy
-from shardlift.system.clock import Clock
-from shardlift.text.formatting import pluralize
-from shardlift.text.remedy import advise
+from shardlift.timing.clock import Clock
 
 _NEW_UPGRADE_REMEDY = "start a new upgrade for the remaining nodes"
 _NO_RETRY_REMEDIES = {TaskStatus.RUNNING: "wait for it to finish", TaskStatus.SUCCESS: "no action is needed"}

@@ -9,12 +9,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
+from shardlift.admission.checks.reports import HopReport
 from shardlift.errors import NotFoundError, RefusedError, ShardliftError
+from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Finding, Severity, UpgradePath
 from shardlift.store.jobs import JobStore
 from shardlift.store.store import Store
-from shardlift.text.remedy import advise
-from shardlift.work.checks.reports import HopReport
 
 
 @dataclass(frozen=True, slots=True)

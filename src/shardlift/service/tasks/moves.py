@@ -11,6 +11,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from shardlift.errors import NotFoundError, RefusedError, UsageError
+from shardlift.messages.formatting import format_names, pluralize
+from shardlift.messages.remedy import advise
 from shardlift.model import (
     AWARENESS_ATTRIBUTES,
     AZ_MIGRATE,
@@ -31,8 +33,6 @@ from shardlift.model.values.names import format_name_suggestion
 from shardlift.planning.full_restart_options import validate_full_restart_options
 from shardlift.planning.plan.zone_changes import plan_zone_changes
 from shardlift.service.tasks.node_selection import resolve_node, select_nodes_by_name, select_nodes_by_zone
-from shardlift.text.formatting import format_names, pluralize
-from shardlift.text.remedy import advise
 
 ALL = "all"
 ACTIONS = {MigrateRequest: "az_migrate", ReplaceRequest: "replace", RestartRequest: "restart"}  # Audit log actions.

@@ -9,6 +9,10 @@ import structlog
 
 from shardlift.access.agencies import ACTION_BY_TASK_KIND
 from shardlift.access.audit import set_audit_action
+from shardlift.admission.admission import Admission, RequestDeadline
+from shardlift.admission.checks.check import check_requested_operation
+from shardlift.admission.checks.reports import CheckReport
+from shardlift.admission.checks.task_history import add_node_duration_estimate
 from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
 from shardlift.execution.backend import ClusterBackend
@@ -22,11 +26,7 @@ from shardlift.service.clusters.spare_hosts import SpareHosts
 from shardlift.service.tasks import moves
 from shardlift.service.tasks.upgrade_types import validate_host_options
 from shardlift.store.store import Store, require_not_busy
-from shardlift.system.clock import Clock
-from shardlift.work.admission import Admission, RequestDeadline
-from shardlift.work.checks.check import check_requested_operation
-from shardlift.work.checks.reports import CheckReport
-from shardlift.work.checks.task_history import add_node_duration_estimate
+from shardlift.timing.clock import Clock
 
 _log = structlog.get_logger(__name__)
 

@@ -9,10 +9,10 @@ from functools import reduce
 from operator import and_
 
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
+from shardlift.messages.formatting import format_names
 from shardlift.model import Cluster, Node
 from shardlift.model.values import normalize_keyword, strip_input
 from shardlift.model.values.names import format_name_suggestion, is_wildcard_match
-from shardlift.text.formatting import format_names
 
 _SEARCHES_MAX, _ERRORS_MAX = 50, 10  # Limited because each one scans all nodes.
 

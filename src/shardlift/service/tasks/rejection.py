@@ -8,14 +8,14 @@ from shardlift.errors import DriverError, NotFoundError, RefusedError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.rejection.obstacles import fetch_rejection_obstacle
 from shardlift.hosts.protocol import Driver, require_capability
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import quote_name
+from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Image, NodePlan, StepStatus, SubStep, Task, TaskKind, TaskStatus, WaitKind
 from shardlift.planning.rejection import FINISH_UPGRADE_REMEDY
 from shardlift.service.tasks.control import require_task_in_progress
 from shardlift.store.rejection import request_rejection
 from shardlift.store.store import Store
-from shardlift.text.formatting import format_names
-from shardlift.text.quoting import quote_name
-from shardlift.text.remedy import advise
 
 
 @dataclass(frozen=True)

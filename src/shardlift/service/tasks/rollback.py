@@ -22,6 +22,8 @@ from shardlift.execution.rollback_data import delete_obsolete_rollback_data
 from shardlift.hosts.activity import Activities
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.protocol import RollbackDriver, require_capability
+from shardlift.messages.formatting import format_names
+from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Health, RollbackData, SubStep, Task, TaskKind, TaskStatus
 from shardlift.model.job import JobKind
 from shardlift.model.task import IMAGE_CHANGING_KINDS
@@ -30,9 +32,7 @@ from shardlift.store.jobs import JobStore
 from shardlift.store.leases import LeaseAcquirer, retry_on_late_renewal
 from shardlift.store.recovery_journal import RecoveryJournal, add_recovery_task
 from shardlift.store.store import Store, require_not_busy
-from shardlift.system.clock import Clock
-from shardlift.text.formatting import format_names
-from shardlift.text.remedy import advise
+from shardlift.timing.clock import Clock
 
 _FINALIZED = ("the upgrade was finalized, so a rollback is no longer possible",)
 _RECENT_TASKS_MAX = 100

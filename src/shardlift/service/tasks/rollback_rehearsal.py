@@ -5,10 +5,10 @@ from __future__ import annotations
 from shardlift.errors import DriverError, RefusedError
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.protocol import RollbackDriver
+from shardlift.messages.formatting import format_names
+from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Node, Rehearsal, RollbackData
-from shardlift.system.deadlines import Stopwatch, active_timeout
-from shardlift.text.formatting import format_names
-from shardlift.text.remedy import advise
+from shardlift.timing.deadlines import Stopwatch, active_timeout
 
 _CAUSES_MAX = 3
 

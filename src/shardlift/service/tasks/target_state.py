@@ -12,13 +12,13 @@ from enum import StrEnum, auto
 from shardlift.errors import EngineError, ShardliftError, UnresponsiveMemberError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.kinds import get_cluster_type
+from shardlift.messages.formatting import format_names
+from shardlift.messages.remedy import Remedy, advise
 from shardlift.model import Cluster, Image, ObservedNode, TaskKind, TaskStatus
 from shardlift.model.job import Job, JobKind, JobStatus
 from shardlift.store.jobs import JobStore
 from shardlift.store.store import Store
 from shardlift.store.upgrade_history import UpgradeRecord, list_upgrades
-from shardlift.text.formatting import format_names
-from shardlift.text.remedy import Remedy, advise
 
 
 class TargetStatus(StrEnum):

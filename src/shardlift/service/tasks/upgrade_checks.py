@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from shardlift.admission.admission import Admission, require_plan
+from shardlift.admission.checks.check import check_requested_operation, check_rules, require_idle_for_check
+from shardlift.admission.checks.comparison_history import find_comparison_warnings
+from shardlift.admission.checks.path_check import check_hops, fetch_rebuild_input
+from shardlift.admission.checks.reports import CheckReport, HopReport
+from shardlift.admission.checks.task_history import add_node_duration_estimate
+from shardlift.admission.checks.threads import run_in_thread_if_large
 from shardlift.errors import UsageError
 from shardlift.model import Cluster, Finding, Image, PlannedHop, TaskKind
 from shardlift.model.requests import Intent, build_upgrade_intent
 from shardlift.planning.advice.runbook import RunbookAction, build_runbook
 from shardlift.planning.rules.rule_input import blocks
 from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade
-from shardlift.work.admission import Admission, require_plan
-from shardlift.work.checks.check import check_requested_operation, check_rules, require_idle_for_check
-from shardlift.work.checks.comparison_history import find_comparison_warnings
-from shardlift.work.checks.path_check import check_hops, fetch_rebuild_input
-from shardlift.work.checks.reports import CheckReport, HopReport
-from shardlift.work.checks.task_history import add_node_duration_estimate
-from shardlift.work.checks.threads import run_in_thread_if_large
-from shardlift.work.snapshots import SnapshotService
+from shardlift.snapshots.service import SnapshotService
 
 
 @dataclass(frozen=True)

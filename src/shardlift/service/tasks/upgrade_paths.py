@@ -1,4 +1,4 @@
-"""Queries and control of started upgrade paths. `upgrades.py` starts them, and `work/stages.py` runs their hops."""
+"""Queries and control of started upgrade paths. `upgrades.py` starts them, and `jobs/hop_stages.py` runs their hops."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from dataclasses import dataclass
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.errors import NotFoundError, RefusedError
+from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, TaskStatus, UpgradePath, UpgradePathStatus
 from shardlift.model.job import JobKind
 from shardlift.service.tasks.control import TaskControl
 from shardlift.store.jobs import JobStore
 from shardlift.store.store import Store
-from shardlift.system.clock import Clock
-from shardlift.text.remedy import advise
+from shardlift.timing.clock import Clock
 
 
 @deny_by_default

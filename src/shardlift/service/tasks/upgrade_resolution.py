@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from shardlift.admission.checks.path_check import find_hops, make_no_upgrade_path_error
 from shardlift.errors import UsageError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.model import Cluster, Image
 from shardlift.model.requests import UpgradeKind, UpgradeRequest, choose_upgrade_kind
 from shardlift.service.tasks.upgrade_types import choose_default_target, require_upgrade_type
-from shardlift.work.checks.path_check import find_hops, make_no_upgrade_path_error
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,11 +9,11 @@ from collections.abc import Sequence
 
 from shardlift.errors import UsageError
 from shardlift.hosts.protocol import Driver, Hosts, Provisioner
+from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, EngineKind, Image, Policy, Strategy, Version
 from shardlift.planning.paths.upgrade_path import choose_next_release
 from shardlift.planning.paths.versions import is_upgrade_supported
 from shardlift.releases.references import parse_release_reference
-from shardlift.text.remedy import advise
 
 
 class NoHostAccessError(UsageError):

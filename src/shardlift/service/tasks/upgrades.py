@@ -13,7 +13,10 @@ from dataclasses import dataclass, field, replace
 
 from shardlift.access.audit import ACCEPTED, AuditLog, get_audit_entry, set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission, require_permission
+from shardlift.admission.admission import Admission, RequestDeadline
+from shardlift.admission.checks.reports import CheckReport, UpgradePathReport
 from shardlift.errors import RefusedError, ShardliftError, UsageError
+from shardlift.jobs.hop_stages import make_queued_status
 from shardlift.model import Cluster, Finding, Task
 from shardlift.model.job import Job, JobKind
 from shardlift.model.requests import UpgradeKind, UpgradeRequest, build_upgrade_intent
@@ -28,9 +31,6 @@ from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade, resolve_
 from shardlift.service.tasks.upgrade_types import require_host_access, validate_host_options
 from shardlift.store.jobs import JobStore, make_job_conflict_error
 from shardlift.store.store import require_not_busy
-from shardlift.work.admission import Admission, RequestDeadline
-from shardlift.work.checks.reports import CheckReport, UpgradePathReport
-from shardlift.work.stages import make_queued_status
 
 _CONCURRENT_CHECKS = 4
 

@@ -12,9 +12,12 @@ from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, authorize_as, require_permission
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
+from shardlift.jobs.operations import Progress
+from shardlift.messages.formatting import format_names
 from shardlift.model import Cluster, Snapshot, SnapshotState
 from shardlift.model.restore import RestoreReport
 from shardlift.monitoring.monitor import FRESH_S
+from shardlift.restores.service import RestoreService, RestoreStatus, SnapshotRestoreState, parse_rename_template
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import register_live_route, serve_live_page
 from shardlift.server.web.rendering import PageContent, render_content, render_full_page
@@ -25,16 +28,13 @@ from shardlift.server.web.views.cluster import build_node_rows
 from shardlift.server.web.views.overview import get_active_task
 from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change
 from shardlift.service.clusters.repairs import Repairs
-from shardlift.service.operations import Progress
 from shardlift.service.permissions import get_removal_permission
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
+from shardlift.snapshots.service import SnapshotService
 from shardlift.summary import state_loader, summaries
 from shardlift.summary.facts import describe_last_snapshot
 from shardlift.summary.restore_summary import iter_restore_problems, summarize_restore
 from shardlift.summary.wording import NOUNS
-from shardlift.text.formatting import format_names
-from shardlift.work.restores import RestoreService, RestoreStatus, SnapshotRestoreState, parse_rename_template
-from shardlift.work.snapshots import SnapshotService
 
 router = APIRouter()
 

@@ -14,6 +14,7 @@ from starlette.responses import HTMLResponse, Response
 from shardlift.access.permissions import Permission, authorize_as
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
+from shardlift.jobs.operations import Operations, Progress
 from shardlift.model import Cluster, Image
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import register_live_route, serve_live_page
@@ -22,7 +23,6 @@ from shardlift.server.web.routes.jobs import WebJob, get_web_job, track_job
 from shardlift.server.web.routes.upgrades import FIELDS, build_upgrade_form, parse_upgrade_form
 from shardlift.server.web.views.history import LIMITS
 from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change
-from shardlift.service.operations import Operations, Progress
 from shardlift.service.tasks.groups import GroupMemberCheck
 from shardlift.service.tasks.upgrades import Upgrades
 from shardlift.summary import group_summary

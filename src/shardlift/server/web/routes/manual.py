@@ -13,7 +13,7 @@ from markupsafe import Markup
 from starlette.responses import HTMLResponse
 
 from shardlift.access.permissions import Permission, authorize_as
-from shardlift.config.manual import (
+from shardlift.manual import (
     get_manual_text,
     load_manual_pages,
     make_heading_anchor,

@@ -16,6 +16,7 @@ from fastapi import APIRouter
 from starlette.responses import RedirectResponse, Response
 
 from shardlift.access.permissions import Permission, authorize_as
+from shardlift.admission.checks.task_history import estimate_node_duration_s
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.hosts.protocol import Driver, MachineDriver, Provisioner
 from shardlift.model import Cluster
@@ -31,7 +32,6 @@ from shardlift.server.web.visitors import Visitor, VisitorDep
 from shardlift.service.permissions import authorize_request_values
 from shardlift.service.service import Service
 from shardlift.summary import check_loader, check_summary, state_loader
-from shardlift.work.checks.task_history import estimate_node_duration_s
 
 router = APIRouter()
 

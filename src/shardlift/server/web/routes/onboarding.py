@@ -16,6 +16,7 @@ from fastapi import APIRouter
 from starlette.responses import HTMLResponse, Response
 
 from shardlift.access.permissions import Permission, authorize_as
+from shardlift.cache import Cache
 from shardlift.engine.roles import build_role
 from shardlift.errors import ShardliftError, UsageError, make_usage_error
 from shardlift.model import Access, EngineKind, InstanceType, Simulation, SshAccess
@@ -34,8 +35,7 @@ from shardlift.service.service import Service
 from shardlift.summary import check_summary, state_loader
 from shardlift.summary.data import Summary, SummaryState
 from shardlift.summary.wording import format_engine_version, join_text, text
-from shardlift.system.cache import Cache
-from shardlift.system.pem import convert_to_pem
+from shardlift.tls.pem import convert_to_pem
 
 T = TypeVar("T")
 

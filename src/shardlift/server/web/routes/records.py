@@ -9,6 +9,7 @@ from starlette.responses import HTMLResponse, Response
 
 from shardlift.access.permissions import Permission, authorize_as
 from shardlift.errors import ShardliftError
+from shardlift.messages.quoting import to_printable
 from shardlift.server.web.forms import Form
 from shardlift.server.web.rendering import render_content, render_full_page
 from shardlift.server.web.routes.jobs import WebJob, track_job
@@ -17,7 +18,6 @@ from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_ch
 from shardlift.service.home.images import ImageFiles
 from shardlift.service.service import Service
 from shardlift.store.audit import AuditFilter
-from shardlift.text.quoting import to_printable
 
 router = APIRouter()
 

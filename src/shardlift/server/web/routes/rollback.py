@@ -10,6 +10,7 @@ from starlette.responses import HTMLResponse, Response
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import authorize_as
 from shardlift.errors import ShardliftError
+from shardlift.messages.formatting import format_release
 from shardlift.model import Task
 from shardlift.server.web.forms import Form
 from shardlift.server.web.rendering import render_content, render_full_page
@@ -18,7 +19,6 @@ from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_ch
 from shardlift.service.tasks.rollback import RollbackService
 from shardlift.summary.logins import format_login_test_reminder
 from shardlift.summary.rollback_data import describe_rollback_losses
-from shardlift.text.formatting import format_release
 
 router = APIRouter()
 

@@ -13,13 +13,14 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, authorize_as
+from shardlift.backends.composite import CompositeBackend
 from shardlift.errors import NotFoundError, RefusedError, ShardliftError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
+from shardlift.messages.quoting import command
 from shardlift.model import Fault, FaultKind, Task, TaskKind, TaskStatus
 from shardlift.model.requests import PolicyChange
 from shardlift.monitoring.canary import LOG_LINES, compare_canary
 from shardlift.monitoring.monitor import FRESH_S
-from shardlift.server.backends import CompositeBackend
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import register_live_route, serve_live_page
 from shardlift.server.web.rendering import PageContent, make_download_response, render_content, render_full_page
@@ -37,7 +38,6 @@ from shardlift.summary.overview import needs_no_attention
 from shardlift.summary.phase import Phase
 from shardlift.summary.recovery_options import describe_insufficient_snapshots, describe_point_of_no_return
 from shardlift.summary.wording import NOUNS, format_time_phrase
-from shardlift.text.quoting import command
 
 router = APIRouter()
 

@@ -11,6 +11,8 @@ from fastapi import APIRouter
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from shardlift.access.permissions import Permission, authorize_as
+from shardlift.admission.checks.reports import HopReport
+from shardlift.admission.checks.task_history import estimate_node_duration_s
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.hosts.protocol import Driver, Provisioner
@@ -37,8 +39,6 @@ from shardlift.service.tasks.upgrades import Upgrades
 from shardlift.summary import check_loader, check_summary, state_loader
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.phase import Phase
-from shardlift.work.checks.reports import HopReport
-from shardlift.work.checks.task_history import estimate_node_duration_s
 
 router = APIRouter()
 

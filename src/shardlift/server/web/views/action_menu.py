@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from shardlift.hosts.kinds import get_cluster_type
+from shardlift.messages.quoting import command
 from shardlift.model import Task, TaskKind, TaskStatus
 from shardlift.model.downtime import has_left_cluster_down
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.phase import Phase
 from shardlift.summary.wording import NOUNS, format_count, format_node_list, join_text, text
-from shardlift.text.quoting import command
 
 _VERBS = {Phase.APPROVAL: "approve", Phase.PAUSED: "resume", Phase.PAUSES: "resume", Phase.FAILED: "retry"}
 

@@ -6,12 +6,12 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
+from shardlift.engine_logs.failure_cause import extract_logged_prefix
 from shardlift.model import ClusterSettings, Node, ObservedNode, parse_size_setting
 from shardlift.monitoring.canary import CanaryComparison
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.state_loader import ClusterDetails
 from shardlift.summary.wording import as_quantity, format_ms, join_text
-from shardlift.text.log_cause import extract_logged_prefix
 
 _WATERMARKS = ("low", "high", "flood_stage")
 _FULL_PERCENT = 80

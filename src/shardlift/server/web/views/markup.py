@@ -9,8 +9,8 @@ from datetime import UTC, datetime
 
 from markupsafe import Markup, escape
 
+from shardlift.messages.quoting import to_printable
 from shardlift.summary.wording import Message, NodeName, Part, Quantity, StructuredText, Time
-from shardlift.text.quoting import to_printable
 
 _CODE = re.compile(r"`([^`]+)`")
 # Link only to vendor sites, so that a node name cannot be used to inject a link.

@@ -1,0 +1,1 @@
+"""Deciding whether a requested task may start."""

@@ -1,0 +1,297 @@
+"""Task admission, which turns a request into a stored task. Only rollbacks and rejections bypass it.
+
+1. Verify the repositories if the task relies on a snapshot. Observe the cluster, evaluate the rules, and plan. If the
+request is refused here, no host has been changed.
+2. Claim the cluster. Download, inspect and rehearse, under the cluster lease.
+3. Observe again, evaluate all rules, and store the task. A refusal cleans up the hosts and stores nothing.
+
+If the client cannot wait for step 2, the task is stored with the plan from step 1 and prepares the hosts itself. This
+never applies to a full-cluster restart, whose plan depends on whether the hosts can save rollback data.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext, suppress
+from dataclasses import dataclass, replace
+
+from shardlift.access.permissions import Permission, deny_by_default, needs_permission
+from shardlift.admission.checks.check import check_cluster_rules, check_requested_operation, check_rules
+from shardlift.admission.checks.comparison_history import find_comparison_warnings
+from shardlift.admission.checks.reports import CheckReport
+from shardlift.admission.checks.task_history import add_node_duration_estimate
+from shardlift.config.settings import Settings
+from shardlift.errors import BusyError, DriverError, RefusedError, ShardliftError, UsageError
+from shardlift.execution.backend import ClusterBackend
+from shardlift.execution.claims import ClusterClaim
+from shardlift.execution.preparation import describe_preparation_wait, prepare_hosts
+from shardlift.hosts.activity import Activities
+from shardlift.messages.formatting import collapse_findings
+from shardlift.model import Cluster, Finding, Image, Plan, Task, TaskKind, TaskStatus
+from shardlift.model.requests import Intent
+from shardlift.model.task import Preparation
+from shardlift.planning.plan.batches import explain_single_node_batches
+from shardlift.planning.rules.archived_settings import list_removable_settings
+from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.snapshots.repository_verification import RepositoryVerifier
+from shardlift.store.leases import Lease, Leases, retry_on_late_renewal
+from shardlift.store.snapshots import SnapshotStore
+from shardlift.store.store import Store, require_idle, require_not_busy
+from shardlift.timing.clock import Clock
+
+SaveTask = Callable[[Task], Awaitable[None]]
+
+_ACTION_PHRASES = {
+    TaskKind.UPGRADING: "be upgraded to {image}",
+    TaskKind.AZ_MIGRATION: "change zones",
+    TaskKind.REPLACING: "replace the node",
+    TaskKind.REBOOTING: "restart nodes",
+}
+
+
+class RequestDeadline:
+    """The deadline for responding to a client's request.
+
+    `seconds` is the time from now until the deadline. `gone` is a callback that returns whether the client has closed
+    its connection.
+    """
+
+    def __init__(self, seconds: float, gone: Callable[[], Awaitable[bool]] | None = None) -> None:
+        self.until = asyncio.get_running_loop().time() + seconds
+        self._is_disconnected = gone
+
+    async def require_client_connected(self) -> None:
+        """Raise ShardliftError if the client has disconnected.
+
+        A client that receives no response assumes that no task was started, so none may be started.
+        """
+        if self._is_disconnected is not None and await self._is_disconnected():
+            raise ShardliftError(
+                "the client disconnected before the response, so no task was started", remedy="repeat the request"
+            )
+
+
+@deny_by_default
+@dataclass(frozen=True)
+class Admission:
+    """Validates requests and stores them as tasks. `activities` tracks the progress of host preparation."""
+
+    store: Store
+    leases: Leases
+    backend: ClusterBackend
+    settings: Settings
+    clock: Clock
+    activities: Activities
+
+    @needs_permission(Permission.RUN_TASKS)
+    async def admit_task(
+        self,
+        cluster: Cluster,
+        image: Image,
+        intent: Intent,
+        *,
+        keep: SaveTask | None = None,
+        lease: Lease | None = None,
+        deadline: RequestDeadline | None = None,
+        on_check: Callable[[CheckReport], None] = lambda _report: None,
+    ) -> Task:
+        """Check a request, then store and return a RUNNING task. Raises RefusedError or BusyError.
+
+        `keep`: a callback that stores the task together with its job.
+        `lease`: the cluster lease, if the caller already holds it.
+        `on_check`: receives the complete check on which the task is based.
+        """
+        require_not_busy(cluster)
+        intent = replace(intent, rehearse=intent.should_install_image and intent.rehearse is not False)
+        intent = await add_node_duration_estimate(self.store, cluster, intent)
+        cluster = await self.verify_backups(cluster, intent)
+        hosts = self.backend.get_cluster_driver(cluster)
+        claim = self.create_claim(cluster)
+        can_compare = intent.kind is TaskKind.UPGRADING and hosts.inspects
+        warnings = await find_comparison_warnings(self.store, cluster, image) if can_compare else ()
+        draft = None
+        with self.activities.record(cluster.id):
+            if not intent.policy.is_operator_managed and (
+                hosts.inspects or (intent.should_install_image and not hosts.prepares_at_once)
+            ):
+                report, rule_input = await check_cluster_rules(self.backend, self.clock, cluster, image, intent)
+                await claim.require_unclaimed()  # another task explains what the rules have found
+                draft = self._build_task(cluster, intent, report, rule_input)
+
+            async def try_admit_task() -> Task:
+                async with self._lock_hosts(cluster, lease) as held_lease, AsyncExitStack() as claims:
+                    if draft is not None:  # the hosts are about to change
+                        await claims.enter_async_context(claim.acquire_for_request())
+                    task, check = await self._prepare_and_check(
+                        cluster, image, intent, draft=draft, lease=held_lease, deadline=deadline
+                    )
+                    task = replace(task, plan=replace(task.plan, findings=(*warnings, *task.plan.findings)))
+                    if draft is None:  # only now, so that a refused request writes nothing
+                        await claims.enter_async_context(claim.acquire_for_request())
+                    if check is not None:
+                        on_check(check)
+                    if held_lease is not None:
+                        held_lease.check()
+                        held_lease.over |= lease is None  # a restarted request would conflict with its own task
+                    await (keep or self.store.add_task)(task)
+                return task
+
+            task = await (retry_on_late_renewal(try_admit_task) if lease is None else try_admit_task())
+        return await self.store.load_task(task.id)
+
+    @needs_permission(Permission.SEE)
+    def create_claim(self, cluster: Cluster) -> ClusterClaim:
+        return ClusterClaim(self.store, self.backend, self.settings, self.clock, cluster)
+
+    @needs_permission(Permission.RUN_TASKS)
+    async def verify_backups(self, cluster: Cluster, intent: Intent) -> Cluster:
+        """Verify the repositories if the task relies on a snapshot, and return the cluster with the results.
+
+        An upgrade with a full-cluster restart relies on one unless its hosts can save rollback data, which is not known
+        yet.
+        """
+        with_downtime = intent.kind is TaskKind.UPGRADING and intent.policy.downtime
+        if cluster.busy_with or not (intent.backup_check or intent.snapshot_first or with_downtime):
+            return cluster
+        async with self.backend.open_engine(cluster) as engine:
+            verifier = RepositoryVerifier(SnapshotStore(self.store.database), self.clock, cluster, engine)
+            return replace(cluster, verifications=await verifier.verify_all())
+
+    @needs_permission(Permission.RUN_TASKS)
+    async def check_with_rehearsal(self, cluster: Cluster, image: Image, intent: Intent) -> CheckReport:
+        """Run a check that includes a rehearsal, staging the image on the hosts and removing it afterwards."""
+
+        async def try_rehearsal() -> CheckReport:
+            async with self._lock_hosts(cluster, None) as lease:
+                await require_idle(self.store.database, cluster)  # the cleanup would remove a task's image
+                try:
+                    await self.backend.get_cluster_driver(cluster).prepare_image(image)
+                    return await check_requested_operation(self.backend, self.clock, cluster, image, intent)
+                finally:
+                    await self._remove_staged_packages(cluster, lease)
+
+        with self.activities.record(cluster.id):
+            return await retry_on_late_renewal(try_rehearsal)
+
+    async def _prepare_and_check(
+        self,
+        cluster: Cluster,
+        image: Image,
+        intent: Intent,
+        *,
+        draft: Task | None,
+        lease: Lease | None,
+        deadline: RequestDeadline | None,
+    ) -> tuple[Task, CheckReport | None]:
+        """Prepare the hosts and check all rules, then return the task and its check report.
+
+        If the request deadline passes first, this returns the `draft` task and no report. That task then prepares the
+        hosts when it runs.
+        """
+        check = None
+        limit = asyncio.timeout_at(deadline.until if deadline and draft and not draft.plan.downtime else None)
+        new_hosts = {node.name: node.host for node in (draft.plan.nodes if draft else ()) if node.host}
+        try:
+            try:
+                async with limit:
+                    reports = await prepare_hosts(self.backend.get_cluster_driver(cluster), cluster, image, intent)
+                    check, rule_input = await check_rules(
+                        self.backend, self.clock, cluster, image, intent, reports=reports, new_hosts=new_hosts
+                    )
+                    await self.create_claim(cluster).require_unclaimed()
+                    task = self._build_task(cluster, intent, check, rule_input)
+            except TimeoutError:
+                if draft is None or not limit.expired():
+                    raise
+                to_prepare = Preparation.REHEARSE if intent.rehearse else Preparation.INSPECT
+                task = replace(draft, to_prepare=to_prepare, between_nodes=describe_preparation_wait())
+            if deadline is not None:
+                await deadline.require_client_connected()
+        except (ShardliftError, asyncio.CancelledError):
+            await self._remove_staged_packages(cluster, lease)
+            raise
+        return task, check
+
+    @needs_permission(Permission.RUN_TASKS)
+    async def clean_up_hosts(self, cluster: Cluster, lease: Lease | None = None) -> None:
+        """Remove the host agent after an inspection, unless other work may be using the hosts."""
+        with suppress(BusyError):
+            async with self._lock_hosts(cluster, lease) as held_lease:
+                await self._remove_staged_packages(cluster, held_lease)
+
+    def _lock_hosts(self, cluster: Cluster, lease: Lease | None) -> AbstractAsyncContextManager[Lease | None]:
+        """Return a context manager that holds the cluster lease, if host preparation needs it.
+
+        The lease prevents a concurrent request from removing the packages that were staged over SSH.
+        """
+        needs_lease = lease is None and self.backend.get_cluster_driver(cluster).inspects
+        return self.leases.hold(cluster.id) if needs_lease else nullcontext(lease)
+
+    async def _remove_staged_packages(self, cluster: Cluster, lease: Lease | None) -> None:
+        """Remove the staged image from SSH hosts.
+
+        This does nothing if a new task needs the image, or if the cluster lease may have been lost.
+        """
+        if lease is None or not self.backend.get_cluster_driver(cluster).inspects:
+            return
+        with suppress(BusyError, DriverError):
+            require_not_busy(await self.store.load_cluster(cluster.id))
+            await self.create_claim(cluster).require_unclaimed()
+            if lease.is_held():
+                await self.backend.get_cluster_driver(cluster).clean_up(key="no-task")
+
+    def _build_task(self, cluster: Cluster, intent: Intent, report: CheckReport, rule_input: RuleInput) -> Task:
+        """Create a task from a check report. Raises RefusedError if a rule blocks it."""
+        plan = require_plan(cluster, rule_input.image, report, intent.kind)
+        if intent.needs_batches and len(plan.batches) == len(plan.nodes) > 1:
+            raise UsageError(
+                f"batch_size is {intent.batch_size}, but no two nodes can stop together: "
+                f"{explain_single_node_batches(rule_input)}",
+                field="batch_size",
+                value=intent.batch_size,
+                remedy="omit it; see `shardlift docs strategies#batches` for when nodes can form a batch",
+            )
+        return Task(
+            id=str(uuid.uuid4()),
+            cluster_id=cluster.id,
+            project_id=cluster.project_id,
+            kind=intent.kind,
+            status=TaskStatus.RUNNING,
+            image_id=plan.image_id,
+            strategy=plan.strategy,
+            plan=replace(
+                plan,
+                balancing_max_s=self.settings.rejoin_timeout_s,
+                findings=_collapse_warnings(report.findings),
+                removable_settings=list_removable_settings(rule_input) if intent.kind is TaskKind.UPGRADING else (),
+            ),
+            agency=intent.agency,
+            created_at=self.clock.now(),
+            ended_at=None,
+            execute_times=1,
+            revision=1,
+            bytes_moved=0,
+            policy=intent.policy,
+            at_rest=True,
+        )
+
+
+def _collapse_warnings(warnings: Iterable[Finding]) -> tuple[Finding, ...]:
+    """Collapse repeated warnings for storage, because the same one can apply to thousands of indices."""
+    return tuple(
+        map(
+            Finding.from_dict,
+            collapse_findings((finding.as_dict() for finding in warnings), "`shardlift check --json`"),
+        )
+    )
+
+
+def require_plan(cluster: Cluster, image: Image, report: CheckReport, kind: TaskKind) -> Plan:
+    """Return the check report's plan, or raise RefusedError if a rule blocks it."""
+    if report.plan is None:
+        action = _ACTION_PHRASES[kind].format(image=image.reference)
+        remedy = "; ".join(dict.fromkeys(finding.remedy for finding in report.blocking))
+        raise RefusedError(f"cluster {cluster.name} cannot {action} now", report.blocking, remedy=remedy)
+    return report.plan

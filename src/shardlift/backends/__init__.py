@@ -1,0 +1,1 @@
+"""Choosing the implementations that serve each cluster."""

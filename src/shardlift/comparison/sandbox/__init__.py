@@ -1,0 +1,1 @@
+"""Running a comparison on the engines in a sandbox."""

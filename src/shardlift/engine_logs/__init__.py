@@ -1,0 +1,1 @@
+"""Interpreting the logs that nodes write."""

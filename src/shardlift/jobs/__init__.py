@@ -1,0 +1,1 @@
+"""Long-running work other than a single task."""

@@ -1,0 +1,57 @@
+"""The context shared by the stages of a job."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+from shardlift.admission.admission import Admission
+from shardlift.comparison.sandbox.sensitive_values import SensitiveValueCache
+from shardlift.errors import ShardliftError
+from shardlift.execution.context import AbortedError
+from shardlift.messages.remedy import get_commands
+from shardlift.model import Cluster, Image, Wait, WaitKind
+from shardlift.model.job import Job
+from shardlift.snapshots.service import SnapshotService
+from shardlift.store.jobs import JobJournal, JobStore
+
+RETRY_DELAY_S = 30.0
+"""Seconds before a blocked hop is retried."""
+LONG_RETRY_DELAY_S = 3600.0
+"""Seconds before a retry of work that is expensive for the hosts or the cluster, such as a failed rehearsal."""
+
+
+@dataclass(frozen=True, slots=True)
+class JobContext:
+    """Everything that a job needs to operate on a cluster while it holds the cluster lease."""
+
+    cluster: Cluster
+    journal: JobJournal
+    jobs: JobStore
+    admission: Admission
+    snapshots: SnapshotService
+    private: SensitiveValueCache
+
+    def get_time_from_now(self, seconds: float) -> datetime:
+        return self.admission.clock.now() + timedelta(seconds=seconds)
+
+    def find_next_image(self, job: Job) -> Image | None:
+        """Return the image of the next hop, or None if all hops have started."""
+        remaining = job.images[len(job.task_ids) :]
+        return self.admission.backend.get_target_image(self.cluster, remaining[0]) if remaining else None
+
+    def make_blocked_status(self, image: Image, reason: str, again_s: float, **evidence: object) -> Wait:
+        """Build the wait status of a hop that is blocked until an operator acts."""
+        names = {"cluster": self.cluster.name, "image": image.reference}
+        evidence |= {"commands": list(commands)} if (commands := get_commands(reason)) else {}
+        return Wait(WaitKind.HOP_BLOCKED, reason, names | evidence, self.get_time_from_now(again_s))
+
+    async def raise_if_aborted(self, job: Job) -> None:
+        """Raise AbortedError if the job was aborted after the runner loaded it."""
+        current = await self.jobs.get(job.id)
+        if current is None or current.aborting:
+            raise AbortedError("an operator aborted the job")
+
+
+def format_error_with_remedy(error: ShardliftError) -> str:
+    return error.message + "; remedy: " + error.remedy if error.remedy else error.message

@@ -1,0 +1,159 @@
+"""The job stages that start an upgrade path's hops. `runner/job_processor.py` lists all stages."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+from functools import partial
+
+import structlog
+
+from shardlift.errors import BusyError, DriverError, FencedError, RefusedError, ShardliftError
+from shardlift.execution.context import AbortedError
+from shardlift.execution.preparation import describe_preparation_wait
+from shardlift.execution.supervision import run_supervised
+from shardlift.jobs.context import LONG_RETRY_DELAY_S, RETRY_DELAY_S, JobContext, format_error_with_remedy
+from shardlift.jobs.snapshot_stages import choose_fresh_snapshot_name, start_missing_snapshot, start_snapshot
+from shardlift.messages.remedy import Remedy, advise
+from shardlift.model import Cluster, Finding, Image, Severity, Task, TaskStatus, Wait, WaitKind
+from shardlift.model.finding import FindingTag
+from shardlift.model.job import Job, JobStatus
+from shardlift.model.requests import build_upgrade_intent
+from shardlift.planning.rules.registry import HOST_RULES
+from shardlift.store.database import StoreError
+
+_STABILITY_POLL_S = 10.0
+_HOST_RETRY_DELAY_S = 300.0
+
+_log = structlog.get_logger(__name__)
+
+
+class _OutdatedSnapshotError(Exception):
+    """Raised instead of storing a hop, with the name of the snapshot to take first."""
+
+
+def make_queued_status(previous: Cluster) -> Wait:
+    """Build the wait status of an upgrade path that is queued behind another cluster's upgrade."""
+    return Wait(WaitKind.QUEUE, f"the upgrade of {previous.name} to succeed", {"before": previous.name})
+
+
+async def wait_for_previous_job(ctx: JobContext, job: Job) -> Wait | None:
+    """Wait for the previous job in the group, and abort this job if that one was aborted.
+
+    A previous job that was aborted before it started a task is skipped instead.
+
+    Checks first: the status of the previous job. May run twice: the only write records this job's predecessor.
+    """
+    after = job.after
+    while after is not None:
+        previous = await ctx.jobs.get(after)
+        if previous is None or (previous.task_ids and (previous.aborting or previous.status is JobStatus.ABORTED)):
+            raise AbortedError("the previous upgrade in its group was aborted")
+        if previous.status is JobStatus.RUNNING and not previous.aborting:
+            await ctx.journal.set_job_predecessor(job.id, after)
+            return make_queued_status(await ctx.admission.store.load_cluster(previous.cluster_id))
+        after = previous.after
+    if job.after is not None:
+        await ctx.journal.set_job_predecessor(job.id, None)
+    return None
+
+
+async def wait_for_previous_hop(ctx: JobContext, job: Job) -> Wait | None:
+    """Wait until the previous hop's task has succeeded. Aborts the job if that task was aborted."""
+    hop = job.last_hop
+    if hop is None or (hop.status is TaskStatus.SUCCESS and ctx.find_next_image(job) is None):
+        return None
+    if hop.aborting:
+        raise AbortedError("the task for its current hop was aborted")
+    return (
+        None
+        if hop.status is TaskStatus.SUCCESS
+        else Wait(WaitKind.OTHER, "its last hop", until=ctx.get_time_from_now(RETRY_DELAY_S))
+    )
+
+
+async def start_next_hop(ctx: JobContext, job: Job) -> Wait | None:
+    """Admit the task for the next hop, with all options of the original request.
+
+    Checks first: whether any hop remains. May run twice: one transaction stores the task and counts the hop.
+    """
+    if (image := ctx.find_next_image(job)) is None:
+        return None
+    if job.task_ids and ctx.cluster.kept is not None:
+        return ctx.make_blocked_status(
+            image,
+            advise("an operator to finalize hop {}: `shardlift task finalize {}`", len(job.task_ids), ctx.cluster.name),
+            RETRY_DELAY_S,
+        )
+    reported: Wait | None = None
+
+    async def update_progress() -> None:
+        nonlocal reported
+        await ctx.raise_if_aborted(job)
+        activities = ctx.admission.activities.list_for_cluster(job.cluster_id)
+        if activities and (waits := describe_preparation_wait(activities)) != reported:
+            await ctx.journal.record_job_wait(job.id, waits)
+            reported = waits
+
+    intent = build_upgrade_intent(ctx.cluster, job.request)
+    keep = partial(_store_hop, ctx, job, await choose_fresh_snapshot_name(ctx, job))
+    try:
+        admitting = ctx.admission.admit_task(ctx.cluster, image, intent, keep=keep, lease=ctx.journal.lease)
+        task = await run_supervised(admitting, update_progress)
+    except _OutdatedSnapshotError as outdated:
+        await ctx.admission.clean_up_hosts(ctx.cluster, ctx.journal.lease)
+        return await start_snapshot(ctx, str(outdated), image)
+    except (FencedError, StoreError, AbortedError):
+        raise
+    except ShardliftError as error:
+        return await start_missing_snapshot(ctx, job, image, error) or _handle_refused_hop(ctx, job, image, error)
+    _log.info("upgrade path continues", upgrade_path=job.id, hop=len(job.task_ids) + 1, task=task.id)
+    return None
+
+
+async def _store_hop(ctx: JobContext, job: Job, fresh_snapshot: str | None, task: Task) -> None:
+    """Store the hop's task. An outdated snapshot is replaced only now, when nothing else blocks the hop."""
+    if fresh_snapshot is not None:
+        raise _OutdatedSnapshotError(fresh_snapshot)
+    await ctx.journal.start_hop(job, task)
+
+
+def _handle_refused_hop(ctx: JobContext, job: Job, image: Image, error: ShardliftError) -> Wait:
+    findings = error.findings if isinstance(error, RefusedError) else ()
+    blocking = [finding for finding in findings if finding.severity is Severity.BLOCK]
+    hop = f"hop {len(job.task_ids) + 1} to {image.reference}"
+    reason = f"{hop} cannot start: " + format_error_with_remedy(error)
+    if blocking:
+        reason = f"{hop}, which cannot start. " + _describe_findings(blocking)
+    if isinstance(error, BusyError):
+        return Wait(WaitKind.OTHER, reason, until=ctx.get_time_from_now(RETRY_DELAY_S))
+    evidence: dict[str, object] = {"findings": [finding.as_dict() for finding in blocking]}
+    if transient := _find_transient_blocker(job, blocking):
+        now = ctx.get_time_from_now(0)
+        evidence["since"] = since = str((job.waits and job.waits.evidence.get("since")) or now.isoformat())
+        if (now - datetime.fromisoformat(since)).total_seconds() < ctx.admission.settings.safety_timeout_s:
+            reason = f"the cluster to stabilize before {hop}: {transient.reason}"
+            return Wait(WaitKind.OTHER, reason, {"since": since}, ctx.get_time_from_now(_STABILITY_POLL_S))
+    prepared = {finding.rule for finding in blocking} & {rule.id for rule in HOST_RULES}
+    retry_s = (
+        LONG_RETRY_DELAY_S if prepared else _HOST_RETRY_DELAY_S if isinstance(error, DriverError) else RETRY_DELAY_S
+    )
+    return ctx.make_blocked_status(image, reason, retry_s, **evidence)
+
+
+def _describe_findings(blocking: Sequence[Finding]) -> Remedy:
+    first = blocking[0]
+    suffix = f". Further findings: {len(blocking) - 1}" if len(blocking) > 1 else ""
+    cause = f"The rule {first.rule} reports for {first.subject} that {first.reason} ({first.evidence})"
+    return Remedy(f"{cause}. Remedy: {first.remedy}{suffix}", first.commands)
+
+
+def _find_transient_blocker(job: Job, blocking: Sequence[Finding]) -> Finding | None:
+    """Return the first blocking finding, provided that all of them are transient.
+
+    A transient finding, such as ongoing rebalancing, resolves by itself. Returns None if any finding needs an operator.
+    """
+    remaining = [finding for finding in blocking if not (job.request.reindex and finding.rule == "index_compatible")]
+    return (
+        remaining[0] if remaining and all(finding.tag is FindingTag.PASSES_BY_ITSELF for finding in remaining) else None
+    )

@@ -1,0 +1,84 @@
+"""Access to the user manual that is bundled in the wheel."""
+
+from __future__ import annotations
+
+import re
+import tomllib
+from functools import cache
+from pathlib import Path
+
+from shardlift.errors import NotFoundError
+
+_PACKAGE = Path(__file__).parent
+_DIRECTORY = _PACKAGE / "docs" if (_PACKAGE / "docs").is_dir() else _PACKAGE.parents[1] / "docs"  # in a checkout
+_PATH_PREFIX = re.compile(r"^(?:\.\./)*(?:docs/)?")
+_HEADING = re.compile(r"(#+) (.+)")
+_COMMENT = re.compile(r"^<!-- .* -->\n*", re.MULTILINE)  # markers around generated lists
+
+
+def remove_comments(text: str) -> str:
+    return _COMMENT.sub("", text)
+
+
+def load_manual_pages() -> dict[str, str]:
+    """Return the text of every manual page, keyed by a name such as `dev/tests`."""
+    files = {str(path.relative_to(_DIRECTORY).with_suffix("")): path for path in _DIRECTORY.rglob("*.md")}
+    files.setdefault("changelog", _DIRECTORY.parent / "CHANGELOG.md")
+    return {name: path.read_text("utf-8") for name, path in sorted(files.items())}
+
+
+@cache
+def _load_aliases() -> dict[str, str]:
+    return tomllib.loads((_DIRECTORY / "aliases.toml").read_text("utf-8"))
+
+
+def resolve_page(page: str) -> tuple[str, str]:
+    """Return the current name of a page, and the section named after `#`, which may be empty.
+
+    `page` may be an earlier name, or a path such as `docs/hosts.md`.
+    """
+    path, _, section = page.partition("#")
+    name = _PATH_PREFIX.sub("", path).removesuffix(".md").replace("CHANGELOG", "changelog")
+    aliases = _load_aliases()
+    if target := aliases.get(f"{name}#{section}"):
+        return resolve_page(target)
+    if target := aliases.get(name):
+        new_name, _, default_section = target.partition("#")
+        return resolve_page(f"{new_name}#{section or default_section}")
+    return name, section
+
+
+def get_manual_text(known: dict[str, str], page: str) -> str:
+    """Return a manual page, or only the section named after `#`. Raises NotFoundError."""
+    name, section = resolve_page(page)
+    text = known.get(name)
+    if text is None:
+        raise NotFoundError(f"page {name} not found", field="page", value=page, remedy="`shardlift docs` lists them")
+    if not section:
+        return text.rstrip()
+    headings = parse_headings(text)
+    for at, (line, level, title) in enumerate(headings):
+        if make_heading_anchor(title) == section:
+            end = next((later for later, deep, _ in headings[at + 1 :] if deep <= level), None)
+            return "\n".join(text.splitlines()[line:end]).rstrip()
+    sections = ", ".join(make_heading_anchor(title) for _, _, title in headings[1:])
+    raise NotFoundError(
+        f"the page {name} has no section {section}", field="page", value=page, remedy=f"use: {sections}"
+    )
+
+
+def parse_headings(text: str) -> list[tuple[int, int, str]]:
+    """Return the line number, level and title of each Markdown heading, ignoring code blocks."""
+    headings = []
+    code = False
+    for number, line in enumerate(text.splitlines()):
+        code ^= line.lstrip().startswith("```")
+        match = None if code else _HEADING.match(line)
+        if match:
+            headings.append((number, len(match[1]), match[2].strip()))
+    return headings
+
+
+def make_heading_anchor(title: str) -> str:
+    """Convert a heading to its link anchor, as GitHub and GitLab do."""
+    return re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-")

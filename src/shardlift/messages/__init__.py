@@ -1,0 +1,1 @@
+"""Formatting the parts of a message safely."""

@@ -1,0 +1,79 @@
+"""Prediction of the index rebuilds between the hops of an upgrade path, before its first hop starts."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from shardlift.messages.formatting import format_names, format_release
+from shardlift.messages.remedy import advise
+from shardlift.model import EngineKind, Finding, IndexBody, Observation, PlannedHop, Severity
+from shardlift.model.finding import FindingTag
+from shardlift.model.index_roles import IndexRoles
+from shardlift.planning.advice.system_indices import is_plugin_index
+from shardlift.planning.reindex.plan import plan_rebuilds
+from shardlift.planning.reindex.roles import check_role_coverage
+from shardlift.planning.rules.rule_input import warns
+
+_BACKING_INDEX = re.compile(r"\.ds-(.{1,255}?)(-\d{4}\.\d\d\.\d\d)?-\d{6}")
+
+
+@dataclass(frozen=True, slots=True)
+class RebuildInput:
+    """The data for a prediction, besides the observation.
+
+    `mappings`: the `INSPECTED_MAPPING_PATHS` of each index that has any. `read_error` is why they are unknown.
+    `system_indices`: whether the request also rebuilds OpenSearch's system indices.
+    """
+
+    mappings: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    read_error: str = ""
+    roles: IndexRoles = field(default_factory=IndexRoles)
+    system_indices: bool = False
+
+
+def predict_rebuild_findings(seen: Observation, hop: PlannedHop, known: RebuildInput) -> tuple[Finding, ...]:
+    """Return the findings that `reindex` would report before this hop.
+
+    All are warnings, because the path can wait before the hop, and some remedies only work at that point.
+    """
+    names = set(hop.rebuild)
+    indices = tuple(index for index in seen.indices if index.name in names)
+    if not indices or not seen.nodes:
+        return ()
+    nodes = tuple(replace(node, engine=hop.engine, version=hop.version) for node in seen.nodes)
+    bodies = {
+        name: IndexBody(name, {"index.uuid": ""}, known.mappings.get(name, {}), data_stream=_infer_data_stream(name))
+        for name in names
+    }
+    is_opensearch = hop.engine is EngineKind.OPENSEARCH
+    in_place = {index.name for index in indices if is_opensearch and known.system_indices and is_plugin_index(index)}
+    roles = IndexRoles() if is_opensearch else known.roles
+    then = replace(seen, nodes=nodes, indices=indices)
+    plan = plan_rebuilds(then, hop.image, bodies, in_place, secured=roles.may_be_secured)
+    findings = [
+        replace(
+            finding,
+            severity=Severity.WARN,
+            remedy=advise("when all nodes run {}: {}", format_release(hop.source), finding.remedy),
+            tag=FindingTag.PATH_WILL_WAIT,
+        )
+        for finding in plan.findings
+    ]
+    if known.read_error:
+        findings.append(
+            warns(
+                format_names(hop.rebuild),
+                reason="Shardlift cannot predict whether it can rebuild these indices",
+                evidence=known.read_error,
+                remedy="check again",
+                rule="index_compatible",
+            )
+        )
+    return *findings, *check_role_coverage(plan.rebuilds, roles, hop.version)
+
+
+def _infer_data_stream(index: str) -> str | None:
+    return match[1] if (match := _BACKING_INDEX.fullmatch(index)) else None

@@ -1,0 +1,206 @@
+"""The reasons why Shardlift cannot rebuild an index, each with a remedy that keeps its data."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+
+from shardlift.messages.formatting import format_names, format_size
+from shardlift.messages.quoting import request
+from shardlift.messages.remedy import advise, join_remedies
+from shardlift.model import (
+    EngineKind,
+    Finding,
+    Image,
+    IndexBody,
+    Observation,
+    ObservedIndex,
+    ObservedNode,
+    ShardCopy,
+    Version,
+    get_low_watermark_headroom,
+)
+from shardlift.planning.advice.remedy_requests import format_index_deletion
+from shardlift.planning.advice.system_indices import (
+    UPGRADE_ASSISTANT,
+    describe_system_index_rebuild,
+    is_stack_index,
+    is_system_index,
+)
+from shardlift.planning.paths.versions import can_open_read_only
+from shardlift.planning.reindex.index_conversion import iter_unconvertible_parts
+from shardlift.planning.rules.rule_input import blocks, format_index_setting_request
+
+_FIRST_MODIFY = Version(7, 16, 0)  # OpenSearch has no `_data_stream/_modify`
+_FIRST_VERIFIED_BLOCK = Version(8, 18, 0)
+_NAME_MAX_BYTES = 255
+# Only an index that is paused and closed can stop following.
+_UNFOLLOW = ("POST {}/_ccr/pause_follow", "POST {}/_close", "POST {}/_ccr/unfollow", "POST {}/_open")
+_OTHER_BLOCKS = tuple(f"index.blocks.{kind}" for kind in ("metadata", "read_only", "read_only_allow_delete", "read"))
+
+
+def has_complete_source(index: IndexBody) -> bool:
+    source = index.mappings.get("_source", {})
+    return not (str(source.get("enabled")).lower() == "false" or source.get("excludes") or source.get("includes"))
+
+
+class RebuildCheck:
+    """The checks for rebuilding indices of the observed cluster, so that `image` can open them."""
+
+    def __init__(self, seen: Observation, image: Image) -> None:
+        self.oldest = min(seen.nodes, key=lambda node: node.release)
+        self._seen = seen
+        self._image = image
+        self._free_bytes = _sum_free_bytes(seen)
+        self._copies: dict[str, list[ShardCopy]] = {}
+        for copy in seen.shards:
+            self._copies.setdefault(copy.index, []).append(copy)
+
+    def get_size_bytes(self, index: str) -> int | None:
+        sizes = [copy.size_bytes for copy in self._copies.get(index, ()) if copy.node is not None]
+        return None if None in sizes or not sizes else sum(size or 0 for size in sizes)
+
+    def find_obstacle(self, index: ObservedIndex, body: IndexBody, new_name: str) -> Finding | None:
+        """Return the first reason why the index cannot be rebuilt under the new name, which may be its own."""
+        if is_system_index(index) and new_name != index.name:
+            evidence = "the engine or a plugin stores its own data in it"
+            remedy = describe_system_index_rebuild(index, self._seen)
+            return build_rebuild_finding(index.name, "it is a system index", evidence, remedy)
+        read_only = advise_write_block(index, self._image, self.oldest.version)
+        alternative = read_only + "; or " if read_only else ""
+        obstacles = (
+            *_check_index_state(index, self._copies.get(index.name, [])),
+            *self._check_disk_space(index, alternative),
+            *_check_index_type(index, self._image),
+            *_check_index_content(body, new_name, self.oldest, alternative),
+        )
+        return build_rebuild_finding(index.name, *obstacles[0]) if obstacles else None
+
+    def _check_disk_space(self, index: ObservedIndex, alternative: str) -> Iterator[tuple[str, str, str]]:
+        size_bytes = self.get_size_bytes(index.name)
+        free_bytes = self._free_bytes
+        if size_bytes is not None and free_bytes is not None and size_bytes > free_bytes:
+            free = format_size(free_bytes)
+            yield (
+                "there is not enough disk space for a second copy of it",
+                f"its size is {format_size(size_bytes)}, and {free} are free below the low watermark",
+                advise("{}free up disk space, or add a data node", alternative),
+            )
+
+
+def advise_write_block(index: ObservedIndex, image: Image, running: Version) -> str:
+    """Return the request that lets the image open an old index read-only, or an empty string if it cannot."""
+    if not can_open_read_only(image, index):
+        return ""
+    when = "upgrade to 8.19 first, and then send " * (running < _FIRST_VERIFIED_BLOCK)
+    rollover = " (if it is the write index of its data stream, roll that over first)" * index.name.startswith(".ds-")
+    return advise(
+        "{}{}, which keeps it searchable but ends all writes to it{}",
+        when,
+        request("PUT {}/_block/write", index.name),
+        rollover,
+    )
+
+
+def build_rebuild_finding(index: str, reason: str, evidence: str, remedy: str) -> Finding:
+    reason = f"Shardlift cannot rebuild this index: {reason}"
+    return blocks(index, reason=reason, evidence=evidence, remedy=remedy, rule="index_compatible")
+
+
+def _check_index_state(index: ObservedIndex, copies: list[ShardCopy]) -> Iterator[tuple[str, str, str]]:
+    if index.closed:
+        yield (
+            "it is closed",
+            "state close",
+            advise(
+                "{}, then try again; or {}", request("POST {}/_open", index.name), format_index_deletion(index.name)
+            ),
+        )
+    if block_keys := [key for key in _OTHER_BLOCKS if index.settings.get(key) == "true"]:
+        # While metadata is blocked, the engine accepts only a request that removes such a block and changes nothing
+        # else.
+        lifts = join_remedies(" and ", (format_index_setting_request(index.name, key, None) for key in block_keys))
+        yield ("an index block prevents it", f"{' and '.join(block_keys)}: true", lifts + ", then try again")
+    started = {copy.shard for copy in copies if copy.primary and copy.is_serving}
+    if missing := sorted({copy.shard for copy in copies} - started):
+        shards = ", ".join(map(str, missing))
+        yield (
+            "a primary is not started",
+            f"shard {shards}",
+            "start the node that holds it, or restore the index from a snapshot",
+        )
+
+
+def _check_index_type(index: ObservedIndex, image: Image) -> Iterator[tuple[str, str, str]]:
+    if index.is_searchable_snapshot:
+        yield (
+            "it is a searchable snapshot",
+            f"index.store.type is {index.settings['index.store.type']}",
+            advise("restore it from its snapshot as a regular index; only then {}", format_index_deletion(index.name)),
+        )
+    if index.is_frozen:
+        yield (
+            "it is frozen, so a reindex would copy nothing",
+            "index.frozen is true",
+            request("POST {}/_unfreeze", index.name),
+        )
+    if index.is_follower:
+        yield (
+            "it follows an index in a remote cluster",
+            "a CCR follower",
+            advise(
+                "to convert it to a regular index permanently: {}",
+                join_remedies(", ", (request(template, index.name) for template in _UNFOLLOW)),
+            ),
+        )
+    if is_stack_index(index, image):
+        yield (
+            "it belongs to Kibana or another Elastic feature",
+            "their built-in roles do not cover the name that Shardlift would give it",
+            UPGRADE_ASSISTANT,
+        )
+
+
+def _check_index_content(
+    body: IndexBody, name: str, oldest: ObservedNode, alternative: str
+) -> Iterator[tuple[str, str, str]]:
+    # After a write block, a request that deletes the index could be mistaken for the next step.
+    deletion = " to replace it" if alternative else advise("; only then {}", format_index_deletion(body.name))
+    if not has_complete_source(body):
+        yield (
+            "it does not store complete documents",
+            f"_source is {json.dumps(body.mappings['_source'])}",
+            advise("{}fill a new index from the original data source{}", alternative, deletion),
+        )
+    if parts := list(iter_unconvertible_parts(body.mappings, oldest.engine, oldest.version)):
+        yield (
+            f"{oldest.engine} {oldest.version} rejects its mapping in a new index",
+            format_names(parts),
+            advise("{}reindex it into an index with a corrected mapping{}", alternative, deletion),
+        )
+    modifies = oldest.engine is EngineKind.ELASTICSEARCH and oldest.version >= _FIRST_MODIFY
+    if body.data_stream is not None and not modifies:
+        yield (
+            f"{oldest.engine} {oldest.version} cannot replace a backing index of a data stream",
+            f"it belongs to the data stream {body.data_stream}",
+            "reindex it into another data stream, or wait until the retention policy deletes the index",
+        )
+    if len(name.encode()) > _NAME_MAX_BYTES:
+        yield (
+            "its new name would be too long",
+            name,
+            advise("{}reindex it into an index with a shorter name{}", alternative, deletion),
+        )
+
+
+def _sum_free_bytes(seen: Observation) -> int | None:
+    """Return the total free bytes below the low watermark on all data nodes, or None if any disk is unknown."""
+    free = 0
+    for node in seen.nodes:
+        if node.is_data_node:
+            if node.disk_total_bytes is None or node.disk_available_bytes is None:
+                return None
+            free += max(
+                0, node.disk_available_bytes - (get_low_watermark_headroom(seen.settings, node.disk_total_bytes) or 0)
+            )
+    return free

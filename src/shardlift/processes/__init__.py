@@ -1,0 +1,1 @@
+"""Handling other processes on this machine."""

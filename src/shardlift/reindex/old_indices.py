@@ -1,0 +1,267 @@
+"""Detection of indices that a newer release cannot open, and the job stages that rebuild them.
+
+A job records its indices before it changes the first one, so after a crash or an abort the runner knows which may still
+have a write block.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import replace
+
+import structlog
+
+from shardlift.admission.checks.check import check_cluster_rules
+from shardlift.engine.protocol import Engine
+from shardlift.errors import EngineError, FencedError, RefusedError, ShardliftError
+from shardlift.execution.backend import ClusterBackend
+from shardlift.execution.context import AbortedError
+from shardlift.execution.supervision import run_supervised
+from shardlift.jobs.context import LONG_RETRY_DELAY_S, RETRY_DELAY_S, JobContext, format_error_with_remedy
+from shardlift.messages.formatting import format_names
+from shardlift.messages.remedy import Remedy, advise
+from shardlift.model import Cluster, EngineKind, Image, Rebuild, ReindexPlan, Wait, WaitKind
+from shardlift.model.index_roles import IndexRoles
+from shardlift.model.job import Job
+from shardlift.model.requests import build_upgrade_intent
+from shardlift.planning.advice.system_indices import is_system_index
+from shardlift.planning.reindex.plan import (
+    exclude_blocked_rebuilds,
+    find_rebuild_problem,
+    list_incompatible_indices,
+    list_indices_without_snapshot,
+    plan_rebuilds,
+)
+from shardlift.planning.reindex.roles import check_role_coverage
+from shardlift.reindex.copy_checks import find_copy_obstacles
+from shardlift.reindex.rebuilder import ProgressCallback, Reindexer
+from shardlift.reindex.system_indices.checks import SystemIndexChecker, can_read_protected_indices
+from shardlift.reindex.system_indices.job_steps import clean_up_hosts_after_rebuild, create_system_index_rebuilder
+from shardlift.store.database import StoreError
+
+_RECHECK_DELAY_S = 300.0  # each check contacts all hosts
+
+_log = structlog.get_logger(__name__)
+
+
+async def find_old_indices(
+    backend: ClusterBackend, cluster: Cluster, image: Image, *, system_indices: bool = False
+) -> ReindexPlan:
+    """Plan the rebuild of the indices that the target image cannot open, without changing anything.
+
+    Raises RefusedError if rebuilding them on the current version would not help, and EngineError.
+    """
+    async with backend.open_engine(cluster) as engine:
+        observation = await engine.observe()
+        old = list_incompatible_indices(observation, image)
+        problem = find_rebuild_problem(observation, image) if old else None
+        if problem is not None:
+            raise RefusedError(
+                f"{image.reference} could not open the new indices of cluster {cluster.name} either: {problem}",
+                remedy=advise(
+                    "upgrade to an intermediate version first: `shardlift check {} --to {}` shows an upgrade path",
+                    cluster.name,
+                    image.reference,
+                ),
+            )
+        oldest = min(observation.nodes, key=lambda node: node.release)
+        is_elasticsearch = oldest.engine is EngineKind.ELASTICSEARCH
+        roles = await engine.indices.fetch_roles() if old and is_elasticsearch else IndexRoles()
+        bodies = {}
+        for index in old:
+            # Elasticsearch rejects any request for some system indices, such as the GeoIP databases.
+            is_unreadable = index.settings.get("index.blocks.metadata") == "true" or (
+                is_elasticsearch and is_system_index(index)
+            )
+            body = None if index.closed or is_unreadable else await engine.indices.fetch_index(index.name)
+            if body is not None:
+                bodies[index.name] = body
+        if system_indices and all(node.engine is EngineKind.OPENSEARCH for node in observation.nodes):
+            checker = SystemIndexChecker(cluster, engine, backend.get_cluster_driver(cluster))
+            in_place = await checker.select_indices(observation, bodies)
+            plan = await checker.exclude_unready_indices(plan_rebuilds(observation, image, bodies, in_place), bodies)
+        else:
+            plan = plan_rebuilds(observation, image, bodies, secured=roles.may_be_secured)
+            if plan.rebuilds and await can_read_protected_indices(engine, observation):
+                checker = SystemIndexChecker(cluster, engine, backend.get_cluster_driver(cluster))
+                plan = await checker.exclude_protected_indices(plan)
+        copied = [
+            bodies[rebuild.index]
+            for rebuild in plan.rebuilds
+            if rebuild.new and not rebuild.in_place and rebuild.index in bodies
+        ]
+        plan = exclude_blocked_rebuilds(plan, await find_copy_obstacles(engine.indices, copied))
+        return replace(plan, warnings=tuple(check_role_coverage(plan.rebuilds, roles, oldest.version)))
+
+
+async def find_indices_without_backup(
+    backend: ClusterBackend, cluster: Cluster, names: Sequence[str]
+) -> tuple[str, ...] | None:
+    """Return the given indices that have no backup, or None if that is unknown. Reads every repository."""
+    if not names:
+        return ()
+    async with backend.open_engine(cluster) as engine:
+        observation = await engine.observe(
+            backups=True, abandoned=cluster.abandoned, verifications=cluster.verifications
+        )
+        return list_indices_without_snapshot(names, observation)
+
+
+async def rebuild_indices(ctx: JobContext, job: Job) -> None:
+    """Rebuild the indices of a REINDEX job.
+
+    May run twice: an index that was already rebuilt is recognized by its changed name or UUID.
+    """
+    await _run_rebuilds(ctx, job, job.rebuilds, lambda progress: ctx.journal.record_job_progress(job.id, progress))
+
+
+async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None:
+    """Rebuild the indices that the next hop's target version cannot open.
+
+    This happens only if the job allows rebuilds and nothing else blocks the hop.
+
+    Checks first: whether the rebuild has already started. If so, the rules are not evaluated again, because a partially
+    rebuilt index would cause blocking findings.
+    """
+    if not job.request.reindex or (image := ctx.find_next_image(job)) is None:
+        return None
+    try:
+        plan = ReindexPlan(job.rebuilds) if job.rebuilds else await _plan_required_rebuilds(ctx, job, image)
+    except (RefusedError, EngineError) as error:
+        reason = f"Shardlift could not plan the rebuilds for {image.reference}: " + format_error_with_remedy(error)
+        return ctx.make_blocked_status(image, reason, RETRY_DELAY_S)
+    rebuilds = plan.rebuilds
+    if not rebuilds:
+        return await _explain_refusal(ctx, job, image, plan)
+    if not await ctx.journal.record_job_rebuilds(job.id, rebuilds):
+        raise AbortedError("an operator aborted the job")
+
+    async def report_progress(progress: Mapping[str, object]) -> None:
+        reason = f"indices to be rebuilt, because {image.reference} cannot open the old ones: {progress['stage']}"
+        await ctx.journal.record_job_wait(job.id, Wait(WaitKind.OTHER, reason))
+
+    waits = None
+    try:
+        await _run_rebuilds(ctx, job, rebuilds, report_progress)
+    except (FencedError, StoreError, AbortedError):
+        raise
+    except ShardliftError as error:
+        reason = f"Shardlift could not rebuild indices for {image.reference}: " + format_error_with_remedy(error)
+        waits = ctx.make_blocked_status(image, reason, LONG_RETRY_DELAY_S)
+        await cancel_rebuilds(ctx, job)
+    if not await ctx.journal.record_job_rebuilds(job.id, ()):
+        raise AbortedError("an operator aborted the job")
+    return waits or await _explain_refusal(ctx, job, image, plan)
+
+
+async def cancel_rebuilds(ctx: JobContext, job: Job) -> None:
+    """Re-enable writes on each index whose rebuild the job left unfinished. Raises if the cluster refuses."""
+    current = await ctx.jobs.get(job.id)
+    if current is None or not current.rebuilds:
+        return
+    async with ctx.admission.backend.open_engine(ctx.cluster) as engine:
+        reindexer = _create_reindexer(ctx, engine, _ignore_progress)
+        for rebuild in sorted(current.rebuilds, key=lambda rebuild: rebuild.in_place):
+            rebuilder = (
+                await create_system_index_rebuilder(ctx, engine, _ignore_progress) if rebuild.in_place else reindexer
+            )
+            await rebuilder.cancel_rebuild(rebuild)
+        if any(entry.in_place for entry in current.rebuilds):
+            await clean_up_hosts_after_rebuild(ctx, engine)
+
+
+def _create_reindexer(ctx: JobContext, engine: Engine, report: ProgressCallback) -> Reindexer:
+    clock = ctx.admission.backend.get_clock(ctx.cluster, ctx.admission.clock)
+    return Reindexer(engine, clock, ctx.journal.lease.check, report)
+
+
+def _ignore_progress(_done: int, _total: int) -> None:
+    pass
+
+
+async def _explain_refusal(ctx: JobContext, job: Job, image: Image, plan: ReindexPlan) -> Wait | None:
+    """Return a blocked status that reports why indices cannot be rebuilt, or None if there are none.
+
+    The hop's regular check would only suggest the rebuild that the job has already tried.
+    """
+    if not plan.findings:
+        return None
+    if job.request.system_indices:
+        await ctx.admission.clean_up_hosts(ctx.cluster, ctx.journal.lease)
+    delay_s = _RECHECK_DELAY_S if job.request.system_indices else RETRY_DELAY_S
+    first = plan.findings[0]
+    reason = Remedy(f"{first.subject}: {first.reason} ({first.evidence}). Remedy: {first.remedy}", first.commands)
+    return ctx.make_blocked_status(image, reason, delay_s, findings=[finding.as_dict() for finding in plan.findings])
+
+
+async def _plan_required_rebuilds(ctx: JobContext, job: Job, image: Image) -> ReindexPlan:
+    """Plan the index rebuilds for a hop that is blocked only by incompatible indices.
+
+    In any other case, the plan is empty, and a later stage reports whatever blocks the hop.
+    """
+    backend = ctx.admission.backend
+    intent = build_upgrade_intent(
+        ctx.cluster, job.request, snapshot_first=job.request.snapshot
+    )  # it can be taken later
+    try:
+        report, _ = await check_cluster_rules(backend, ctx.admission.clock, ctx.cluster, image, intent)
+    except (RefusedError, EngineError) as error:
+        _log.info("no index rebuilt", cluster=ctx.cluster.name, error=error.message)
+        return ReindexPlan(())
+    if {finding.rule for finding in report.blocking} != {"index_compatible"}:
+        return ReindexPlan(())
+    return await find_old_indices(backend, ctx.cluster, image, system_indices=job.request.system_indices)
+
+
+async def _run_rebuilds(
+    ctx: JobContext, job: Job, rebuilds: Sequence[Rebuild], report: Callable[[Mapping[str, object]], Awaitable[None]]
+) -> None:
+    """Rebuild the indices one at a time, continuing after a failure and raising the error at the end."""
+    backend = ctx.admission.backend
+    lease = ctx.journal.lease
+    progress: dict[str, object] = {}
+    reported: dict[str, object] = {}
+    failures: list[ShardliftError] = []
+    rebuilt: list[str] = []
+
+    def record_counts(done: int, total: int) -> None:
+        progress.update(done_documents=done, total_documents=total)
+
+    async def rebuild_all() -> None:
+        async with backend.open_engine(ctx.cluster) as engine:
+            reindexer = _create_reindexer(ctx, engine, record_counts)
+            for number, rebuild in enumerate(rebuilds, 1):
+                stage = f"rebuilding {rebuild.index}, {number} of {len(rebuilds)}"
+                progress.update(stage=stage, done_documents=None, total_documents=None)
+                try:
+                    rebuilder = (
+                        await create_system_index_rebuilder(ctx, engine, record_counts)
+                        if rebuild.in_place
+                        else reindexer
+                    )
+                    await rebuilder.rebuild_index(rebuild)
+                    rebuilt.append(rebuild.index)
+                except ShardliftError as error:
+                    lease.check()
+                    _log.warning(
+                        "index not rebuilt", cluster=ctx.cluster.name, index=rebuild.index, error=error.message
+                    )
+                    failures.append(error)
+                    if isinstance(error, EngineError) and error.status is None:
+                        break  # no node is responding
+                if rebuild.in_place and not any(later.in_place for later in rebuilds[number:]):
+                    await clean_up_hosts_after_rebuild(ctx, engine)
+
+    async def update_progress() -> None:
+        await ctx.raise_if_aborted(job)
+        if (current := dict(progress)) != reported:
+            await report(current)
+            reported.update(current)
+
+    await run_supervised(rebuild_all(), update_progress)
+    if failures:
+        suffix = f"; {len(failures) - 1} more failed" if len(failures) > 1 else ""
+        suffix += f"; already rebuilt, with the old index deleted: {format_names(rebuilt)}" if rebuilt else ""
+        raise ShardliftError(
+            f"{failures[0].message}{suffix}", remedy=failures[0].remedy or "check the log, then try again"
+        )

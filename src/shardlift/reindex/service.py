@@ -1,0 +1,168 @@
+"""Requests to rebuild the indices that a target image cannot open. Each becomes a REINDEX job."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from http import HTTPStatus
+
+import structlog
+
+from shardlift.access.audit import set_audit_action
+from shardlift.access.permissions import Permission, deny_by_default, needs_permission, require_permission
+from shardlift.admission.admission import Admission
+from shardlift.engine.protocol import Engine
+from shardlift.errors import EngineError, NotFoundError, RefusedError, ShardliftError
+from shardlift.jobs.operations import Operation, build_job, convert_job_to_operation
+from shardlift.messages.remedy import advise
+from shardlift.model import Cluster, ClusterStatus, Image, Rebuild, ReindexPlan
+from shardlift.model.job import Job, JobKind
+from shardlift.planning.reindex.copy_evidence import CopyObstacle
+from shardlift.planning.reindex.plan import exclude_blocked_rebuilds, get_rebuild_marker
+from shardlift.reindex.old_indices import find_indices_without_backup, find_old_indices
+from shardlift.reindex.system_indices.checks import find_unfinished_rebuilds
+from shardlift.store.jobs import JobStore, make_job_conflict_error
+from shardlift.store.store import require_not_busy
+
+_RETRY_INITIAL_S = 30.0
+_RETRY_MAX_S = 300.0
+
+_log = structlog.get_logger(__name__)
+
+
+@deny_by_default
+class IndexRebuilder:
+    """The service that creates index rebuild jobs, which clients track as operations."""
+
+    def __init__(self, admission: Admission) -> None:
+        self._admission = admission
+        self._store = admission.store
+        self._jobs = JobStore(admission.store.database)
+        self._backend = admission.backend
+        self._clock = admission.clock
+
+    @needs_permission(Permission.SEE)  # The web UI shows which indices block an upgrade path.
+    async def plan(self, cluster: Cluster, image: Image, *, system_indices: bool = False) -> ReindexPlan:
+        """Plan the rebuild of the indices that the image cannot open, without changing anything.
+
+        Raises the same errors as `find_old_indices`.
+        """
+        plan = await self._plan_rebuilds(cluster, image, system_indices=system_indices)
+        copied = [rebuild.index for rebuild in plan.rebuilds if rebuild.new is not None and not rebuild.in_place]
+        return replace(plan, not_in_snapshot=await find_indices_without_backup(self._backend, cluster, copied))
+
+    @needs_permission(Permission.REBUILD_INDICES)  # A rebuild deletes the old indices.
+    async def start(self, cluster: Cluster, image: Image, *, system_indices: bool = False) -> Operation:
+        """Rebuild all eligible indices in the background. Raises RefusedError if there are none.
+
+        If a job is already rebuilding them, return that job's operation.
+        """
+        set_audit_action(
+            "cluster.reindex", project_id=cluster.project_id, cluster_id=cluster.id, subject=image.reference
+        )
+        require_not_busy(cluster)
+        plan = await self._plan_rebuilds(cluster, image, system_indices=system_indices)
+        if not plan.rebuilds:
+            raise RefusedError(
+                f"cluster {cluster.name} has no index to rebuild for {image.reference}",
+                plan.findings,
+                remedy="; ".join(dict.fromkeys(finding.remedy for finding in plan.findings)) or "start the upgrade",
+            )
+        for job in await self._jobs.list_active(JobKind.REINDEX, cluster.id):
+            if not {rebuild.index for rebuild in plan.rebuilds} <= {rebuild.index for rebuild in job.rebuilds}:
+                raise make_job_conflict_error(JobKind.REINDEX, cluster.id, cluster.name)
+            return convert_job_to_operation(job, cluster.name)
+        return convert_job_to_operation(await self._add_job(cluster, image.id, plan.rebuilds), cluster.name)
+
+    async def _plan_rebuilds(self, cluster: Cluster, image: Image, *, system_indices: bool) -> ReindexPlan:
+        """Plan the index rebuilds.
+
+        Unfinished rebuilds of system indices come first, and are included even if a finding would otherwise block them.
+        """
+        async with self._backend.open_engine(cluster) as engine:
+            unfinished = await find_unfinished_rebuilds(self._store.database, cluster, engine)
+        if not system_indices:
+            if unfinished:
+                raise RefusedError(
+                    f"the rebuild of the system index {unfinished[0].index} is unfinished",
+                    remedy=advise(
+                        "run `shardlift reindex {} --for {} --system-indices`", cluster.name, image.reference
+                    ),
+                )
+            return await find_old_indices(self._backend, cluster, image)
+        require_permission(Permission.REBUILD_INDICES)  # the plan reads files on the hosts
+        try:
+            plan = await find_old_indices(self._backend, cluster, image, system_indices=True)
+        finally:
+            await self._admission.clean_up_hosts(cluster)
+        names = {rebuild.index for rebuild in unfinished}
+        rebuilds = {
+            rebuild.index: rebuild
+            for rebuild in (*unfinished, *plan.rebuilds)
+            if rebuild.in_place or rebuild.index not in names
+        }
+        findings = tuple(finding for finding in plan.findings if finding.subject not in names)
+        plan = replace(plan, rebuilds=tuple(rebuilds.values()), findings=findings)
+        for job in await self._jobs.list_active(JobKind.REINDEX, cluster.id) if unfinished else ():
+            # An index that has become eligible since then must not prevent the interrupted job from resuming.
+            obstacle = CopyObstacle("an earlier rebuild must finish first", f"job {job.id}", "try again afterwards")
+            others = sorted(rebuilds.keys() - {rebuild.index for rebuild in job.rebuilds})
+            plan = exclude_blocked_rebuilds(plan, dict.fromkeys(others, obstacle))
+        return plan
+
+    async def _add_job(self, cluster: Cluster, image_id: str, rebuilds: tuple[Rebuild, ...]) -> Job:
+        job = replace(build_job(cluster, JobKind.REINDEX, image_id, self._clock.now()), rebuilds=rebuilds)
+        await self._jobs.add(job)
+        return job
+
+    @needs_permission(Permission.INTERNAL)
+    async def resume_orphaned_rebuilds(self, site: str | None = None) -> None:
+        """Create jobs for partly rebuilt indices that no job tracks.
+
+        A restored backup or an earlier release can leave such indices. Retries until every cluster has responded. With
+        `site`, only that site's clusters are scanned.
+        """
+        _, clusters = await self._store.list_clusters(None)
+        known = [cluster for cluster in clusters if cluster.status is ClusterStatus.AVAILABLE]
+        pending = [cluster.id for cluster in known if site is None or cluster.site == site]
+        pause_s = _RETRY_INITIAL_S
+        while pending := [cluster_id for cluster_id in pending if not await self._scan_cluster(cluster_id)]:
+            await self._clock.sleep(pause_s)
+            pause_s = min(2 * pause_s, _RETRY_MAX_S)
+
+    async def _scan_cluster(self, cluster_id: str) -> bool:
+        """Create a job to finish any partly rebuilt indices that no job tracks.
+
+        Returns False if the cluster must be scanned again later.
+        """
+        try:
+            cluster = await self._store.load_cluster(cluster_id)
+            async with self._backend.open_engine(cluster) as engine:
+                incomplete = await _find_incomplete_rebuilds(engine)
+            known = (
+                {rebuild.index for job in await self._jobs.list_running(cluster_id) for rebuild in job.rebuilds}
+                if incomplete
+                else ()
+            )
+            if unknown := tuple(rebuild for rebuild in incomplete if rebuild.index not in known):
+                if await self._store.is_leased(cluster.id, self._clock.now()):
+                    return False  # An older process is still working on it, or has just died.
+                await self._add_job(cluster, "", unknown)
+                _log.warning("continuing to rebuild indices", cluster=cluster.name, indices=len(unknown))
+        except NotFoundError:
+            return True
+        except ShardliftError as error:
+            # An account that cannot read mappings cannot have started a rebuild.
+            return isinstance(error, EngineError) and error.status == HTTPStatus.FORBIDDEN
+        except Exception:  # noqa: BLE001  (one cluster must not block the others)
+            _log.exception("could not check for rebuilt indices", cluster=cluster_id)
+        return True
+
+
+async def _find_incomplete_rebuilds(engine: Engine) -> tuple[Rebuild, ...]:
+    """Return the rebuilds whose new index exists but has not yet replaced the old one."""
+    rebuilds = []
+    for new in await engine.indices.list_rebuilt_indices():
+        old = str(get_rebuild_marker(new).get("rebuilds"))
+        if await engine.indices.fetch_index(old) is not None:
+            rebuilds.append(Rebuild(old, new.name))
+    return tuple(rebuilds)

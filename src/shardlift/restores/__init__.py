@@ -1,0 +1,1 @@
+"""Restoring indices from a snapshot."""

@@ -1,0 +1,256 @@
+"""Safeguards for a restore that overwrites data: confirmation, a safety snapshot, and closing instead of deleting."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections import Counter
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from http import HTTPStatus
+
+from shardlift.access.permissions import Permission, require_permission
+from shardlift.admission.admission import RequestDeadline
+from shardlift.engine.protocol import Engine
+from shardlift.errors import BusyError, EngineError, RefusedError, ShardliftError, UsageError
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import command, quote_name, request
+from shardlift.messages.remedy import advise
+from shardlift.model import Cluster, Snapshot, SnapshotState
+from shardlift.model.containers import advise_adoption
+from shardlift.model.restore import NameKind, SnapshotContents
+from shardlift.model.snapshot import VerificationStatus
+from shardlift.planning.restore.plan import RestorePlan, describe_overwrite
+from shardlift.planning.restore.safety_snapshot import (
+    is_shard_unreadable,
+    list_unsaved_indices,
+    warn_about_unassigned_primaries,
+)
+from shardlift.planning.restore.selection import AUDIT_LOG, SECURITY_FEATURE, SYSTEM_PREFIXES
+from shardlift.snapshots.service import NoRepositoryError, SnapshotService, fetch_cluster_snapshot
+from shardlift.store.leases import Lease
+from shardlift.store.snapshots import SnapshotNote
+from shardlift.timing.clock import Clock
+from shardlift.timing.deadlines import Deadline
+
+_POLL_S = 0.5
+_LOGIN_TIMEOUT_S = 60.0
+_SNAPSHOT_TIMEOUT_S = 1500.0  # less than the command line waits for a response
+_UNRELIABLE = "the safety snapshot may fail to restore, because its repository failed verification"
+
+
+def list_safety_snapshot_warnings(snapshot: Snapshot | None) -> tuple[str, ...]:
+    """Return a warning if the safety snapshot's repository did not pass verification. That never blocks a restore."""
+    if snapshot is None or snapshot.seen.verification is VerificationStatus.PASSED:
+        return ()
+    failed = snapshot.seen.verification is VerificationStatus.FAILED
+    problem = _UNRELIABLE if failed else "the safety snapshot's repository could not be verified"
+    return (f"{problem}: {snapshot.verification_error}",)
+
+
+@dataclass(frozen=True, slots=True)
+class SafetySnapshotResult:
+    """The result of taking a safety snapshot.
+
+    `snapshot`: None if none was taken.
+    `unsaved`: the replaced indices that cannot be restored from it.
+    """
+
+    snapshot: Snapshot | None = None
+    unsaved: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
+class OverwriteGuard:
+    """Protection for the data that a restore is about to replace.
+
+    `taken`: the names that are in use in the target cluster before the restore.
+    `streams`: the target cluster's data streams before the restore.
+    """
+
+    snapshots: SnapshotService
+    clock: Clock
+    engine: Engine
+    lease: Lease
+    target: Cluster
+    plan: RestorePlan
+    taken: Mapping[str, NameKind]
+    streams: Mapping[str, Sequence[str]]
+
+    async def prepare(
+        self, confirm: str, deadline: RequestDeadline | None, warnings: Sequence[str]
+    ) -> SafetySnapshotResult:
+        """Require the operator's confirmation, then take a snapshot of the data that will be replaced.
+
+        `warnings` holds warnings about the snapshot being restored. They are included in the request for confirmation.
+        """
+        if not self.plan.is_destructive:
+            return SafetySnapshotResult()
+        require_permission(Permission.OVERWRITE)
+        if confirm != self.target.name:
+            if failure := await self.snapshots.find_verification_error(self.target):
+                warnings = (*warnings, f"{_UNRELIABLE}: {failure}")
+            warnings = (
+                *warnings,
+                *warn_about_unassigned_primaries(self.plan.replaced, await self.engine.fetch_shards()),
+            )
+            raise UsageError(
+                ". Warning: ".join((describe_overwrite(self.plan, self.target.name), *warnings)),
+                field="confirm",
+                value=confirm or None,
+                remedy=f'send "confirm": "{self.target.name}"',
+            )
+        if not (indices := await self._select_snapshot_indices()) and not self.plan.feature_states:
+            return SafetySnapshotResult(unsaved=self.plan.replaced)
+        name = f"before-restore-{self.clock.now():%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
+        try:
+            note = SnapshotNote("Taken before a restore replaced these indices or the global state")
+            snapshot = await self.snapshots.create_partial_snapshot(self.lease, self.target, name, note, indices)
+        except NoRepositoryError as error:
+            if self._is_target_cluster_empty():
+                return SafetySnapshotResult()
+            raise RefusedError(f"cannot take the safety snapshot: {error.message}", remedy=error.remedy) from None
+        except EngineError as error:
+            raise self._translate_engine_error("take the safety snapshot", error) from None
+        return SafetySnapshotResult(
+            snapshot, list_unsaved_indices(self.plan.replaced, await self._wait_for_snapshot(name, deadline))
+        )
+
+    async def _select_snapshot_indices(self) -> list[str]:
+        """Return the indices to include in the safety snapshot.
+
+        Indices without an assigned primary are excluded, because on Elasticsearch 6.8 a snapshot of only such indices
+        never ends. If only the global state needs saving, the index with the fewest shards is added, because older
+        releases do not list a snapshot that has no indices.
+        """
+        copies = await self.engine.fetch_shards()
+        if closed := sorted({*self.plan.replaced} - {copy.index for copy in copies}):
+            raise RefusedError(
+                f"this version cannot take a safety snapshot of the closed index {quote_name(closed[0])}",
+                remedy=advise("open it first: {}", request("POST {}/_open", closed[0])),
+            )
+        primaries = Counter(copy.index for copy in copies if copy.primary and copy.node is not None)
+        readable = [index for index in self.plan.replaced if index in primaries]
+        if readable or not self.plan.global_state:
+            return readable
+        return sorted((index for index in primaries if not index.startswith(".")), key=primaries.__getitem__)[:1]
+
+    @asynccontextmanager
+    async def close_replaced_indices(self) -> AsyncIterator[None]:
+        """Close the indices to replace. Reopen them after an error."""
+        closed: list[str] = []
+        try:
+            for index in (entry for entry in self.plan.replaced if self.taken[entry] is NameKind.INDEX):
+                await self._close_index(index, closed)
+            yield
+        except ShardliftError as error:
+            if stuck := [index for index in closed if not await self._reopen_index(index)]:
+                error.remedy = (
+                    f"{format_names([*map(quote_name, stuck)])} may still be closed: "
+                    f"{request('POST {}/_open', stuck[0])}"
+                )
+            raise
+
+    async def wait_for_security_index(self) -> tuple[str, ...]:
+        """Wait up to a minute for the security index to be restored, because native users are rejected until then.
+
+        Returns a warning if Shardlift's account no longer works.
+        """
+        deadline = Deadline(_LOGIN_TIMEOUT_S, self.clock.elapsed_s)
+        status = None
+        while SECURITY_FEATURE in self.plan.feature_states and not deadline.has_expired():
+            self.engine.logins.set_starting_nodes(node.name for node in self.target.nodes)
+            try:
+                restored = (await self.engine.restores.fetch_progress()).restored
+                status = None
+                if not any(index.left for index in restored if index.index.startswith(".security")):
+                    break
+            except EngineError as error:
+                status = error.status
+            await self.clock.sleep(_POLL_S)
+        self.engine.logins.set_starting_nodes(())
+        self.engine.logins.lift()
+        if status not in {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN}:
+            return ()
+        return (
+            advise(
+                "the restore has replaced all users, roles and keys, and Shardlift's account no longer works. Log in "
+                "as an administrator from the snapshot, and create the account again. Then run `{}` with the same "
+                "options as before",
+                advise_adoption(self.target),
+            ),
+        )
+
+    async def _close_index(self, index: str, closed: list[str]) -> None:
+        self.lease.check()
+        try:
+            for stream in (name for name, members in self.streams.items() if members[-1] == index):
+                await self.engine.indices.rollover(stream, index)  # the engine cannot close a write index
+            closed.append(index)
+            await self.engine.restores.set_closed(index, closed=True)
+        except EngineError as error:
+            if not error.is_retryable and index in closed:
+                closed.remove(index)
+            raise self._translate_engine_error(f"close {quote_name(index)}", error) from None
+
+    async def _reopen_index(self, index: str) -> bool:
+        try:
+            await self.engine.restores.set_closed(index, closed=False)
+        except EngineError:
+            return False
+        return True
+
+    async def _wait_for_snapshot(self, name: str, request_deadline: RequestDeadline | None) -> SnapshotContents:
+        left_s = (
+            _SNAPSHOT_TIMEOUT_S
+            if request_deadline is None
+            else request_deadline.until - asyncio.get_running_loop().time()
+        )
+        deadline = Deadline(left_s)  # the client waits in real time, even for a simulated cluster
+        listing = command("shardlift snapshot list {}", self.target.name)
+        repository, snapshot = await fetch_cluster_snapshot(self.target, self.engine, name)
+        while snapshot.state is SnapshotState.RUNNING:
+            if deadline.has_expired():
+                raise BusyError(
+                    f"the safety snapshot {name} is still running, so nothing was replaced",
+                    remedy=advise(
+                        "repeat the restore when `{}` shows that it has finished; the next safety snapshot copies "
+                        "only the changes",
+                        listing,
+                    ),
+                )
+            await self.clock.sleep(_POLL_S)
+            repository, snapshot = await fetch_cluster_snapshot(self.target, self.engine, name)
+        contents = await self.engine.restores.fetch_contents(repository, name)
+        problems = [failure for failure in contents.failures if not is_shard_unreadable(failure)]
+        if problems or (snapshot.state is SnapshotState.FAILED and not contents.failures):
+            raise RefusedError(
+                f"the safety snapshot {name} failed, so nothing was replaced: "
+                f"{format_names(problems) or snapshot.state}",
+                remedy="fix the cause, and repeat the restore; or restore under new names with --rename 'restored-*'",
+            )
+        if request_deadline is not None:
+            await request_deadline.require_client_connected()
+        return SnapshotContents(()) if snapshot.state is SnapshotState.FAILED else contents
+
+    def _is_target_cluster_empty(self) -> bool:
+        """Return whether the target cluster has no user data.
+
+        Such a cluster often has only a read-only repository, so it may be restored without a safety snapshot.
+        """
+        names = [name for name, kind in self.taken.items() if kind is not NameKind.ALIAS]
+        return not self.plan.replaced and all(name.startswith((*SYSTEM_PREFIXES, AUDIT_LOG)) for name in names)
+
+    def _translate_engine_error(self, action: str, error: EngineError) -> ShardliftError:
+        if error.is_retryable:
+            return error
+        return RefusedError(
+            f"cannot {action}, so nothing was replaced: {error.message}",
+            remedy=advise(
+                "grant the account the role shardlift_restore from `shardlift cluster role {} --upgrade`",
+                self.target.engine,
+            )
+            if error.status == HTTPStatus.FORBIDDEN
+            else "fix the cause; or restore under new names with --rename 'restored-*'",
+        )

@@ -1,0 +1,454 @@
+"""Snapshot restores into the same cluster or another cluster of the project.
+
+The engine copies the shards and tracks the progress. Shardlift stores no restore state, so a restore continues if
+Shardlift exits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Coroutine, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from enum import StrEnum
+from http import HTTPStatus
+
+from shardlift.access.audit import set_audit_action
+from shardlift.access.permissions import Permission, deny_by_default, needs_permission, require_permission
+from shardlift.admission.admission import RequestDeadline
+from shardlift.engine.protocol import Engine
+from shardlift.errors import BusyError, EngineError, NotFoundError, RefusedError, ShardliftError, make_usage_error
+from shardlift.execution.backend import ClusterBackend
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import command, quote_name
+from shardlift.messages.remedy import advise
+from shardlift.model import Cluster, EngineKind, ObservedSnapshot, SnapshotState, Version
+from shardlift.model.abandoned_history import get_repository_location, mark_unsafe_snapshots
+from shardlift.model.cluster_objects import ClusterObjects
+from shardlift.model.restore import (
+    NO_INDICES,
+    IndexRestore,
+    NameKind,
+    RestoreOptions,
+    RestoreReport,
+    RestoreSpec,
+    SnapshotContents,
+)
+from shardlift.model.snapshot import VerificationStatus
+from shardlift.model.values import InvalidValueError, parse_comma_list
+from shardlift.model.values.renaming import RenamePattern
+from shardlift.planning.restore.plan import (
+    IncompleteSnapshotError,
+    RestoreContext,
+    RestorePlan,
+    plan_restore,
+    require_compatible_snapshot,
+    require_restore_space,
+)
+from shardlift.planning.restore.safety_snapshot import warn_about_unsaved_indices
+from shardlift.restores.completion import RestoreFinisher
+from shardlift.restores.overwrite import OverwriteGuard, list_safety_snapshot_warnings
+from shardlift.snapshots.service import SnapshotService, fetch_cluster_snapshot, lock_cluster, validate_index_patterns
+from shardlift.store.encryption import EncryptionError
+from shardlift.store.leases import Lease, LeaseAcquirer
+from shardlift.store.snapshot_objects import SnapshotObjectStore
+from shardlift.store.store import Store
+from shardlift.timing.clock import Clock
+
+_FIRST_FEATURES_ONLY = Version(8, 0, 0)
+
+
+class RestoreStatus(StrEnum):
+    """The status of a restore. It is FAILED once all remaining shards have failed permanently."""
+
+    RUNNING = "RUNNING"
+    SUCCESS = "SUCCESS"
+    FAILED = "FAILED"
+
+
+@dataclass(frozen=True, slots=True)
+class StartedRestore:
+    """A restore that the engine has accepted. `safety_snapshot` contains the replaced data, except for `unsaved`."""
+
+    snapshot: str
+    target: Cluster
+    plan: RestorePlan
+    report: RestoreReport
+    safety_snapshot: str | None
+    unsaved: tuple[str, ...] = ()
+
+    @property
+    def has_aliases(self) -> bool:
+        """Whether the restored indices have the aliases that they had in the snapshot."""
+        kinds = {obj.kind for obj in self.report.created} - {obj.kind for obj in self.report.missing}
+        return self.plan.aliases or "alias" in kinds
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotRestoreState:
+    """The progress of the indices that a cluster has restored, or is restoring, from one snapshot."""
+
+    snapshot: str
+    indices: tuple[IndexRestore, ...]
+
+    @property
+    def status(self) -> RestoreStatus:
+        if any(index.left > index.failed for index in self.indices):
+            return RestoreStatus.RUNNING
+        return RestoreStatus.FAILED if any(index.failed for index in self.indices) else RestoreStatus.SUCCESS
+
+    @property
+    def started_at(self) -> datetime | None:
+        """The start time of the most recently started index restore, or None if none has started."""
+        newest = max(index.started_at_ms for index in self.indices)
+        return datetime.fromtimestamp(newest / 1000, UTC) if newest else None
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreOverview:
+    """All restores into a cluster.
+
+    `restores`: unfinished ones first, then newest first.
+    `indices`: all indices of the cluster.
+    """
+
+    restores: tuple[SnapshotRestoreState, ...]
+    indices: tuple[str, ...]
+
+
+@deny_by_default
+class RestoreService:
+    """A service that starts and monitors snapshot restores on any cluster.
+
+    `held` is the function that acquires a cluster's lease.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        objects: SnapshotObjectStore,
+        snapshots: SnapshotService,
+        backend: ClusterBackend,
+        clock: Clock,
+        *,
+        held: LeaseAcquirer,
+    ) -> None:
+        self._store = store
+        self._objects = objects
+        self._snapshots = snapshots
+        self._clock = clock
+        self._backend = backend
+        self._hold_lease = held
+
+    @needs_permission(Permission.READ)
+    async def list_restores(self, cluster: Cluster) -> RestoreOverview:
+        """Return the status of all restores into the cluster, whoever started them. Raises EngineError."""
+        async with self._backend.open_engine(cluster) as engine:
+            seen = await engine.restores.fetch_progress()
+            failed = any(index.node_id for index in seen.restored)
+            nodes = {node.id: node.name for node in await engine.fetch_nodes()} if failed else {}
+        return RestoreOverview(
+            _group_by_snapshot(_add_failure_details(index, nodes) for index in seen.restored), seen.indices
+        )
+
+    @needs_permission(Permission.TAKE_SNAPSHOTS)
+    async def start_restore(
+        self,
+        source: Cluster,
+        ref: str,
+        *,
+        into: str = "",
+        indices: str = "",
+        renaming: RenamePattern,
+        options: RestoreOptions | None = None,
+        deadline: RequestDeadline | None = None,
+    ) -> StartedRestore:
+        """Start restoring a snapshot, given by ID or name, without waiting for its shards to be copied.
+
+        `into`: a different cluster of the project.
+        `indices`: comma-separated names and patterns; all by default.
+        `deadline`: the deadline for the safety snapshot.
+
+        Raises UsageError, NotFoundError, BusyError while a task runs on the target, NotPermittedError, RefusedError and
+        EngineError.
+        """
+        set_audit_action("snapshot.restore", project_id=source.project_id, cluster_id=source.id)
+        options, indices = options or RestoreOptions(), ",".join(parse_comma_list(indices))
+        if options.replace or options.global_state or options.feature_states:
+            require_permission(Permission.OVERWRITE)
+        validate_index_patterns(indices, limit_names=False)  # the command that undoes a restore names every index
+        target = await self._store.load_cluster(into, source.project_id) if into else source
+        set_audit_action("snapshot.restore", cluster_id=target.id)
+        repository, snapshot = await self._fetch_source_snapshot(source, target, ref)
+        set_audit_action(
+            "snapshot.restore", subject=snapshot.name if target.id == source.id else f"{source.name}/{snapshot.name}"
+        )
+        _require_finished_snapshot(snapshot, source)
+        saved, warnings = await self._load_saved_objects(source, snapshot)
+        async with lock_cluster(self._store, self._backend, self._hold_lease, target) as (engine, lease):
+            nodes, settings = await asyncio.gather(engine.fetch_nodes_with_load(), engine.fetch_settings(defaults=True))
+            nodes = nodes or await engine.fetch_all_nodes()  # raises if still no member responds
+            require_compatible_snapshot(snapshot, target.name, nodes)
+            if target.id != source.id:
+                repository = await _get_shared_repository(engine, snapshot, source, target)
+            contents = await engine.restores.fetch_contents(repository, snapshot.name)
+            existing_names = await engine.restores.list_names()
+            oldest = min(nodes, key=lambda node: node.release)
+            has_streams = NameKind.DATA_STREAM in existing_names.values()
+            streams = (await engine.objects.read(oldest.engine)).data_streams if has_streams else {}
+            features_only = oldest.engine is EngineKind.ELASTICSEARCH and oldest.version >= _FIRST_FEATURES_ONLY
+            context = RestoreContext(options, saved, streams, features_only)
+            try:
+                plan = plan_restore(contents, indices, renaming, existing_names, context)
+            except IncompleteSnapshotError as error:
+                error.remedy = (error.remedy or "") + await _suggest_complete_snapshot(
+                    engine, repository, error.indices
+                )
+                raise
+            require_restore_space(plan, target.name, nodes, settings)
+            clock = self._backend.get_clock(target, self._clock)
+            overwrite = OverwriteGuard(self._snapshots, clock, engine, lease, target, plan, existing_names, streams)
+            confirm = target.name if into and options.confirm == into else options.confirm
+            safety = await overwrite.prepare(confirm, deadline, warnings)
+            warnings += (*list_safety_snapshot_warnings(safety.snapshot), *warn_about_unsaved_indices(safety.unsaved))
+            order = _build_restore_request(repository, snapshot.name, plan, renaming, contents)
+            elsewhere = snapshot.foreign or saved is None or target.id != source.id
+            completion = RestoreFinisher(engine, lease, target, snapshot.name, saved, oldest, elsewhere)
+
+            async def restore() -> StartedRestore:
+                safety_name = safety.snapshot.seen.name if safety.snapshot else None
+                with _mention_safety_snapshot(safety_name):
+                    async with overwrite.close_replaced_indices():
+                        applied = await _submit_restore(engine, lease, order, plan, target)
+                lockout = await overwrite.wait_for_security_index()
+                everything = indices in {"", "*", NO_INDICES} and not renaming.pattern
+                report = await completion.run(applied, contents, self._clock.now(), everything=everything)
+                report = replace(report, warnings=(*lockout, *warnings, *report.warnings))
+                return StartedRestore(snapshot.name, target, applied, report, safety_name, safety.unsaved)
+
+            return await _run_shielded(restore())
+
+    async def _fetch_source_snapshot(self, source: Cluster, target: Cluster, ref: str) -> tuple[str, ObservedSnapshot]:
+        try:
+            async with self._backend.open_engine(source) as engine:
+                repository, snapshot = await _locate_snapshot(source, engine, ref)
+                current = await self._store.load_cluster(source.id)
+                if current.abandoned or current.verifications.results:
+                    location = get_repository_location(
+                        (await engine.fetch_repository_definitions()).get(repository, {})
+                    )
+                    if current.abandoned:
+                        marked = mark_unsafe_snapshots(
+                            current.abandoned, location, await engine.list_snapshots(repository)
+                        )
+                        snapshot = next((entry for entry in marked if entry.name == snapshot.name), snapshot)
+                    (snapshot,) = current.verifications.mark_snapshots(repository, location, [snapshot])
+        except EngineError as error:
+            if error.is_retryable and target.id != source.id:
+                error.remedy = advise(
+                    "if {} is lost, `shardlift snapshot restore {} {}` searches the repositories of {}",
+                    source.name,
+                    target.name,
+                    ref,
+                    target.name,
+                )
+            raise
+        return repository, snapshot
+
+    async def _load_saved_objects(
+        self, source: Cluster, snapshot: ObservedSnapshot
+    ) -> tuple[ClusterObjects | None, list[str]]:
+        """Return the cluster objects that were saved with the snapshot, and any warnings about it."""
+        unsafe = "this snapshot is unsafe after a rollback: it may fail to restore, or contain discarded documents"
+        warnings = [unsafe] if snapshot.unsafe else []
+        if snapshot.verification is VerificationStatus.FAILED:
+            warnings.append("this snapshot may fail to restore, because its repository failed verification")
+        try:
+            return await self._objects.load(source.project_id, snapshot.uuid), warnings
+        except EncryptionError:
+            return None, [*warnings, "the master key cannot decrypt the templates and aliases saved with this snapshot"]
+
+
+@contextmanager
+def _mention_safety_snapshot(name: str | None) -> Iterator[None]:
+    """Extend an error after which the restore may have started."""
+    try:
+        yield
+    except EngineError as error:
+        if name is not None:
+            error.message += f"; if the restore has started, the replaced data is in the safety snapshot {name}"
+        raise
+
+
+async def _run_shielded(work: Coroutine[object, object, StartedRestore]) -> StartedRestore:
+    """Run a coroutine to completion even if the caller is canceled. A second cancellation interrupts it."""
+    task = asyncio.ensure_future(work)
+    try:
+        return await asyncio.shield(task)
+    except asyncio.CancelledError:
+        with suppress(ShardliftError):
+            await task
+        raise
+
+
+def parse_rename_template(template: str) -> RenamePattern:
+    """Parse an index rename template such as `restored-*`. Raises UsageError if it is invalid."""
+    try:
+        return RenamePattern.from_template(template)
+    except InvalidValueError as error:
+        raise make_usage_error(error, "rename", template) from None
+
+
+async def _locate_snapshot(cluster: Cluster, engine: Engine, ref: str) -> tuple[str, ObservedSnapshot]:
+    """Return a snapshot's repository and details, searching the other repositories if necessary.
+
+    A cluster that replaces a lost one has the old snapshots in an additional repository.
+    """
+    try:
+        return await fetch_cluster_snapshot(cluster, engine, ref)
+    except NotFoundError:
+        holders = await engine.restores.locate_snapshot(ref)
+        if not holders:
+            raise
+    if len({*holders.values()}) > 1:
+        raise RefusedError(
+            f"different snapshots are named {quote_name(ref)}, "
+            f"in the repositories {format_names([*map(quote_name, holders)])}",
+            remedy="unregister the repositories that you do not want to use",
+        )
+    repository = min(holders)
+    return repository, next(
+        snapshot for snapshot in await engine.list_snapshots(repository, {ref}) if snapshot.name == ref
+    )
+
+
+def _require_finished_snapshot(snapshot: ObservedSnapshot, source: Cluster) -> None:
+    list_command = command("shardlift snapshot list {}", source.name)
+    if snapshot.state is SnapshotState.RUNNING:
+        raise BusyError(
+            f"the snapshot {quote_name(snapshot.name)} is still running",
+            remedy=advise("wait until `{}` shows that it has finished", list_command),
+        )
+    if snapshot.state is SnapshotState.FAILED:
+        raise RefusedError(
+            f"the snapshot {quote_name(snapshot.name)} failed, or its files are missing",
+            remedy=advise("`{}` lists the other snapshots", list_command),
+        )
+
+
+async def _get_shared_repository(engine: Engine, snapshot: ObservedSnapshot, source: Cluster, target: Cluster) -> str:
+    """Return the name under which the target cluster has registered the snapshot's repository.
+
+    The snapshot is matched by UUID, because both clusters may have one with the same name.
+    """
+    holders = await engine.restores.locate_snapshot(snapshot.name, snapshot.uuid) if snapshot.uuid else {}
+    if not holders:
+        raise RefusedError(
+            f"no repository of {target.name} has the snapshot {quote_name(snapshot.name)} of {source.name}",
+            remedy=f"register the repository of {source.name} on that cluster as read-only "
+            "(`shardlift docs snapshots`)",
+        )
+    return min(holders)
+
+
+async def _suggest_complete_snapshot(engine: Engine, repository: str, indices: Collection[str]) -> str:
+    """Return a message suffix that names the latest successful snapshot containing all the given indices."""
+    complete = [
+        (snapshot.started_at, snapshot.name)
+        for snapshot in await engine.list_snapshots(repository)
+        if snapshot.state is SnapshotState.SUCCESS and snapshot.started_at and {*indices} <= {*snapshot.indices}
+    ]
+    if not complete:
+        return ", but no successful snapshot in this repository contains them"
+    at, name = max(complete)
+    return f": the latest successful snapshot that contains them is {quote_name(name)}, from {at:%Y-%m-%d %H:%M} UTC"
+
+
+def _build_restore_request(
+    repository: str, snapshot: str, plan: RestorePlan, renaming: RenamePattern, contents: SnapshotContents
+) -> RestoreSpec:
+    order = RestoreSpec(repository, snapshot, plan.names, plan.aliases, renaming.pattern, renaming.replacement)
+    features = plan.feature_states if contents.feature_states and plan.is_destructive else None
+    return replace(order, global_state=plan.global_state, feature_states=features)
+
+
+async def _submit_restore(
+    engine: Engine, lease: Lease, order: RestoreSpec, plan: RestorePlan, target: Cluster
+) -> RestorePlan:
+    """Send the restore request to the engine, and return the plan that was actually applied."""
+    if not (plan.names or plan.is_destructive):
+        return plan
+    lease.check()
+    try:
+        await engine.restores.start_restore(order)
+    except EngineError as error:
+        if error.status == HTTPStatus.FORBIDDEN and order.global_state and target.engine is EngineKind.OPENSEARCH:
+            raise RefusedError(
+                f"the security plugin of {target.name} allows only its admin certificate to restore the global state",
+                remedy="restore without the global state; or adopt the cluster again, with that certificate as "
+                "--client-cert",
+            ) from None
+        if error.status == HTTPStatus.FORBIDDEN:
+            remedy = advise(
+                "grant the account of {} the roles that `shardlift cluster role {} --upgrade` prints",
+                target.name,
+                target.engine,
+            )
+            raise RefusedError(f"{target.name} rejected the restore: {error.message}", remedy=remedy) from None
+        # The names were unused before. If they now come from the snapshot, only the response was lost.
+        restored = {
+            index.index
+            for index in (await engine.restores.fetch_progress()).restored
+            if index.snapshot == order.snapshot
+        }
+        if (
+            plan.names
+            and restored.issuperset(plan.indices.values())
+            and await _is_every_index_open(engine, plan.replaced)
+        ):
+            return plan
+        if error.status != HTTPStatus.BAD_REQUEST:
+            error.remedy = advise("it may still start: check `shardlift snapshot list {}`", target.name)
+            raise
+        if order.aliases and "alias" in error.message:  # an alias has the same name as an index
+            return await _submit_restore(
+                engine, lease, replace(order, aliases=False), replace(plan, aliases=False), target
+            )
+        raise RefusedError(
+            f"{target.name} rejected the restore: {error.message}",
+            remedy="nothing was changed; exclude the items in the error",
+        ) from None
+    return plan
+
+
+async def _is_every_index_open(engine: Engine, indices: Collection[str]) -> bool:
+    kinds = await engine.restores.list_names() if indices else {}
+    return all(kinds.get(index) is NameKind.INDEX for index in indices)
+
+
+def _add_failure_details(restore: IndexRestore, nodes: Mapping[str, str]) -> IndexRestore:
+    """Add the node's name to a restore error, with a hint if that node cannot find the snapshot.
+
+    The master has already read the snapshot, so such a node must be seeing a different directory.
+    """
+    if restore.node_id not in nodes:
+        return restore
+    unshared = ". That node cannot see the repository's files, which all data nodes must share"
+    # Elasticsearch 8 reports the underlying error, which names the shard's snapshot file.
+    is_file_missing = "NoSuchFileException" in restore.problem and "snap-" in restore.problem
+    hint = unshared if is_file_missing or "SnapshotMissingException" in restore.problem else ""
+    return replace(restore, problem=f"{restore.problem} on {quote_name(nodes[restore.node_id])}{hint}")
+
+
+def _group_by_snapshot(restored: Iterable[IndexRestore]) -> tuple[SnapshotRestoreState, ...]:
+    groups: dict[str, list[IndexRestore]] = {}
+    for index in restored:
+        groups.setdefault(index.snapshot, []).append(index)
+    return tuple(
+        sorted((SnapshotRestoreState(name, tuple(indices)) for name, indices in groups.items()), key=_get_sort_key)
+    )
+
+
+def _get_sort_key(restore: SnapshotRestoreState) -> tuple[bool, int]:
+    return restore.status is RestoreStatus.SUCCESS, -max(index.started_at_ms for index in restore.indices)

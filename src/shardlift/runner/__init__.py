@@ -1,0 +1,1 @@
+"""Scheduling unfinished work under cluster leases."""

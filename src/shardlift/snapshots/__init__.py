@@ -1,0 +1,1 @@
+"""Managing a cluster's snapshots."""

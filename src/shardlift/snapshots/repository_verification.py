@@ -1,0 +1,66 @@
+"""Runs the engine's verification of snapshot repositories, and records the results. See `model.verification`.
+
+Verification writes test files, so a check never calls this module. Nothing here refuses a request: the caller or a rule
+decides what a result means.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, replace
+
+from shardlift.engine.protocol import Engine
+from shardlift.errors import EngineError
+from shardlift.execution.downtime.repositories import fetch_writable_locations
+from shardlift.model import Cluster, ObservedSnapshot
+from shardlift.model.snapshot import VerificationResult
+from shardlift.model.verification import Verifications
+from shardlift.store.snapshots import SnapshotStore
+from shardlift.timing.clock import Clock
+from shardlift.timing.deadlines import active_timeout
+
+_TIMEOUT_S = 20.0  # a CSS client waits 50 s for its response
+_RETRY_DELAY_S = 1.0
+
+
+@dataclass(frozen=True)
+class RepositoryVerifier:
+    """Verifies the repositories of one cluster."""
+
+    store: SnapshotStore
+    clock: Clock
+    cluster: Cluster
+    engine: Engine
+
+    async def verify(self, repository: str, location: str) -> VerificationResult:
+        """Verify a writable repository and return the recorded result.
+
+        A recorded failure is cleared only when a later verification passes.
+        """
+        result = VerificationResult(location, self.clock.now())
+        snapshots: tuple[ObservedSnapshot, ...] = ()
+        try:
+            async with active_timeout(_TIMEOUT_S):
+                snapshots = await self.engine.list_snapshots(repository, ())
+                if await self.engine.verify_repository(repository):
+                    # It also fails if a node leaves the cluster at that moment.
+                    await self.clock.sleep(_RETRY_DELAY_S)
+                    result = replace(result, failure=await self.engine.verify_repository(repository))
+        except TimeoutError:
+            result = replace(result, skipped=f"the verification did not finish within {_TIMEOUT_S:.0f} s")
+        except EngineError as error:
+            result = replace(result, skipped=error.message)
+        recorded = await self.store.update_verifications(
+            self.cluster.id, lambda known: known.add_result(repository, result, snapshots)
+        )
+        return recorded.results[repository]
+
+    async def verify_all(self) -> Verifications:
+        """Verify all writable repositories in parallel. Return the cluster's records."""
+        try:
+            async with active_timeout(_TIMEOUT_S):
+                locations = await fetch_writable_locations(self.engine)
+        except (EngineError, TimeoutError):  # the rules report an unreachable cluster and unreadable repositories
+            return self.cluster.verifications
+        await asyncio.gather(*(self.verify(name, location) for name, location in locations.items()))
+        return await self.store.load_verifications(self.cluster.id)

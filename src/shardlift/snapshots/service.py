@@ -1,0 +1,742 @@
+"""Snapshot management: manual and scheduled creation, listing and deletion.
+
+The engine is the source of truth for which snapshots exist. Shardlift stores only what engines do not report:
+descriptions, which snapshots were automatic, and the cluster's objects at that time. All snapshots of a cluster go to
+one repository: a directory that its nodes share, or an adopted cluster's existing repository.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import uuid
+from collections.abc import AsyncIterator, Collection, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from dataclasses import replace
+from datetime import timedelta
+
+import structlog
+
+from shardlift.access.audit import set_audit_action
+from shardlift.access.permissions import Permission, deny_by_default, needs_permission
+from shardlift.engine.protocol import Engine
+from shardlift.errors import (
+    BusyError,
+    EngineError,
+    NotFoundError,
+    RefusedError,
+    ShardliftError,
+    UsageError,
+    report_completed,
+)
+from shardlift.execution.backend import ClusterBackend
+from shardlift.execution.downtime.repositories import verify_repositories
+from shardlift.hosts.kinds import get_cluster_type
+from shardlift.hosts.protocol import Provisioner, require_capability
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import quote_name
+from shardlift.messages.remedy import advise
+from shardlift.model import (
+    FREQUENCIES,
+    Cluster,
+    ObservedSnapshot,
+    Snapshot,
+    SnapshotSettings,
+    SnapshotState,
+    parse_period,
+)
+from shardlift.model.abandoned_history import (
+    DIRECTORY_PREFIX,
+    find_unsafe_period_start,
+    get_repository_location,
+    list_snapshots_since,
+    mark_unsafe_snapshots,
+)
+from shardlift.model.backups import REPOSITORY, Mount, choose_default_repository
+from shardlift.model.cluster_objects import ClusterObjects
+from shardlift.model.snapshot import VerificationResult, VerificationStatus
+from shardlift.model.values import normalize_keyword, parse_comma_list
+from shardlift.model.values.names import format_name_suggestion
+from shardlift.planning.rules.backups import advise_repository_repair, advise_repository_rotation
+from shardlift.snapshots.repository_rotation import Rotation, rotate_repositories
+from shardlift.snapshots.repository_verification import RepositoryVerifier
+from shardlift.store.encryption import EncryptionError
+from shardlift.store.leases import Lease, LeaseAcquirer
+from shardlift.store.recovery_journal import RecoveryJournal
+from shardlift.store.snapshot_objects import SnapshotObjectStore
+from shardlift.store.snapshots import AutomaticSnapshots, SnapshotNote, SnapshotStore
+from shardlift.store.store import Store, require_not_busy
+from shardlift.timing.clock import Clock
+
+_SNAPSHOTS_MAX = 500
+_KEEP_DAYS_MAX = 90
+_POLL_INTERVAL_S = 30.0
+_ALL_OBJECTS = "templates, pipelines, scripts, policies and aliases"
+_INDICES_MAX = 1024
+_NAME = re.compile(r"[a-z][a-z0-9_-]{3,63}")
+_PREFIX = re.compile(r"[a-z][a-z0-9_-]{0,31}")
+_DESCRIPTION = re.compile(r"[^!<>=&\"'\\]{0,256}")
+_INDICES = re.compile(r"[^\sA-Z\"\\<|>/?,#:]+(,[^\sA-Z\"\\<|>/?,#:]+)*")
+_RATE = re.compile(r"-1|\d{1,4}([kmgtp]?b|[kmgtp])?", re.IGNORECASE)
+
+_log = structlog.get_logger(__name__)
+
+
+class NoRepositoryError(RefusedError):
+    """The cluster has no usable snapshot directory, or no snapshot repository has been selected."""
+
+
+@deny_by_default
+class SnapshotService:
+    """A service that manages the snapshots of all clusters.
+
+    `held` is the function that acquires a cluster's lease for exclusive access.
+    """
+
+    def __init__(
+        self,
+        kept: SnapshotStore,
+        objects: SnapshotObjectStore,
+        store: Store,
+        backend: ClusterBackend,
+        clock: Clock,
+        *,
+        held: LeaseAcquirer,
+    ) -> None:
+        self._snapshot_store = kept
+        self._objects = objects
+        self._store = store
+        self._backend = backend
+        self._clock = clock
+        self._hold_lease = held
+        self._logged_errors: dict[str, str] = {}
+
+    @needs_permission(Permission.READ)
+    async def list(self, cluster: Cluster) -> tuple[Snapshot, ...]:
+        """Return the cluster's snapshots, newest first. Raises EngineError if the cluster is unreachable."""
+        async with self._backend.open_engine(cluster) as engine:
+            return await self._list_snapshots(cluster, engine)
+
+    @needs_permission(Permission.READ)
+    async def find(self, cluster: Cluster, name: str) -> Snapshot | None:
+        """Return the snapshot with this name, or None. Faster than listing all snapshots. Raises EngineError."""
+        async with self._backend.open_engine(cluster) as engine:
+            return await self._find_snapshot(cluster, engine, name)
+
+    @needs_permission(Permission.CHECK)
+    async def find_snapshot_blocker(self, cluster: Cluster) -> ShardliftError | None:
+        """Return the error that would prevent a snapshot even on an idle cluster, or None. Changes nothing."""
+        try:
+            async with self._backend.open_engine(cluster) as engine:
+                repository = await _resolve_repository(cluster, engine, writes=True)
+                listed = await engine.list_snapshots(repository, ())
+                await self._require_safe_repository(cluster, engine)
+                if (recorded := await self._snapshot_store.load_verifications(cluster.id)).results:
+                    _require_working_repository(
+                        cluster,
+                        repository,
+                        recorded.find_result(repository, await _fetch_repository_location(cluster, engine)),
+                    )
+            await self._check_snapshot_limit(cluster, {snapshot.name for snapshot in listed})
+        except (RefusedError, UsageError, EngineError) as error:
+            return error
+        return None
+
+    @needs_permission(Permission.TAKE_SNAPSHOTS)
+    async def create(self, cluster: Cluster, name: str, *, description: str = "", indices: str = "") -> Snapshot:
+        """Start a snapshot without waiting for it to finish.
+
+        `indices`: comma-separated names and patterns; all by default.
+
+        Raises UsageError for a duplicate or malformed name, BusyError while a task or another snapshot runs,
+        NoRepositoryError if the nodes have no snapshot directory, RefusedError if the repository fails verification,
+        and EngineError.
+        """
+        set_audit_action("snapshot.create", project_id=cluster.project_id, cluster_id=cluster.id)
+        _validate_field("name", name, _NAME, "use 4 to 64 lowercase letters, digits, - or _, starting with a letter")
+        _validate_field("description", description, _DESCRIPTION, "use up to 256 characters, but none of !<>=&\"'\\")
+        indices = ",".join(parse_comma_list(indices))
+        validate_index_patterns(indices)
+        set_audit_action("snapshot.create", subject=name)
+        async with self._lock_cluster(cluster) as (engine, lease):
+            return await self._create_snapshot(lease, cluster, engine, name, SnapshotNote(description), indices=indices)
+
+    @needs_permission(Permission.INTERNAL)
+    async def create_snapshot_with_lease(self, lease: Lease, cluster: Cluster, name: str, description: str) -> Snapshot:
+        """Start a snapshot of all indices for a job that holds the lease. Raises the same errors as `create`."""
+        async with self._backend.open_engine(cluster) as engine:
+            await self._require_safe_repository(cluster, engine)
+            return await self._create_snapshot(lease, cluster, engine, name, SnapshotNote(description))
+
+    @needs_permission(Permission.TAKE_SNAPSHOTS)
+    async def create_partial_snapshot(
+        self, lease: Lease, cluster: Cluster, name: str, about: SnapshotNote, indices: Sequence[str]
+    ) -> Snapshot:
+        """Start a partial snapshot of the global state and the readable shards of the given indices.
+
+        Raises the same errors as `create`, except that a failed verification only marks the snapshot.
+        """
+        async with self._backend.open_engine(cluster) as engine:
+            await self._require_safe_repository(cluster, engine)
+            return await self._create_snapshot(
+                lease, cluster, engine, name, about, indices=",".join(indices) or "-*", partial=True
+            )
+
+    @needs_permission(Permission.TAKE_SNAPSHOTS)
+    async def find_verification_error(self, cluster: Cluster) -> str:
+        """Verify the cluster's repository. Return why it fails, or an empty string if it passes or that is unknown."""
+        with suppress(NoRepositoryError, EngineError):
+            async with self._backend.open_engine(cluster) as engine:
+                return (
+                    await self._verify_repository(
+                        cluster, engine, await _resolve_repository(cluster, engine, writes=True)
+                    )
+                ).failure
+        return ""
+
+    @needs_permission(Permission.TAKE_SNAPSHOTS)
+    async def delete(self, cluster: Cluster, ref: str) -> None:
+        """Delete a snapshot by ID or name, stopping it if it is still running.
+
+        Raises NotFoundError, BusyError, and RefusedError if an index is mounted from it.
+        """
+        set_audit_action("snapshot.delete", project_id=cluster.project_id, cluster_id=cluster.id)
+        async with self._lock_cluster(cluster) as (engine, lease):
+            snapshot = _select_snapshot(cluster, await self._list_snapshots(cluster, engine, ()), ref)
+            set_audit_action("snapshot.delete", subject=snapshot.seen.name)
+            repository = await _resolve_repository(cluster, engine)
+            await verify_repositories(
+                engine, self._create_journal(lease), repository
+            )  # while the snapshot is still evidence
+            await self._delete_snapshots(lease, cluster, engine, [snapshot])
+            with report_completed([f"the snapshot {snapshot.seen.name} was deleted"]):
+                await verify_repositories(engine, self._create_journal(lease), repository)
+
+    @needs_permission(Permission.ROLL_BACK)
+    async def rotate(self, cluster: Cluster) -> tuple[Rotation, ...]:
+        """Point each repository affected by a rollback at an empty location. Raises BusyError and RefusedError."""
+        set_audit_action("snapshot.rotate", project_id=cluster.project_id, cluster_id=cluster.id)
+        async with self._lock_cluster(cluster) as (engine, lease):
+            journal = self._create_journal(lease)
+            if (
+                get_cluster_type(cluster.driver).created
+                and await journal.load_abandoned_history()
+                and not await _fetch_repository_location(cluster, engine)
+            ):
+                await self._add_repository(lease, cluster, engine)
+            return await rotate_repositories(engine, journal)
+
+    @needs_permission(Permission.TAKE_SNAPSHOTS)
+    async def configure(self, cluster: Cluster, settings: SnapshotSettings, *, delete_automatic: bool = False) -> None:
+        """Save the cluster's snapshot settings. A changed schedule applies from now on.
+
+        `delete_automatic`: also delete all automatic snapshots. Raises UsageError for an invalid field, and
+        RefusedError if an index is mounted from one of those snapshots.
+        """
+        set_audit_action("snapshot.policy", project_id=cluster.project_id, cluster_id=cluster.id)
+        _validate_settings(settings)
+        if delete_automatic:
+            async with self._lock_cluster(cluster) as (engine, lease):
+                await self._delete_snapshots(
+                    lease,
+                    cluster,
+                    engine,
+                    [
+                        snapshot
+                        for snapshot in await self._list_snapshots_with_selected_details(cluster, engine)
+                        if snapshot.automatic
+                    ],
+                )
+        before = cluster.snapshots
+        same = (before.automatic, before.period, before.frequency) == (
+            settings.automatic,
+            settings.period,
+            settings.frequency,
+        )
+        await self._snapshot_store.write_settings(cluster.id, settings, None if same else self._clock.now())
+
+    # Automatic snapshots
+
+    @needs_permission(Permission.INTERNAL)
+    async def run(self, site: str | None = None) -> None:
+        """Take scheduled snapshots until canceled, optionally only for the clusters of one `site`."""
+        while True:  # runs for the lifetime of the process
+            try:
+                await self.take_due_snapshots(site)
+            except ShardliftError as error:
+                _log.warning("the database did not respond", error=error.message)
+            await self._clock.sleep(_POLL_INTERVAL_S)
+
+    @needs_permission(Permission.INTERNAL)
+    async def take_due_snapshots(self, site: str | None = None) -> None:
+        """Take all scheduled snapshots that are due. The next call retries any that fail or are blocked by a task."""
+        for schedule in await self._snapshot_store.list_schedules(site):
+            due = schedule.settings.get_last_due_time(self._clock.now())
+            if due <= schedule.until:
+                continue
+            try:
+                await self._take_scheduled_snapshot(schedule, f"{schedule.settings.prefix}-{due:%Y%m%d-%H%M}")
+                await self._snapshot_store.advance_schedule(schedule.cluster_id, due)
+                self._logged_errors.pop(schedule.cluster_id, None)
+            except Exception as error:  # noqa: BLE001  (one cluster must not hold up the others)
+                if self._logged_errors.get(schedule.cluster_id) != str(error):
+                    self._logged_errors[schedule.cluster_id] = str(error)
+                    unexpected = None if isinstance(error, ShardliftError) else error
+                    cluster = schedule.cluster_id
+                    _log.warning("automatic snapshot is late", cluster=cluster, error=str(error), exc_info=unexpected)
+
+    async def _take_scheduled_snapshot(self, schedule: AutomaticSnapshots, name: str) -> None:
+        cluster = await self._store.load_cluster(schedule.cluster_id)
+        async with self._lock_cluster(cluster) as (engine, lease):
+            listed = await self._list_snapshots_with_selected_details(cluster, engine, name)
+            # If another cluster's snapshot has this name, this one fails and the error is logged.
+            if name in {entry.seen.name for entry in listed if not entry.seen.foreign}:
+                return  # the process crashed after taking the snapshot, but before recording it
+            await self._delete_expired_snapshots(lease, cluster, engine, listed)
+            snapshot = await self._create_snapshot(
+                lease, cluster, engine, name, SnapshotNote(automatic=True), indices=schedule.settings.indices
+            )
+            if snapshot.seen.unsafe:
+                _log.warning(
+                    "automatic snapshot may not restore", snapshot=name, remedy=advise_repository_rotation(cluster.name)
+                )
+            if snapshot.seen.verification is VerificationStatus.FAILED:
+                _log.warning(
+                    "automatic snapshot may not restore, because its repository failed verification",
+                    snapshot=name,
+                    error=snapshot.verification_error,
+                    remedy=advise_repository_repair(cluster.name),
+                )
+            _log.info("automatic snapshot", cluster=cluster.name, snapshot=name)
+
+    async def _delete_expired_snapshots(
+        self, lease: Lease, cluster: Cluster, engine: Engine, listed: tuple[Snapshot, ...]
+    ) -> None:
+        """Delete expired automatic snapshots.
+
+        The latest usable snapshot is always kept, as is any snapshot that backs a mounted index.
+        """
+        before = self._clock.now() - timedelta(days=cluster.snapshots.keep_days)
+        automatic = [entry for entry in listed if entry.automatic]
+        complete = [entry for entry in automatic if entry.seen.state is SnapshotState.SUCCESS]
+        safe = [entry for entry in complete if not (entry.seen.unsafe or cluster.verifications.is_suspect(entry.seen))]
+        newest = complete[:1] + safe[:1]
+        for snapshot in automatic:
+            if snapshot in newest or snapshot.seen.started_at is None or snapshot.seen.started_at >= before:
+                continue
+            try:
+                await self._delete_snapshots(lease, cluster, engine, [snapshot])
+            except (EngineError, RefusedError) as error:  # must not prevent the new snapshot
+                _log.warning(
+                    "could not delete an old snapshot",
+                    cluster=cluster.name,
+                    snapshot=snapshot.seen.name,
+                    error=error.message,
+                )
+
+    # Internal helpers
+
+    async def _create_snapshot(
+        self,
+        lease: Lease,
+        cluster: Cluster,
+        engine: Engine,
+        name: str,
+        metadata: SnapshotNote,
+        *,
+        indices: str = "",
+        partial: bool = False,
+    ) -> Snapshot:
+        repository = await _resolve_repository(cluster, engine, writes=True)
+        listed = await engine.list_snapshots(repository, ())
+        running = next((snapshot.name for snapshot in listed if snapshot.state is SnapshotState.RUNNING), None)
+        if running is not None:
+            raise BusyError(
+                f"cluster {cluster.name} is taking the snapshot {running}",
+                field="cluster",
+                value=cluster.id,
+                remedy=advise("wait until `shardlift snapshot list {}` shows that it has finished", cluster.name),
+            )
+        names = {snapshot.name for snapshot in listed}
+        if name in names:
+            raise UsageError(
+                f"a snapshot named {name!r} already exists", field="name", value=name, remedy="choose a different name"
+            )
+        await self._check_snapshot_limit(cluster, names, name)
+        if get_cluster_type(cluster.driver).created:
+            await self._add_repository(lease, cluster, engine)
+        await verify_repositories(engine, self._create_journal(lease), repository)
+        verification = await self._verify_repository(cluster, engine, repository)
+        # Scheduled snapshots and restores go ahead, and so does an account that is not permitted to verify.
+        if not (metadata.automatic or partial or verification.skipped):
+            _require_working_repository(cluster, repository, verification)
+        # Write the note first, so that an automatic snapshot still expires after a lost response or a crash.
+        await self._snapshot_store.write_note(cluster.id, name, metadata, names)
+        objects = await _read_objects(cluster, engine)
+        lease.check()
+        try:
+            await engine.take_snapshot(repository, name, indices or "*", partial=partial)
+        except EngineError as error:
+            if error.status == 404:  # noqa: PLR2004  # Not Found
+                known = sorted({copy.index for copy in await engine.fetch_shards()})
+                missing = next((index for index in indices.split(",") if "*" not in index and index not in known), "")
+                remedy = f"{format_name_suggestion(missing, known)}specify existing indices, or omit the option"
+                raise UsageError(error.message, field="indices", value=indices, remedy=remedy) from None
+            raise
+        if not cluster.snapshots.enabled:
+            await self._snapshot_store.enable(cluster.id)
+        started = await self._find_snapshot(cluster, engine, name)
+        if started is None:
+            raise EngineError(f"the engine accepted snapshot {name}, but does not list it", remedy="try again")
+        skipped = await self._save_objects(cluster, started.seen, objects, listed)
+        recorded = await self._snapshot_store.update_verifications(
+            cluster.id, lambda known: known.add_snapshot(repository, started.seen)
+        )
+        (seen,) = recorded.mark_snapshots(repository, verification.location, [started.seen])
+        return replace(started, seen=seen, skipped=skipped)
+
+    async def _save_objects(
+        self,
+        cluster: Cluster,
+        snapshot: ObservedSnapshot,
+        objects: ClusterObjects | None,
+        others: Sequence[ObservedSnapshot],
+    ) -> tuple[str, ...]:
+        """Save the cluster's objects with the snapshot. Return those that could not be saved."""
+        if objects is None:
+            return (_ALL_OBJECTS,)
+        try:
+            await self._objects.save(
+                cluster, snapshot.uuid, objects, self._clock.now(), {other.uuid for other in others}
+            )
+        except (EncryptionError, UsageError) as error:
+            _log.warning("cannot save templates and aliases", cluster=cluster.name, error=error.message)
+            return (_ALL_OBJECTS,)
+        return objects.unreadable
+
+    async def _verify_repository(self, cluster: Cluster, engine: Engine, repository: str) -> VerificationResult:
+        verifier = RepositoryVerifier(self._snapshot_store, self._clock, cluster, engine)
+        return await verifier.verify(repository, await _fetch_repository_location(cluster, engine))
+
+    async def _delete_snapshots(
+        self, lease: Lease, cluster: Cluster, engine: Engine, snapshots: Sequence[Snapshot]
+    ) -> None:
+        """Delete the given snapshots.
+
+        If any of them backs a mounted index, an error is raised and none is deleted. Elasticsearch itself does not
+        prevent such a deletion.
+        """
+        if not snapshots:
+            return
+        mounts = await engine.list_mounted_indices()
+        for snapshot in snapshots:
+            _require_not_mounted(snapshot.seen, mounts)
+        repository = await _resolve_repository(cluster, engine)
+        done: list[str] = []
+        with report_completed(done):
+            for snapshot in snapshots:
+                lease.check()
+                await engine.delete_snapshot(repository, snapshot.seen.name)
+                done.append(f"the snapshot {snapshot.seen.name} was deleted")
+                await self._objects.delete(cluster.project_id, snapshot.seen.uuid)
+
+    async def _require_safe_repository(self, cluster: Cluster, engine: Engine) -> None:
+        """Raise RefusedError if a new snapshot could reuse files from an upgrade that was rolled back."""
+        if not (histories := (await self._store.load_cluster(cluster.id)).abandoned):
+            return
+        if location := await _fetch_repository_location(cluster, engine):
+            snapshots = await engine.list_snapshots(await _resolve_repository(cluster, engine))
+            since = find_unsafe_period_start(histories, location, snapshots)
+            names = list_snapshots_since(since, snapshots) if since else []
+        else:  # the rollback dropped the registration, and the next snapshot adds it again
+            names = [name for history in histories for known in (history.exposed or {}).values() for name in known]
+        if names:
+            raise RefusedError(
+                "a new snapshot may reuse files from a rolled-back upgrade, "
+                f"through {format_names([*map(quote_name, names)])}",
+                remedy=advise_repository_rotation(cluster.name),
+            )
+
+    def _create_journal(self, lease: Lease) -> RecoveryJournal:
+        return RecoveryJournal(self._store.database, lease)
+
+    async def _check_snapshot_limit(self, cluster: Cluster, names: Collection[str], name: str | None = None) -> None:
+        """Raise UsageError if the cluster has reached the snapshot limit.
+
+        Only snapshots taken by Shardlift count. Lifecycle policies keep a snapshot for each mounted index, and those
+        could otherwise use up the limit.
+        """
+        own_count = len((await self._snapshot_store.load_snapshot_metadata(cluster.id)).keys() & names)
+        if own_count >= _SNAPSHOTS_MAX:
+            raise UsageError(
+                f"Shardlift has already taken {own_count} snapshots of {cluster.name}",
+                field="name",
+                value=name,
+                remedy=advise(
+                    "list them with `shardlift snapshot list {}`, and permanently delete an old one with "
+                    "`shardlift snapshot delete {} NAME`",
+                    cluster.name,
+                    cluster.name,
+                ),
+            )
+
+    async def _add_repository(self, lease: Lease, cluster: Cluster, engine: Engine) -> None:
+        provisioner = require_capability(
+            self._backend.get_cluster_driver(cluster), Provisioner, "create a directory for snapshots"
+        )
+        directory = await provisioner.ensure_snapshot_dir(cluster.nodes[0])
+        if (current := await _fetch_repository_location(cluster, engine)).startswith(f"{directory}/{DIRECTORY_PREFIX}"):
+            directory = current
+        rates = {
+            "max_snapshot_bytes_per_sec": cluster.snapshots.max_snapshot_rate,
+            "max_restore_bytes_per_sec": cluster.snapshots.max_restore_rate,
+        }
+        lease.check()
+        try:
+            await engine.add_repository(
+                REPOSITORY, {"location": directory, **{key: rate for key, rate in rates.items() if rate}}
+            )
+        except EngineError as error:
+            if "path.repo" not in error.message:
+                raise
+            raise NoRepositoryError(
+                f"the nodes of cluster {cluster.name} cannot write snapshots: path.repo does not include {directory}",
+                remedy=advise(
+                    "add {} to path.repo on each node, and run `shardlift restart {}`; an upgrade also adds it",
+                    directory,
+                    cluster.name,
+                ),
+            ) from None
+
+    async def _list_snapshots_with_selected_details(
+        self, cluster: Cluster, engine: Engine, *more: str
+    ) -> tuple[Snapshot, ...]:
+        """List all snapshots, fetching details only for automatic ones and those named in `more`."""
+        notes = await self._snapshot_store.load_snapshot_metadata(cluster.id)
+        return await self._list_snapshots(
+            cluster, engine, {*more, *(name for name, note in notes.items() if note.automatic)}
+        )
+
+    async def _find_snapshot(self, cluster: Cluster, engine: Engine, name: str) -> Snapshot | None:
+        return next(
+            (
+                snapshot
+                for snapshot in await self._list_snapshots(cluster, engine, {name})
+                if snapshot.seen.name == name
+            ),
+            None,
+        )
+
+    async def _list_snapshots(
+        self, cluster: Cluster, engine: Engine, detailed: Collection[str] | None = None
+    ) -> tuple[Snapshot, ...]:
+        try:
+            repository = await _resolve_repository(cluster, engine)
+        except NoRepositoryError:
+            return ()
+        seen, notes = await asyncio.gather(
+            engine.list_snapshots(repository, detailed), self._snapshot_store.load_snapshot_metadata(cluster.id)
+        )
+        current = await self._store.load_cluster(cluster.id)
+        error = ""
+        if current.abandoned or current.verifications.results:
+            location = await _fetch_repository_location(cluster, engine)
+            seen = tuple(
+                current.verifications.mark_snapshots(
+                    repository, location, mark_unsafe_snapshots(current.abandoned, location, seen)
+                )
+            )
+            if result := current.verifications.find_result(repository, location):
+                error = result.skipped or result.failure
+        none = SnapshotNote()
+        snapshots = [
+            _build_snapshot(cluster, snapshot, none if snapshot.foreign else notes.get(snapshot.name, none), error)
+            for snapshot in seen
+        ]
+        return tuple(sorted(snapshots, key=_get_start_timestamp, reverse=True))
+
+    def _lock_cluster(self, cluster: Cluster) -> AbstractAsyncContextManager[tuple[Engine, Lease]]:
+        return lock_cluster(self._store, self._backend, self._hold_lease, cluster)
+
+
+@asynccontextmanager
+async def lock_cluster(
+    store: Store, backend: ClusterBackend, held: LeaseAcquirer, cluster: Cluster
+) -> AsyncIterator[tuple[Engine, Lease]]:
+    """Acquire the cluster lease, and yield (engine client, lease). Raises BusyError if the cluster is in use."""
+    require_not_busy(cluster)
+    async with held(cluster.id) as lease:
+        require_not_busy(await store.load_cluster(cluster.id))  # a task may have started while we waited for the lease
+        async with backend.open_engine(cluster) as engine:
+            yield engine, lease
+
+
+async def fetch_cluster_snapshot(cluster: Cluster, engine: Engine, ref: str) -> tuple[str, ObservedSnapshot]:
+    """Return the cluster's repository and the snapshot in it with this ID or name. Raises NotFoundError."""
+    try:
+        repository = await _resolve_repository(cluster, engine)
+    except NoRepositoryError:
+        raise _make_not_found_error(cluster, (), ref) from None
+
+    async def fetch_snapshot(detailed: Collection[str]) -> ObservedSnapshot:
+        known = [
+            _build_snapshot(cluster, snapshot, SnapshotNote())
+            for snapshot in await engine.list_snapshots(repository, detailed)
+        ]
+        return _select_snapshot(cluster, known, ref).seen
+
+    return repository, await fetch_snapshot({(await fetch_snapshot(())).name})
+
+
+def _select_snapshot(cluster: Cluster, known: Sequence[Snapshot], ref: str) -> Snapshot:
+    matches = [snapshot for snapshot in known if ref in {snapshot.id, snapshot.seen.name}] or [
+        snapshot for snapshot in known if snapshot.id == normalize_keyword(ref)
+    ]
+    if not matches:
+        raise _make_not_found_error(cluster, known, ref)
+    return matches[0]
+
+
+def _make_not_found_error(cluster: Cluster, known: Sequence[Snapshot], ref: str) -> NotFoundError:
+    hint = format_name_suggestion(ref, [snapshot.seen.name for snapshot in known])
+    return NotFoundError(
+        f"cluster {cluster.name} has no snapshot {ref!r}",
+        field="snapshot",
+        value=ref,
+        remedy=advise("{}`shardlift snapshot list {}` lists all snapshots", hint, cluster.name),
+    )
+
+
+async def _read_objects(cluster: Cluster, engine: Engine) -> ClusterObjects | None:
+    """Read the cluster's templates, pipelines and other objects, or return None on error.
+
+    A snapshot without them is better than no snapshot.
+    """
+    try:
+        return await engine.objects.read(cluster.engine)
+    except EngineError as error:
+        _log.warning("cannot read templates and aliases", cluster=cluster.name, error=error.message)
+        return None
+
+
+def _require_working_repository(cluster: Cluster, repository: str, verification: VerificationResult | None) -> None:
+    if verification and verification.failure:
+        raise RefusedError(
+            f"repository {quote_name(repository)} failed verification: {verification.failure}",
+            remedy=advise_repository_repair(cluster.name),
+        )
+
+
+def _require_not_mounted(snapshot: ObservedSnapshot, mounts: Sequence[Mount]) -> None:
+    if indices := [quote_name(mount.index) for mount in mounts if mount.is_backed_by(snapshot)]:
+        raise RefusedError(
+            f"the snapshot {quote_name(snapshot.name)} is the only complete copy of the indices mounted from it: "
+            f"{format_names(indices)}",
+            remedy="keep the snapshot; or first delete these indices, which loses their documents",
+        )
+
+
+async def _resolve_repository(cluster: Cluster, engine: Engine, *, writes: bool = False) -> str:
+    """Return the name of the cluster's snapshot repository.
+
+    Raises NoRepositoryError if there is none, or if `writes` is set and it is read-only.
+    """
+    if get_cluster_type(cluster.driver).created:
+        return REPOSITORY
+    repositories = await engine.list_repositories()
+    default = choose_default_repository(repositories, cluster.snapshots.bucket)
+    if default is not None and not (writes and default.read_only):
+        return default.name
+    if default is not None:
+        has = f"the repository {quote_name(default.name)}, but it is read-only"
+    elif repositories:
+        has = f"several snapshot repositories: {format_names([repository.name for repository in repositories])}"
+    else:
+        has = "no snapshot repository"
+    other = ", or specify one as `bucket` in the snapshot settings of the CSS API" if len(repositories) > 1 else ""
+    raise NoRepositoryError(
+        f"cluster {cluster.name} has {has}",
+        remedy=f"register a writable repository named {REPOSITORY} (`shardlift docs snapshots`){other}",
+    )
+
+
+async def _fetch_repository_location(cluster: Cluster, engine: Engine) -> str:
+    """Return the location of the cluster's repository, or an empty string if it is not registered."""
+    definition = (await engine.fetch_repository_definitions()).get(await _resolve_repository(cluster, engine))
+    return get_repository_location(definition) if definition else ""
+
+
+def _build_snapshot(
+    cluster: Cluster, seen: ObservedSnapshot, metadata: SnapshotNote, verification_error: str = ""
+) -> Snapshot:
+    """Combine the engine's snapshot details with Shardlift's metadata.
+
+    The ID is derived from the name, which is unique in a repository, so it does not need to be stored.
+    """
+    snapshot_id = str(uuid.uuid5(uuid.UUID(cluster.id), seen.name))
+    return Snapshot(snapshot_id, metadata.description, metadata.automatic, seen, verification_error=verification_error)
+
+
+def _get_start_timestamp(snapshot: Snapshot) -> float:
+    at = snapshot.seen.started_at
+    return at.timestamp() if at else 0
+
+
+def _validate_settings(settings: SnapshotSettings) -> None:
+    for field in ("max_snapshot_rate", "max_restore_rate"):
+        _validate_field(
+            field, getattr(settings, field) or "-1", _RATE, "specify bytes per second, such as 40mb, or -1 for no limit"
+        )
+    if not settings.automatic:
+        return
+    _validate_field(
+        "prefix", settings.prefix, _PREFIX, "use up to 32 lowercase letters, digits, - or _, starting with a letter"
+    )
+    validate_index_patterns(settings.indices)
+    if not 1 <= settings.keep_days <= _KEEP_DAYS_MAX:
+        raise UsageError(
+            "snapshots are kept for 1 to 90 days",
+            field="keepday",
+            value=settings.keep_days,
+            remedy="specify a value in that range",
+        )
+    if settings.frequency not in FREQUENCIES:
+        raise UsageError(
+            "unsupported snapshot frequency",
+            field="frequency",
+            value=settings.frequency,
+            remedy=f"choose one of: {', '.join(FREQUENCIES)}",
+        )
+    try:
+        parse_period(settings.period)
+    except ValueError as error:
+        raise UsageError(
+            f"invalid period: {error}", field="period", value=settings.period, remedy="write it as 02:00 GMT+08:00"
+        ) from None
+
+
+def validate_index_patterns(indices: str, *, limit_names: bool = True) -> None:
+    """Raise UsageError unless `indices` is a valid comma-separated list of index names and patterns.
+
+    Without `limit_names`, only wildcard patterns count toward the length limit. Each is matched against every index.
+    """
+    limited = ",".join(item for item in indices.split(",") if limit_names or "*" in item)
+    if len(limited) > _INDICES_MAX:
+        raise UsageError(
+            f"the {'index list exceeds' if limit_names else 'wildcard patterns exceed'} {_INDICES_MAX} characters",
+            field="indices",
+            value=indices,
+            remedy="use fewer and broader patterns, such as logs-*",
+        )
+    if indices and not (indices.isprintable() and _INDICES.fullmatch(indices)):
+        raise UsageError(
+            "these are not valid index names",
+            field="indices",
+            value=indices,
+            remedy="separate names and patterns with commas, such as books,logs-*",
+        )
+
+
+def _validate_field(field: str, value: str, pattern: re.Pattern[str], remedy: str) -> None:
+    if not (value.isprintable() and pattern.fullmatch(value)):
+        raise UsageError(f"this is not a valid {field}", field=field, value=value, remedy=remedy)

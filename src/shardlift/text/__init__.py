@@ -1,1 +1,0 @@
-"""Text utilities: escaping of names, human-readable numbers and times, and log handling."""

@@ -1,0 +1,1 @@
+"""Measuring time, also in a suspended process."""

@@ -1,0 +1,1 @@
+"""Loading certificates for TLS connections."""

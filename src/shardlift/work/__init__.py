@@ -1,1 +1,0 @@
-"""Persistent background work: the admission of requests as tasks, and the runner for tasks and jobs."""

@@ -1,1 +1,0 @@
-"""The job that compares the query results of two versions. Its side-effect-free logic is in `shardlift.comparison`."""

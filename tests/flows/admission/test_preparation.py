@@ -1,0 +1,245 @@
+"""Tests for host preparation, which runs after the rules have passed.
+
+If the client cannot wait for the preparation, it becomes the first stage of the task.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+from sqlalchemy.exc import IntegrityError
+
+from shardlift.admission.admission import RequestDeadline
+from shardlift.errors import DriverError, RefusedError, ShardliftError
+from shardlift.hosts.activity import track_activity
+from shardlift.hosts.protocol import Hosts
+from shardlift.model import (
+    Cluster,
+    HostReport,
+    Image,
+    InstalledPackage,
+    Node,
+    Policy,
+    Rehearsal,
+    StepStatus,
+    Strategy,
+    Task,
+    TaskStatus,
+    UpgradePathStatus,
+    Wait,
+    WaitKind,
+)
+from shardlift.model.requests import RestartRequest, UpgradeKind, UpgradeRequest
+from shardlift.server.css.documents import UpgradeDetailInfo
+from shardlift.service.service import Service
+from shardlift.simulator.backend import SimBackend
+from shardlift.simulator.builder import make_sim_image
+from shardlift.simulator.driver import SimDriver
+from shardlift.store.journal import Journal
+from tests.support.clusters.worlds import NEW, OLD, SimulationLab
+
+VIRTUAL_TIME = True
+OLDER = make_sim_image("1.3.20")
+
+
+class SlowPreparationDriver(SimDriver):
+    """A simulated driver whose downloads take 40 s, and whose rehearsals and pre-restart inspections take 180 s."""
+
+    inspects, prepares_at_once = True, False
+    calls: list[str]
+    starts = downloads = True
+
+    async def prepare_image(self, image: Image) -> None:
+        if not await self.is_image_ready(image):
+            self.calls.append("download")
+            await asyncio.sleep(40)
+            if not self.downloads:
+                raise DriverError("the digest is wrong", remedy="download it again")
+        await super().prepare_image(image)
+
+    async def inspect_hosts(self, nodes: Collection[Node], rehearse: Image | None = None) -> Mapping[str, HostReport]:
+        rehearsal = None
+        if rehearse is not None:
+            await self._simulate_slow_call(nodes, "rehearses")
+            rehearsal = Rehearsal(self.starts, "" if self.starts else "Unrecognized VM option")
+        installed = InstalledPackage("archive", "opensearch", "2.19.4", "installed")
+        return {node.name: HostReport(installed, enabled=True, home=node.name, rehearsal=rehearsal) for node in nodes}
+
+    async def inspect_startup(self, nodes: Collection[Node]) -> Mapping[str, HostReport]:
+        await self._simulate_slow_call(nodes, "reads")
+        return {}
+
+    async def _simulate_slow_call(self, nodes: Collection[Node], what: str) -> None:
+        with track_activity(next(iter(nodes)).name, what):
+            await asyncio.sleep(180)
+        self.calls.append(what)
+
+    async def clean_up(self, *, key: str, hosts: Collection[str] = ()) -> None:
+        self.calls.append("tidy")
+
+
+class SlowPreparationBackend(SimBackend):
+    slow: SlowPreparationDriver
+
+    def get_cluster_driver(self, cluster: Cluster) -> Hosts:
+        return self.slow
+
+
+@pytest.fixture
+async def slow(lab: SimulationLab) -> SimulationLab:
+    backend = SlowPreparationBackend(lab.world, (OLDER, OLD, NEW), lab.interceptor)
+    backend.slow = SlowPreparationDriver(lab.world, lab.interceptor)
+    backend.slow.calls = []
+    return replace(lab, service=Service(lab.service.store.database, backend, lab.service.settings, lab.clock, "test:1"))
+
+
+def get_slow_driver(lab: SimulationLab) -> SlowPreparationDriver:
+    return lab.service.backend.slow
+
+
+def is_rehearsing(wait: Wait) -> bool:
+    return "rehearses" in wait.evidence["hosts"].values()
+
+
+async def upgrade_with_deadline(lab: SimulationLab, deadline: RequestDeadline | None = None) -> Task:
+    return await lab.service.upgrade(UpgradeRequest(lab.cluster.id, NEW.id), deadline=deadline or RequestDeadline(50))
+
+
+async def test_failing_rule_rejects_request_before_contacting_hosts(slow: SimulationLab) -> None:
+    slow.world.persistent["cluster.blocks.read_only"] = "true"
+    with pytest.raises(RefusedError):
+        await slow.submit_upgrade()
+    assert get_slow_driver(slow).calls == []
+
+
+async def test_request_without_deadline_rechecks_cluster_after_preparation(slow: SimulationLab) -> None:
+    slow.world.schedule_callback(
+        100, lambda: slow.world.put_cluster_setting("persistent", "cluster.blocks.read_only", "true") or ""
+    )
+    with pytest.raises(RefusedError):
+        await slow.submit_upgrade()
+    assert get_slow_driver(slow).calls == ["download", "rehearses", "tidy"]
+    slow.world.persistent.clear()
+    assert (await slow.submit_upgrade()).to_prepare is None
+
+
+@pytest.mark.slow
+@pytest.mark.databases
+async def test_short_request_deadline_defers_preparation_to_task(slow: SimulationLab, wording) -> None:
+    start_s = slow.clock.elapsed_s()
+    task = await upgrade_with_deadline(slow, RequestDeadline(0.5))
+    assert (task.status, task.waits.kind) == (TaskStatus.RUNNING, WaitKind.PREPARE)
+    assert slow.clock.elapsed_s() - start_s < 40, "the call must not wait for the download (virtual time)"
+    async with slow.run_tasks_in_background() as driving:
+        now = await slow.wait_until_blocked(task, WaitKind.PREPARE, where=is_rehearsing)
+        assert now.waits.evidence["hosts"] == {slow.cluster.nodes[0].name: "rehearses"}
+        assert {row.status for row in now.steps} == {StepStatus.WAITING}
+        assert UpgradeDetailInfo.from_task(now, NEW).current_node_detail[0].desc == wording
+        assert (slow.world.effects, slow.unclaimed_settings) == ([], {})
+        await driving
+    assert (await slow.assert_upgraded(task.id)).to_prepare is None
+
+
+async def test_restart_defers_host_inspection_to_task(slow: SimulationLab) -> None:
+    task = await slow.service.start_move(RestartRequest(slow.cluster.id), deadline=RequestDeadline(50))
+    assert (task.waits.kind, get_slow_driver(slow).calls) == (WaitKind.PREPARE, [])
+    await slow.crash_at_event("begun", task.total[0], 0)
+    assert get_slow_driver(slow).calls == ["reads"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("broken", "words"), [("starts", "target_starts"), ("downloads", "the digest is wrong")])
+async def test_deferred_preparation_failure_fails_task_and_can_be_retried(
+    slow: SimulationLab, broken: str, words: str
+) -> None:
+    setattr(get_slow_driver(slow), broken, False)
+    task = await upgrade_with_deadline(slow, RequestDeadline(10))
+    failed = await slow.run_tasks()
+    first = failed.get_node_steps(task.total[0])[0]
+    assert (failed.status, first.status, words in first.desc) == (TaskStatus.FAILED, StepStatus.FAILED, True)
+    assert slow.world.effects == []
+    await slow.service.retry(task.id)
+    assert (await slow.run_tasks()).status is TaskStatus.FAILED
+    setattr(get_slow_driver(slow), broken, True)
+    await slow.service.retry(task.id)
+    await slow.finish_upgrade(task)
+
+
+async def test_abort_cancels_preparation_and_cleans_up_hosts(slow: SimulationLab) -> None:
+    task = await upgrade_with_deadline(slow)
+    async with slow.run_tasks_in_background() as driving:
+        await slow.wait_until_blocked(task, WaitKind.PREPARE, where=is_rehearsing)
+        await slow.service.abort(task.id)
+        assert (await driving).status is TaskStatus.FAILED
+    assert (get_slow_driver(slow).calls, slow.world.effects) == (["download", "tidy"], [])
+
+
+@pytest.mark.parametrize("seconds", [50, 500])
+async def test_no_task_is_created_if_client_disconnects(slow: SimulationLab, seconds: float, wording) -> None:
+    async def is_disconnected() -> bool:
+        return True
+
+    with pytest.raises(ShardliftError) as raised:
+        await upgrade_with_deadline(slow, RequestDeadline(seconds, is_disconnected))
+    assert raised.value.message == wording
+    assert ((await slow.service.list_tasks(slow.cluster.id)).total, get_slow_driver(slow).calls[-1]) == (0, "tidy")
+
+
+@pytest.mark.databases
+async def test_database_prevents_starting_unprepared_task(slow: SimulationLab) -> None:
+    """An older release does not know about preparation, but marks a task as active before it changes anything."""
+    task = await upgrade_with_deadline(slow, RequestDeadline(0.5))
+    async with slow.service.leases.hold(slow.cluster.id) as lease:
+        with pytest.raises(IntegrityError):
+            await Journal(slow.service.store.database, lease).mark_active(task.id)
+
+
+def make_indices_compatible(lab: SimulationLab) -> None:
+    """Set the indices' creation version so that every release in the test can open them."""
+    for index in lab.world.indices.values():
+        index.created_on = OLD.version
+
+
+@pytest.mark.slow
+@pytest.mark.lab(images=(OLDER, OLD, NEW), runs=OLDER)
+async def test_each_upgrade_in_path_inherits_request_options(slow: SimulationLab) -> None:
+    make_indices_compatible(slow)
+    request = UpgradeRequest(
+        slow.cluster.id, NEW.id, Strategy.IN_PLACE, agency="ours", policy=Policy(canary=True), rehearse=False
+    )
+    await slow.service.upgrades.start(request, kind=UpgradeKind.PATH)
+    for _ in range(2):
+        task = (await slow.service.list_tasks(slow.cluster.id)).items[0]
+        assert (task.agency, task.policy, task.strategy) == ("ours", request.policy, Strategy.IN_PLACE)
+        await slow.service.approve(task.id)
+        await slow.run_tasks()
+        await slow.advance_jobs()
+    assert (await slow.service.upgrade_paths.load_latest(slow.cluster)).status is UpgradePathStatus.SUCCESS
+    assert "rehearses" not in get_slow_driver(slow).calls
+
+
+@pytest.mark.slow
+async def test_upgrade_path_reports_preparation_and_backs_off_after_failure(slow: SimulationLab) -> None:
+    paths = slow.service.upgrade_paths
+    get_slow_driver(slow).starts = False
+    await slow.service.upgrades.enqueue([UpgradeRequest(slow.cluster.id, NEW.id)])
+    async with slow.run_background_worker():
+        await slow.clock.sleep(100)
+        assert (await paths.load_latest(slow.cluster)).waits.kind is WaitKind.PREPARE
+        await slow.clock.sleep(400)
+    path = await paths.load_latest(slow.cluster)
+    assert (path.waits.rules, get_slow_driver(slow).calls) == (("target_starts",), ["download", "rehearses", "tidy"])
+    assert path.look_at - slow.clock.now() > timedelta(minutes=50)
+
+
+async def test_upgrade_path_check_rehearses_first_hop_only_on_request(slow: SimulationLab) -> None:
+    make_indices_compatible(slow)
+    get_slow_driver(slow).starts = False
+    request = UpgradeRequest(slow.cluster.id, NEW.id)
+    assert (await slow.service.upgrades.check(request, kind=UpgradeKind.PATH)).blocking == ()
+    rehearsed = await slow.service.upgrades.check(replace(request, rehearse=True), kind=UpgradeKind.PATH)
+    assert {finding.rule for finding in rehearsed.blocking} == {"target_starts"}
