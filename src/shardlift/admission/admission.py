@@ -36,9 +36,10 @@ from shardlift.planning.plan.batches import explain_single_node_batches
 from shardlift.planning.rules.archived_settings import list_removable_settings
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.snapshots.repository_verification import RepositoryVerifier
+from shardlift.store.cluster_status import require_idle, require_not_busy
 from shardlift.store.leases import Lease, Leases, retry_on_late_renewal
 from shardlift.store.snapshots import SnapshotStore
-from shardlift.store.store import Store, require_idle, require_not_busy
+from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 
 SaveTask = Callable[[Task], Awaitable[None]]

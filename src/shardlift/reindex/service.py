@@ -20,8 +20,8 @@ from shardlift.planning.reindex.copy_evidence import CopyObstacle
 from shardlift.planning.reindex.plan import exclude_blocked_rebuilds, get_rebuild_marker
 from shardlift.reindex.old_indices import find_indices_without_backup, find_old_indices
 from shardlift.reindex.system_indices.checks import find_unfinished_rebuilds
+from shardlift.store.cluster_status import require_not_busy
 from shardlift.store.jobs import JobStore, make_job_conflict_error
-from shardlift.store.store import require_not_busy
 
 _RETRY_INITIAL_S = 30.0
 _RETRY_MAX_S = 300.0

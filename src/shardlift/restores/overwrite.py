@@ -28,7 +28,9 @@ from shardlift.planning.restore.safety_snapshot import (
     warn_about_unassigned_primaries,
 )
 from shardlift.planning.restore.selection import AUDIT_LOG, SECURITY_FEATURE, SYSTEM_PREFIXES
-from shardlift.snapshots.service import NoRepositoryError, SnapshotService, fetch_cluster_snapshot
+from shardlift.snapshots.listing import fetch_cluster_snapshot
+from shardlift.snapshots.repository import NoRepositoryError
+from shardlift.snapshots.service import SnapshotService
 from shardlift.store.leases import Lease
 from shardlift.store.snapshots import SnapshotNote
 from shardlift.timing.clock import Clock

@@ -49,7 +49,9 @@ from shardlift.planning.restore.plan import (
 from shardlift.planning.restore.safety_snapshot import warn_about_unsaved_indices
 from shardlift.restores.completion import RestoreFinisher
 from shardlift.restores.overwrite import OverwriteGuard, list_safety_snapshot_warnings
-from shardlift.snapshots.service import SnapshotService, fetch_cluster_snapshot, lock_cluster, validate_index_patterns
+from shardlift.snapshots.listing import fetch_cluster_snapshot
+from shardlift.snapshots.service import SnapshotService, lock_cluster
+from shardlift.snapshots.validation import validate_index_patterns
 from shardlift.store.encryption import EncryptionError
 from shardlift.store.leases import Lease, LeaseAcquirer
 from shardlift.store.snapshot_objects import SnapshotObjectStore

@@ -43,9 +43,9 @@ from shardlift.service.clusters.adoption import AdoptionResult
 from shardlift.service.permissions import authorize_request_values
 from shardlift.service.subsystems import Subsystems
 from shardlift.service.tasks.upgrade_types import filter_upgrade_targets, require_host_access
+from shardlift.store.cluster_status import require_idle
 from shardlift.store.leases import retry_on_late_renewal
 from shardlift.store.references import resolve_task_id, suggest_cluster_names
-from shardlift.store.store import require_idle
 
 if TYPE_CHECKING:
     from shardlift.admission.admission import RequestDeadline

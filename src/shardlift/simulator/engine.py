@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import asynccontextmanager
-from functools import lru_cache
 
 from shardlift.engine.logins import LoginThrottle
 from shardlift.engine.protocol import Engine
@@ -12,16 +11,12 @@ from shardlift.engine.state_recovery import RecoveryGuard
 from shardlift.errors import ConnectionProblem, EngineError, UnresponsiveMemberError
 from shardlift.model import (
     ClusterSettings,
-    CopyState,
-    Decision,
-    EngineKind,
     Explanation,
     Health,
     Move,
     MoveVerdict,
     Observation,
     ObservedHealth,
-    ObservedIndex,
     ObservedNode,
     ObservedRepository,
     ObservedSnapshot,
@@ -29,33 +24,39 @@ from shardlift.model import (
     Recovery,
     RetentionLease,
     ShardCopy,
-    Version,
     VotingConfig,
 )
 from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.backups import Mount, find_mounted_indices
-from shardlift.model.observation import Members, UnresponsiveNode
+from shardlift.model.observation import Members
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 from shardlift.simulator import membership, movement, snapshots
-from shardlift.simulator.deciders import find_allocation_blockers, find_reasons_to_move
-from shardlift.simulator.entities import SimNode, SimShardCopy
 from shardlift.simulator.indices import SimIndices
 from shardlift.simulator.interceptors import Interceptor, NullInterceptor
 from shardlift.simulator.object_calls import SimObjects
+from shardlift.simulator.observations import (
+    build_retention_lease,
+    compute_health,
+    evaluate_move,
+    explain_allocation,
+    get_default_settings,
+    get_settings,
+    get_voting_config,
+    has_legacy_discovery,
+    list_indices,
+    list_nodes,
+    list_shards,
+    list_unresponsive_nodes,
+)
 from shardlift.simulator.restore_calls import SimRestores
-from shardlift.simulator.settings import DEFAULT_RATE
 from shardlift.simulator.world import SimWorld
 
 _NO_MASTER = 503
 _DISABLED = 500
 _NOT_FOUND = 400
 _CALL_LATENCY_S = 0.01
-_FIRST_MAJOR_WITH_VOTING = 7
-_LEASE_RENEWAL_S = 30.0
-_NODE_CACHE_SIZE = 4096
 _READY = Readiness(deprecations=(), old_security=False)  # simulated clusters have no templates, files or clients
 _BLOCKED_READS = frozenset({"repositories", "repository_definitions", "snapshots", "snapshot_runs", "recoveries"})
-_WATERMARKS = {"low": "85%", "high": "90%", "flood_stage": "95%"}
 
 
 class _BaseSimEngine(Engine):
@@ -95,14 +96,14 @@ class _BaseSimEngine(Engine):
         async with self._simulate_call("observe") as world:
             seen = Observation(
                 at=world.clock.now(),
-                health=_compute_health(world, timed_out=False),
-                nodes=_list_nodes(world),
-                unresponsive=tuple(node.name for node in _list_unresponsive_nodes(world)),
+                health=compute_health(world, timed_out=False),
+                nodes=list_nodes(world),
+                unresponsive=tuple(node.name for node in list_unresponsive_nodes(world)),
                 elected=world.elected,
-                shards=_list_shards(world, sizes=True),
-                indices=_list_indices(world),
-                settings=_get_settings(world, _get_default_settings(world)),
-                voting=_get_voting_config(world),
+                shards=list_shards(world, sizes=True),
+                indices=list_indices(world),
+                settings=get_settings(world, get_default_settings(world)),
+                voting=get_voting_config(world),
                 running_snapshots=int(bool(world.snapshotting)),
                 snapshotted=None,
                 running_work=(),
@@ -116,11 +117,11 @@ class _BaseSimEngine(Engine):
 
     async def fetch_members(self) -> Members:
         async with self._simulate_call("nodes") as world:
-            return Members(_list_nodes(world), _list_unresponsive_nodes(world))
+            return Members(list_nodes(world), list_unresponsive_nodes(world))
 
     async def fetch_nodes_with_load(self) -> tuple[ObservedNode, ...]:
         async with self._simulate_call("nodes_with_load") as world:
-            return _list_nodes(world)
+            return list_nodes(world)
 
     async def fetch_node_locations(self) -> Mapping[str, tuple[str, int, Mapping[str, str]]]:
         async with self._simulate_call("places") as world:
@@ -171,7 +172,7 @@ class _BaseSimEngine(Engine):
         until_s = self._world.clock.elapsed_s() + timeout_s
         while True:  # Bounded by the timeout.
             world = self._require_available_cluster()
-            health = _compute_health(world, timed_out=False)
+            health = compute_health(world, timed_out=False)
             unmet = (wait_stable and not health.is_stable) or wait_status not in {None, health.status}
             unmet = unmet or health.nodes < wait_nodes
             left_s = until_s - clock.elapsed_s()
@@ -181,20 +182,20 @@ class _BaseSimEngine(Engine):
             pause_s = left_s if upcoming is None else min(left_s, upcoming - clock.elapsed_s())
             await clock.sleep(max(pause_s, 0.001))
         await self._finish_call("health", "", effect=False)
-        return _compute_health(self._world, timed_out=unmet and timeout_s > 0)
+        return compute_health(self._world, timed_out=unmet and timeout_s > 0)
 
     async def fetch_shards(self) -> tuple[ShardCopy, ...]:
         async with self._simulate_call("shards") as world:
-            return _list_shards(world, sizes=False)
+            return list_shards(world, sizes=False)
 
     async def fetch_settings(self, *, defaults: bool = False) -> ClusterSettings:
         async with self._simulate_call("settings") as world:
-            known = _get_default_settings(world) if defaults else {}
-            return _get_settings(world, known)
+            known = get_default_settings(world) if defaults else {}
+            return get_settings(world, known)
 
     async def fetch_node_setting(self, key: str) -> Mapping[str, str | None]:
         async with self._simulate_call("configured") as world:
-            return {member.name: world.configured.get(key) for member in _list_nodes(world)}
+            return {member.name: world.configured.get(key) for member in list_nodes(world)}
 
     async def put_setting(self, layer: str, key: str, value: str | None) -> None:
         async with self._simulate_call("put_setting", f"{layer} {key}={value}", effect=True) as world:
@@ -207,11 +208,11 @@ class _BaseSimEngine(Engine):
 
     async def fetch_voting_config(self) -> VotingConfig | None:
         async with self._simulate_call("voting") as world:
-            return _get_voting_config(world)
+            return get_voting_config(world)
 
     async def exclude_from_voting(self, node: str) -> bool:
         async with self._simulate_call("exclude_from_voting", node, effect=True) as world:
-            if _has_legacy_discovery(world):
+            if has_legacy_discovery(world):
                 return False
             membership.exclude_from_voting(world, node)
             return True
@@ -235,7 +236,7 @@ class _BaseSimEngine(Engine):
             )
             if known is None:
                 raise EngineError(f"explain: no copy of {copy.index}[{copy.shard}] on {copy.node}", status=_NOT_FOUND)
-            return _explain_allocation(world, known)
+            return explain_allocation(world, known)
 
     async def retry_failed_allocations(self) -> None:
         async with self._simulate_call("retry_failed", effect=True):
@@ -243,11 +244,11 @@ class _BaseSimEngine(Engine):
 
     async def validate_moves(self, moves: tuple[Move, ...]) -> tuple[MoveVerdict, ...]:
         async with self._simulate_call("try_moves") as world:
-            return tuple(_evaluate_move(world, move) for move in moves)
+            return tuple(evaluate_move(world, move) for move in moves)
 
     async def move_shards(self, moves: tuple[Move, ...]) -> tuple[MoveVerdict, ...]:
         async with self._simulate_call("move", effect=True) as world:
-            verdicts = tuple(_evaluate_move(world, move) for move in moves)
+            verdicts = tuple(evaluate_move(world, move) for move in moves)
             for verdict in verdicts:
                 if verdict.allowed:
                     movement.start_manual_move(world, verdict.move)
@@ -260,7 +261,7 @@ class _BaseSimEngine(Engine):
     async def fetch_retention_leases(self, node: str) -> tuple[RetentionLease, ...]:
         async with self._simulate_call("retained", node, master=False) as world:
             return tuple(
-                _build_retention_lease(world, copy)
+                build_retention_lease(world, copy)
                 for copy in world.list_node_copies(node)
                 if len(world.get_shard_copies(copy.group)) > 1
             )
@@ -373,192 +374,3 @@ def _require_repository_enabled(world: SimWorld) -> SimWorld:
         reason = "the contents of the repository do not match its expected state; it has been disabled"
         raise EngineError(f"repository_exception: {reason}", status=_DISABLED)
     return world
-
-
-def _has_legacy_discovery(world: SimWorld) -> bool:
-    """Return whether any node runs Elasticsearch 6, which has no voting configuration."""
-    return any(
-        node.up and node.engine is EngineKind.ELASTICSEARCH and node.version.major < _FIRST_MAJOR_WITH_VOTING
-        for node in world.nodes.values()
-    )
-
-
-def _get_voting_config(world: SimWorld) -> VotingConfig | None:
-    return (
-        None
-        if _has_legacy_discovery(world)
-        else VotingConfig(frozenset(world.voters), frozenset(world.voting_excluded))
-    )
-
-
-def _get_default_settings(world: SimWorld) -> dict[str, str]:
-    watermarks = {f"cluster.routing.allocation.disk.watermark.{key}": value for key, value in _WATERMARKS.items()}
-    known = {**watermarks, "indices.recovery.max_bytes_per_sec": DEFAULT_RATE, **world.configured}
-    # Like the real engines, omit defaults that are overridden through the API.
-    return {key: value for key, value in known.items() if key not in world.persistent and key not in world.transient}
-
-
-def _get_settings(world: SimWorld, defaults: Mapping[str, str]) -> ClusterSettings:
-    if world.recovers_at_s is not None:
-        return ClusterSettings({}, {}, defaults)
-    return ClusterSettings(dict(world.persistent), dict(world.transient), defaults)
-
-
-def _compute_health(world: SimWorld, *, timed_out: bool) -> ObservedHealth:
-    hidden = world.recovers_at_s is not None
-    count = {state: 0 if hidden else world.routing.count(state) for state in CopyState}
-    if hidden or any(copy.primary for copy in world.routing.list_unassigned()):
-        status = Health.RED
-    elif count[CopyState.UNASSIGNED] or count[CopyState.INITIALIZING]:
-        status = Health.YELLOW
-    else:
-        status = Health.GREEN
-    members = [node for node in world.nodes.values() if node.up]
-    return ObservedHealth(
-        status=status,
-        nodes=len(members),
-        active_shards=count[CopyState.STARTED] + count[CopyState.RELOCATING],
-        relocating=count[CopyState.RELOCATING],
-        initializing=count[CopyState.INITIALIZING],
-        unassigned=count[CopyState.UNASSIGNED],
-        pending_tasks=0,
-        timed_out=timed_out,
-    )
-
-
-def _build_retention_lease(world: SimWorld, copy: SimShardCopy) -> RetentionLease:
-    index = world.indices[copy.index]
-    docs = max(copy.documents, 1)
-    behind = docs if world.now_s < index.leases_renewed_s else 0
-    age_s = world.now_s - (index.leases_renewed_s - _LEASE_RENEWAL_S)
-    return RetentionLease(copy.index, copy.shard, docs, behind, index.copy_bytes, age_s if age_s >= 0 else None)
-
-
-def _list_shards(world: SimWorld, *, sizes: bool) -> tuple[ShardCopy, ...]:
-    if world.recovers_at_s is not None:
-        return ()
-    return world.routing.observe_copies(world.copies, world.indices, sizes=sizes)
-
-
-def _list_indices(world: SimWorld) -> tuple[ObservedIndex, ...]:
-    return tuple(
-        ObservedIndex(
-            name=index.name,
-            created_on=index.created_on,
-            created_by=index.created_by,
-            primaries=index.primaries,
-            replicas=index.replicas,
-            closed=index.closed,
-            settings=dict(index.settings),
-        )
-        for index in world.indices.values()
-        if world.recovers_at_s is None
-    )
-
-
-def _list_nodes(world: SimWorld) -> tuple[ObservedNode, ...]:
-    return tuple(_observe_node(world, node) for node in world.nodes.values() if _is_responding(world, node))
-
-
-def _list_unresponsive_nodes(world: SimWorld) -> tuple[UnresponsiveNode, ...]:
-    return tuple(
-        UnresponsiveNode(node.name, node.node_id, node.ephemeral_id, f"{node.address}:9300")
-        for node in world.nodes.values()
-        if node.up and not _is_responding(world, node)
-    )
-
-
-def _is_responding(world: SimWorld, node: SimNode) -> bool:
-    return node.is_active_member and node.name not in world.ailments.slow
-
-
-def _observe_node(world: SimWorld, node: SimNode) -> ObservedNode:
-    return _build_node_observation(
-        (node.name, node.node_id, node.ephemeral_id, node.address),
-        ((world.zone_attribute, node.zone), *world.attributes.get(node.name, {}).items()),
-        node.engine,
-        node.version,
-        node.roles,
-        started_at_ms=node.started_at_ms,
-        disk_bytes=node.disk_bytes,
-        used_bytes=world.get_used_bytes(node),
-        load_1m=node.load_1m,
-        writes=node.writes,
-    )
-
-
-@lru_cache(maxsize=_NODE_CACHE_SIZE)
-def _build_node_observation(
-    names: tuple[str, str, str, str],
-    attributes: tuple[tuple[str, str], ...],
-    engine: EngineKind,
-    version: Version,
-    roles: frozenset[str],
-    *,
-    started_at_ms: int | None,
-    disk_bytes: int,
-    used_bytes: int,
-    load_1m: float,
-    writes: int,
-) -> ObservedNode:
-    """Build a node observation. It is cached because few nodes of a large cluster change between polls."""
-    name, node_id, ephemeral_id, address = names
-    return ObservedNode(
-        name=name,
-        id=node_id,
-        ephemeral_id=ephemeral_id,
-        address=f"{address}:9300",
-        engine=engine,
-        version=version,
-        roles=roles,
-        attributes=dict(attributes),
-        plugins=(),
-        started_at_ms=started_at_ms,
-        disk_total_bytes=disk_bytes,
-        disk_available_bytes=max(disk_bytes - used_bytes, 0),
-        heap_used_percent=40,
-        cpu_percent=5,
-        load_1m=load_1m,
-        processors=2,
-        search_queue=0,
-        write_queue=0,
-        search_total=0,
-        search_time_ms=0,
-        write_total=writes,
-        write_time_ms=writes,
-        rejected_total=0,
-    )
-
-
-def _explain_allocation(world: SimWorld, copy: SimShardCopy) -> Explanation:
-    """Simulate `_cluster/allocation/explain`, which skips the deciders for a shard copy that is moving."""
-    if copy.state in (CopyState.RELOCATING, CopyState.INITIALIZING):
-        return Explanation(copy.index, copy.shard, copy.primary, "yes", ())
-    against_staying = tuple(find_reasons_to_move(world, copy)) if copy.node is not None else ()
-    against_moving: list[Decision] = []
-    results: list[str] = []
-    for node in world.nodes.values():
-        if node.up and node.is_data_node and node.name != copy.node:
-            decisions = find_allocation_blockers(world, copy, node)
-            against_moving += decisions
-            kinds = {decision.verdict for decision in decisions}
-            results.append("no" if "NO" in kinds else "throttled" if kinds else "yes")
-    result = next((candidate for candidate in ("yes", "throttled") if candidate in results), "no")
-    return Explanation(copy.index, copy.shard, copy.primary, result, (*against_staying, *against_moving))
-
-
-def _evaluate_move(world: SimWorld, move: Move) -> MoveVerdict:
-    copy = next(
-        (candidate for candidate in world.get_shard_copies((move.index, move.shard)) if candidate.node == move.source),
-        None,
-    )
-    target = world.nodes.get(move.target)
-    if copy is None:
-        decisions = [Decision("move_allocation_command", "NO", f"no such shard on {move.source}", move.target)]
-    elif target is None or not target.up:
-        decisions = [Decision("move_allocation_command", "NO", "no such node", move.target)]
-    else:
-        decisions = find_allocation_blockers(world, copy, target)
-    return MoveVerdict(
-        move, allowed=all(decision.verdict != "NO" for decision in decisions), decisions=tuple(decisions)
-    )

@@ -7,9 +7,6 @@ one repository: a directory that its nodes share, or an adopted cluster's existi
 
 from __future__ import annotations
 
-import asyncio
-import re
-import uuid
 from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import replace
@@ -23,7 +20,6 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import (
     BusyError,
     EngineError,
-    NotFoundError,
     RefusedError,
     ShardliftError,
     UsageError,
@@ -32,58 +28,52 @@ from shardlift.errors import (
 from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.downtime.repositories import verify_repositories
 from shardlift.hosts.kinds import get_cluster_type
-from shardlift.hosts.protocol import Provisioner, require_capability
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
 from shardlift.model import (
-    FREQUENCIES,
     Cluster,
     ObservedSnapshot,
     Snapshot,
     SnapshotSettings,
     SnapshotState,
-    parse_period,
 )
-from shardlift.model.abandoned_history import (
-    DIRECTORY_PREFIX,
-    find_unsafe_period_start,
-    get_repository_location,
-    list_snapshots_since,
-    mark_unsafe_snapshots,
-)
-from shardlift.model.backups import REPOSITORY, Mount, choose_default_repository
+from shardlift.model.backups import Mount
 from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.model.snapshot import VerificationResult, VerificationStatus
-from shardlift.model.values import normalize_keyword, parse_comma_list
+from shardlift.model.values import parse_comma_list
 from shardlift.model.values.names import format_name_suggestion
 from shardlift.planning.rules.backups import advise_repository_repair, advise_repository_rotation
+from shardlift.snapshots.listing import SnapshotLister, select_snapshot
+from shardlift.snapshots.repository import (
+    NoRepositoryError,
+    add_repository,
+    fetch_repository_location,
+    require_safe_repository,
+    require_working_repository,
+    resolve_repository,
+)
 from shardlift.snapshots.repository_rotation import Rotation, rotate_repositories
 from shardlift.snapshots.repository_verification import RepositoryVerifier
+from shardlift.snapshots.validation import (
+    validate_index_patterns,
+    validate_name_and_description,
+    validate_settings,
+)
+from shardlift.store.cluster_status import require_not_busy
 from shardlift.store.encryption import EncryptionError
 from shardlift.store.leases import Lease, LeaseAcquirer
 from shardlift.store.recovery_journal import RecoveryJournal
 from shardlift.store.snapshot_objects import SnapshotObjectStore
 from shardlift.store.snapshots import AutomaticSnapshots, SnapshotNote, SnapshotStore
-from shardlift.store.store import Store, require_not_busy
+from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 
 _SNAPSHOTS_MAX = 500
-_KEEP_DAYS_MAX = 90
 _POLL_INTERVAL_S = 30.0
 _ALL_OBJECTS = "templates, pipelines, scripts, policies and aliases"
-_INDICES_MAX = 1024
-_NAME = re.compile(r"[a-z][a-z0-9_-]{3,63}")
-_PREFIX = re.compile(r"[a-z][a-z0-9_-]{0,31}")
-_DESCRIPTION = re.compile(r"[^!<>=&\"'\\]{0,256}")
-_INDICES = re.compile(r"[^\sA-Z\"\\<|>/?,#:]+(,[^\sA-Z\"\\<|>/?,#:]+)*")
-_RATE = re.compile(r"-1|\d{1,4}([kmgtp]?b|[kmgtp])?", re.IGNORECASE)
 
 _log = structlog.get_logger(__name__)
-
-
-class NoRepositoryError(RefusedError):
-    """The cluster has no usable snapshot directory, or no snapshot repository has been selected."""
 
 
 @deny_by_default
@@ -109,33 +99,34 @@ class SnapshotService:
         self._backend = backend
         self._clock = clock
         self._hold_lease = held
+        self._lister = SnapshotLister(store, kept)
         self._logged_errors: dict[str, str] = {}
 
     @needs_permission(Permission.READ)
     async def list(self, cluster: Cluster) -> tuple[Snapshot, ...]:
         """Return the cluster's snapshots, newest first. Raises EngineError if the cluster is unreachable."""
         async with self._backend.open_engine(cluster) as engine:
-            return await self._list_snapshots(cluster, engine)
+            return await self._lister.list_snapshots(cluster, engine)
 
     @needs_permission(Permission.READ)
     async def find(self, cluster: Cluster, name: str) -> Snapshot | None:
         """Return the snapshot with this name, or None. Faster than listing all snapshots. Raises EngineError."""
         async with self._backend.open_engine(cluster) as engine:
-            return await self._find_snapshot(cluster, engine, name)
+            return await self._lister.find_snapshot(cluster, engine, name)
 
     @needs_permission(Permission.CHECK)
     async def find_snapshot_blocker(self, cluster: Cluster) -> ShardliftError | None:
         """Return the error that would prevent a snapshot even on an idle cluster, or None. Changes nothing."""
         try:
             async with self._backend.open_engine(cluster) as engine:
-                repository = await _resolve_repository(cluster, engine, writes=True)
+                repository = await resolve_repository(cluster, engine, writes=True)
                 listed = await engine.list_snapshots(repository, ())
-                await self._require_safe_repository(cluster, engine)
+                await require_safe_repository(self._store, cluster, engine)
                 if (recorded := await self._snapshot_store.load_verifications(cluster.id)).results:
-                    _require_working_repository(
+                    require_working_repository(
                         cluster,
                         repository,
-                        recorded.find_result(repository, await _fetch_repository_location(cluster, engine)),
+                        recorded.find_result(repository, await fetch_repository_location(cluster, engine)),
                     )
             await self._check_snapshot_limit(cluster, {snapshot.name for snapshot in listed})
         except (RefusedError, UsageError, EngineError) as error:
@@ -153,8 +144,7 @@ class SnapshotService:
         and EngineError.
         """
         set_audit_action("snapshot.create", project_id=cluster.project_id, cluster_id=cluster.id)
-        _validate_field("name", name, _NAME, "use 4 to 64 lowercase letters, digits, - or _, starting with a letter")
-        _validate_field("description", description, _DESCRIPTION, "use up to 256 characters, but none of !<>=&\"'\\")
+        validate_name_and_description(name, description)
         indices = ",".join(parse_comma_list(indices))
         validate_index_patterns(indices)
         set_audit_action("snapshot.create", subject=name)
@@ -165,7 +155,7 @@ class SnapshotService:
     async def create_snapshot_with_lease(self, lease: Lease, cluster: Cluster, name: str, description: str) -> Snapshot:
         """Start a snapshot of all indices for a job that holds the lease. Raises the same errors as `create`."""
         async with self._backend.open_engine(cluster) as engine:
-            await self._require_safe_repository(cluster, engine)
+            await require_safe_repository(self._store, cluster, engine)
             return await self._create_snapshot(lease, cluster, engine, name, SnapshotNote(description))
 
     @needs_permission(Permission.TAKE_SNAPSHOTS)
@@ -177,7 +167,7 @@ class SnapshotService:
         Raises the same errors as `create`, except that a failed verification only marks the snapshot.
         """
         async with self._backend.open_engine(cluster) as engine:
-            await self._require_safe_repository(cluster, engine)
+            await require_safe_repository(self._store, cluster, engine)
             return await self._create_snapshot(
                 lease, cluster, engine, name, about, indices=",".join(indices) or "-*", partial=True
             )
@@ -189,7 +179,7 @@ class SnapshotService:
             async with self._backend.open_engine(cluster) as engine:
                 return (
                     await self._verify_repository(
-                        cluster, engine, await _resolve_repository(cluster, engine, writes=True)
+                        cluster, engine, await resolve_repository(cluster, engine, writes=True)
                     )
                 ).failure
         return ""
@@ -202,9 +192,9 @@ class SnapshotService:
         """
         set_audit_action("snapshot.delete", project_id=cluster.project_id, cluster_id=cluster.id)
         async with self._lock_cluster(cluster) as (engine, lease):
-            snapshot = _select_snapshot(cluster, await self._list_snapshots(cluster, engine, ()), ref)
+            snapshot = select_snapshot(cluster, await self._lister.list_snapshots(cluster, engine, ()), ref)
             set_audit_action("snapshot.delete", subject=snapshot.seen.name)
-            repository = await _resolve_repository(cluster, engine)
+            repository = await resolve_repository(cluster, engine)
             await verify_repositories(
                 engine, self._create_journal(lease), repository
             )  # while the snapshot is still evidence
@@ -221,9 +211,9 @@ class SnapshotService:
             if (
                 get_cluster_type(cluster.driver).created
                 and await journal.load_abandoned_history()
-                and not await _fetch_repository_location(cluster, engine)
+                and not await fetch_repository_location(cluster, engine)
             ):
-                await self._add_repository(lease, cluster, engine)
+                await add_repository(self._backend, lease, cluster, engine)
             return await rotate_repositories(engine, journal)
 
     @needs_permission(Permission.TAKE_SNAPSHOTS)
@@ -234,7 +224,7 @@ class SnapshotService:
         RefusedError if an index is mounted from one of those snapshots.
         """
         set_audit_action("snapshot.policy", project_id=cluster.project_id, cluster_id=cluster.id)
-        _validate_settings(settings)
+        validate_settings(settings)
         if delete_automatic:
             async with self._lock_cluster(cluster) as (engine, lease):
                 await self._delete_snapshots(
@@ -243,7 +233,7 @@ class SnapshotService:
                     engine,
                     [
                         snapshot
-                        for snapshot in await self._list_snapshots_with_selected_details(cluster, engine)
+                        for snapshot in await self._lister.list_snapshots_with_selected_details(cluster, engine)
                         if snapshot.automatic
                     ],
                 )
@@ -288,7 +278,7 @@ class SnapshotService:
     async def _take_scheduled_snapshot(self, schedule: AutomaticSnapshots, name: str) -> None:
         cluster = await self._store.load_cluster(schedule.cluster_id)
         async with self._lock_cluster(cluster) as (engine, lease):
-            listed = await self._list_snapshots_with_selected_details(cluster, engine, name)
+            listed = await self._lister.list_snapshots_with_selected_details(cluster, engine, name)
             # If another cluster's snapshot has this name, this one fails and the error is logged.
             if name in {entry.seen.name for entry in listed if not entry.seen.foreign}:
                 return  # the process crashed after taking the snapshot, but before recording it
@@ -347,7 +337,7 @@ class SnapshotService:
         indices: str = "",
         partial: bool = False,
     ) -> Snapshot:
-        repository = await _resolve_repository(cluster, engine, writes=True)
+        repository = await resolve_repository(cluster, engine, writes=True)
         listed = await engine.list_snapshots(repository, ())
         running = next((snapshot.name for snapshot in listed if snapshot.state is SnapshotState.RUNNING), None)
         if running is not None:
@@ -364,12 +354,12 @@ class SnapshotService:
             )
         await self._check_snapshot_limit(cluster, names, name)
         if get_cluster_type(cluster.driver).created:
-            await self._add_repository(lease, cluster, engine)
+            await add_repository(self._backend, lease, cluster, engine)
         await verify_repositories(engine, self._create_journal(lease), repository)
         verification = await self._verify_repository(cluster, engine, repository)
         # Scheduled snapshots and restores go ahead, and so does an account that is not permitted to verify.
         if not (metadata.automatic or partial or verification.skipped):
-            _require_working_repository(cluster, repository, verification)
+            require_working_repository(cluster, repository, verification)
         # Write the note first, so that an automatic snapshot still expires after a lost response or a crash.
         await self._snapshot_store.write_note(cluster.id, name, metadata, names)
         objects = await _read_objects(cluster, engine)
@@ -385,7 +375,7 @@ class SnapshotService:
             raise
         if not cluster.snapshots.enabled:
             await self._snapshot_store.enable(cluster.id)
-        started = await self._find_snapshot(cluster, engine, name)
+        started = await self._lister.find_snapshot(cluster, engine, name)
         if started is None:
             raise EngineError(f"the engine accepted snapshot {name}, but does not list it", remedy="try again")
         skipped = await self._save_objects(cluster, started.seen, objects, listed)
@@ -416,7 +406,7 @@ class SnapshotService:
 
     async def _verify_repository(self, cluster: Cluster, engine: Engine, repository: str) -> VerificationResult:
         verifier = RepositoryVerifier(self._snapshot_store, self._clock, cluster, engine)
-        return await verifier.verify(repository, await _fetch_repository_location(cluster, engine))
+        return await verifier.verify(repository, await fetch_repository_location(cluster, engine))
 
     async def _delete_snapshots(
         self, lease: Lease, cluster: Cluster, engine: Engine, snapshots: Sequence[Snapshot]
@@ -431,7 +421,7 @@ class SnapshotService:
         mounts = await engine.list_mounted_indices()
         for snapshot in snapshots:
             _require_not_mounted(snapshot.seen, mounts)
-        repository = await _resolve_repository(cluster, engine)
+        repository = await resolve_repository(cluster, engine)
         done: list[str] = []
         with report_completed(done):
             for snapshot in snapshots:
@@ -439,23 +429,6 @@ class SnapshotService:
                 await engine.delete_snapshot(repository, snapshot.seen.name)
                 done.append(f"the snapshot {snapshot.seen.name} was deleted")
                 await self._objects.delete(cluster.project_id, snapshot.seen.uuid)
-
-    async def _require_safe_repository(self, cluster: Cluster, engine: Engine) -> None:
-        """Raise RefusedError if a new snapshot could reuse files from an upgrade that was rolled back."""
-        if not (histories := (await self._store.load_cluster(cluster.id)).abandoned):
-            return
-        if location := await _fetch_repository_location(cluster, engine):
-            snapshots = await engine.list_snapshots(await _resolve_repository(cluster, engine))
-            since = find_unsafe_period_start(histories, location, snapshots)
-            names = list_snapshots_since(since, snapshots) if since else []
-        else:  # the rollback dropped the registration, and the next snapshot adds it again
-            names = [name for history in histories for known in (history.exposed or {}).values() for name in known]
-        if names:
-            raise RefusedError(
-                "a new snapshot may reuse files from a rolled-back upgrade, "
-                f"through {format_names([*map(quote_name, names)])}",
-                remedy=advise_repository_rotation(cluster.name),
-            )
 
     def _create_journal(self, lease: Lease) -> RecoveryJournal:
         return RecoveryJournal(self._store.database, lease)
@@ -480,81 +453,6 @@ class SnapshotService:
                 ),
             )
 
-    async def _add_repository(self, lease: Lease, cluster: Cluster, engine: Engine) -> None:
-        provisioner = require_capability(
-            self._backend.get_cluster_driver(cluster), Provisioner, "create a directory for snapshots"
-        )
-        directory = await provisioner.ensure_snapshot_dir(cluster.nodes[0])
-        if (current := await _fetch_repository_location(cluster, engine)).startswith(f"{directory}/{DIRECTORY_PREFIX}"):
-            directory = current
-        rates = {
-            "max_snapshot_bytes_per_sec": cluster.snapshots.max_snapshot_rate,
-            "max_restore_bytes_per_sec": cluster.snapshots.max_restore_rate,
-        }
-        lease.check()
-        try:
-            await engine.add_repository(
-                REPOSITORY, {"location": directory, **{key: rate for key, rate in rates.items() if rate}}
-            )
-        except EngineError as error:
-            if "path.repo" not in error.message:
-                raise
-            raise NoRepositoryError(
-                f"the nodes of cluster {cluster.name} cannot write snapshots: path.repo does not include {directory}",
-                remedy=advise(
-                    "add {} to path.repo on each node, and run `shardlift restart {}`; an upgrade also adds it",
-                    directory,
-                    cluster.name,
-                ),
-            ) from None
-
-    async def _list_snapshots_with_selected_details(
-        self, cluster: Cluster, engine: Engine, *more: str
-    ) -> tuple[Snapshot, ...]:
-        """List all snapshots, fetching details only for automatic ones and those named in `more`."""
-        notes = await self._snapshot_store.load_snapshot_metadata(cluster.id)
-        return await self._list_snapshots(
-            cluster, engine, {*more, *(name for name, note in notes.items() if note.automatic)}
-        )
-
-    async def _find_snapshot(self, cluster: Cluster, engine: Engine, name: str) -> Snapshot | None:
-        return next(
-            (
-                snapshot
-                for snapshot in await self._list_snapshots(cluster, engine, {name})
-                if snapshot.seen.name == name
-            ),
-            None,
-        )
-
-    async def _list_snapshots(
-        self, cluster: Cluster, engine: Engine, detailed: Collection[str] | None = None
-    ) -> tuple[Snapshot, ...]:
-        try:
-            repository = await _resolve_repository(cluster, engine)
-        except NoRepositoryError:
-            return ()
-        seen, notes = await asyncio.gather(
-            engine.list_snapshots(repository, detailed), self._snapshot_store.load_snapshot_metadata(cluster.id)
-        )
-        current = await self._store.load_cluster(cluster.id)
-        error = ""
-        if current.abandoned or current.verifications.results:
-            location = await _fetch_repository_location(cluster, engine)
-            seen = tuple(
-                current.verifications.mark_snapshots(
-                    repository, location, mark_unsafe_snapshots(current.abandoned, location, seen)
-                )
-            )
-            if result := current.verifications.find_result(repository, location):
-                error = result.skipped or result.failure
-        none = SnapshotNote()
-        snapshots = [
-            _build_snapshot(cluster, snapshot, none if snapshot.foreign else notes.get(snapshot.name, none), error)
-            for snapshot in seen
-        ]
-        return tuple(sorted(snapshots, key=_get_start_timestamp, reverse=True))
-
     def _lock_cluster(self, cluster: Cluster) -> AbstractAsyncContextManager[tuple[Engine, Lease]]:
         return lock_cluster(self._store, self._backend, self._hold_lease, cluster)
 
@@ -571,42 +469,6 @@ async def lock_cluster(
             yield engine, lease
 
 
-async def fetch_cluster_snapshot(cluster: Cluster, engine: Engine, ref: str) -> tuple[str, ObservedSnapshot]:
-    """Return the cluster's repository and the snapshot in it with this ID or name. Raises NotFoundError."""
-    try:
-        repository = await _resolve_repository(cluster, engine)
-    except NoRepositoryError:
-        raise _make_not_found_error(cluster, (), ref) from None
-
-    async def fetch_snapshot(detailed: Collection[str]) -> ObservedSnapshot:
-        known = [
-            _build_snapshot(cluster, snapshot, SnapshotNote())
-            for snapshot in await engine.list_snapshots(repository, detailed)
-        ]
-        return _select_snapshot(cluster, known, ref).seen
-
-    return repository, await fetch_snapshot({(await fetch_snapshot(())).name})
-
-
-def _select_snapshot(cluster: Cluster, known: Sequence[Snapshot], ref: str) -> Snapshot:
-    matches = [snapshot for snapshot in known if ref in {snapshot.id, snapshot.seen.name}] or [
-        snapshot for snapshot in known if snapshot.id == normalize_keyword(ref)
-    ]
-    if not matches:
-        raise _make_not_found_error(cluster, known, ref)
-    return matches[0]
-
-
-def _make_not_found_error(cluster: Cluster, known: Sequence[Snapshot], ref: str) -> NotFoundError:
-    hint = format_name_suggestion(ref, [snapshot.seen.name for snapshot in known])
-    return NotFoundError(
-        f"cluster {cluster.name} has no snapshot {ref!r}",
-        field="snapshot",
-        value=ref,
-        remedy=advise("{}`shardlift snapshot list {}` lists all snapshots", hint, cluster.name),
-    )
-
-
 async def _read_objects(cluster: Cluster, engine: Engine) -> ClusterObjects | None:
     """Read the cluster's templates, pipelines and other objects, or return None on error.
 
@@ -619,14 +481,6 @@ async def _read_objects(cluster: Cluster, engine: Engine) -> ClusterObjects | No
         return None
 
 
-def _require_working_repository(cluster: Cluster, repository: str, verification: VerificationResult | None) -> None:
-    if verification and verification.failure:
-        raise RefusedError(
-            f"repository {quote_name(repository)} failed verification: {verification.failure}",
-            remedy=advise_repository_repair(cluster.name),
-        )
-
-
 def _require_not_mounted(snapshot: ObservedSnapshot, mounts: Sequence[Mount]) -> None:
     if indices := [quote_name(mount.index) for mount in mounts if mount.is_backed_by(snapshot)]:
         raise RefusedError(
@@ -634,109 +488,3 @@ def _require_not_mounted(snapshot: ObservedSnapshot, mounts: Sequence[Mount]) ->
             f"{format_names(indices)}",
             remedy="keep the snapshot; or first delete these indices, which loses their documents",
         )
-
-
-async def _resolve_repository(cluster: Cluster, engine: Engine, *, writes: bool = False) -> str:
-    """Return the name of the cluster's snapshot repository.
-
-    Raises NoRepositoryError if there is none, or if `writes` is set and it is read-only.
-    """
-    if get_cluster_type(cluster.driver).created:
-        return REPOSITORY
-    repositories = await engine.list_repositories()
-    default = choose_default_repository(repositories, cluster.snapshots.bucket)
-    if default is not None and not (writes and default.read_only):
-        return default.name
-    if default is not None:
-        has = f"the repository {quote_name(default.name)}, but it is read-only"
-    elif repositories:
-        has = f"several snapshot repositories: {format_names([repository.name for repository in repositories])}"
-    else:
-        has = "no snapshot repository"
-    other = ", or specify one as `bucket` in the snapshot settings of the CSS API" if len(repositories) > 1 else ""
-    raise NoRepositoryError(
-        f"cluster {cluster.name} has {has}",
-        remedy=f"register a writable repository named {REPOSITORY} (`shardlift docs snapshots`){other}",
-    )
-
-
-async def _fetch_repository_location(cluster: Cluster, engine: Engine) -> str:
-    """Return the location of the cluster's repository, or an empty string if it is not registered."""
-    definition = (await engine.fetch_repository_definitions()).get(await _resolve_repository(cluster, engine))
-    return get_repository_location(definition) if definition else ""
-
-
-def _build_snapshot(
-    cluster: Cluster, seen: ObservedSnapshot, metadata: SnapshotNote, verification_error: str = ""
-) -> Snapshot:
-    """Combine the engine's snapshot details with Shardlift's metadata.
-
-    The ID is derived from the name, which is unique in a repository, so it does not need to be stored.
-    """
-    snapshot_id = str(uuid.uuid5(uuid.UUID(cluster.id), seen.name))
-    return Snapshot(snapshot_id, metadata.description, metadata.automatic, seen, verification_error=verification_error)
-
-
-def _get_start_timestamp(snapshot: Snapshot) -> float:
-    at = snapshot.seen.started_at
-    return at.timestamp() if at else 0
-
-
-def _validate_settings(settings: SnapshotSettings) -> None:
-    for field in ("max_snapshot_rate", "max_restore_rate"):
-        _validate_field(
-            field, getattr(settings, field) or "-1", _RATE, "specify bytes per second, such as 40mb, or -1 for no limit"
-        )
-    if not settings.automatic:
-        return
-    _validate_field(
-        "prefix", settings.prefix, _PREFIX, "use up to 32 lowercase letters, digits, - or _, starting with a letter"
-    )
-    validate_index_patterns(settings.indices)
-    if not 1 <= settings.keep_days <= _KEEP_DAYS_MAX:
-        raise UsageError(
-            "snapshots are kept for 1 to 90 days",
-            field="keepday",
-            value=settings.keep_days,
-            remedy="specify a value in that range",
-        )
-    if settings.frequency not in FREQUENCIES:
-        raise UsageError(
-            "unsupported snapshot frequency",
-            field="frequency",
-            value=settings.frequency,
-            remedy=f"choose one of: {', '.join(FREQUENCIES)}",
-        )
-    try:
-        parse_period(settings.period)
-    except ValueError as error:
-        raise UsageError(
-            f"invalid period: {error}", field="period", value=settings.period, remedy="write it as 02:00 GMT+08:00"
-        ) from None
-
-
-def validate_index_patterns(indices: str, *, limit_names: bool = True) -> None:
-    """Raise UsageError unless `indices` is a valid comma-separated list of index names and patterns.
-
-    Without `limit_names`, only wildcard patterns count toward the length limit. Each is matched against every index.
-    """
-    limited = ",".join(item for item in indices.split(",") if limit_names or "*" in item)
-    if len(limited) > _INDICES_MAX:
-        raise UsageError(
-            f"the {'index list exceeds' if limit_names else 'wildcard patterns exceed'} {_INDICES_MAX} characters",
-            field="indices",
-            value=indices,
-            remedy="use fewer and broader patterns, such as logs-*",
-        )
-    if indices and not (indices.isprintable() and _INDICES.fullmatch(indices)):
-        raise UsageError(
-            "these are not valid index names",
-            field="indices",
-            value=indices,
-            remedy="separate names and patterns with commas, such as books,logs-*",
-        )
-
-
-def _validate_field(field: str, value: str, pattern: re.Pattern[str], remedy: str) -> None:
-    if not (value.isprintable() and pattern.fullmatch(value)):
-        raise UsageError(f"this is not a valid {field}", field=field, value=value, remedy=remedy)

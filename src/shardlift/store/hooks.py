@@ -14,10 +14,10 @@ from shardlift.errors import BusyError, EngineError, NotFoundError
 from shardlift.messages.remedy import advise
 from shardlift.model import Access, Cluster, TrafficHook
 from shardlift.model.containers import advise_adoption
+from shardlift.store.cluster_status import find_running_task
 from shardlift.store.codec import from_json, to_json
 from shardlift.store.database import Database, fetch_value
 from shardlift.store.encryption import Encryption, load_used_key_ids
-from shardlift.store.store import find_running_task
 from shardlift.store.tables import cluster, setting_change
 
 TRAFFIC = "traffic"

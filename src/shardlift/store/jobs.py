@@ -15,6 +15,7 @@ from shardlift.messages.remedy import advise
 from shardlift.model import Rebuild, Task, TaskStatus, Wait
 from shardlift.model.comparison import Comparison
 from shardlift.model.job import Job, JobKind, JobStatus, LastHop
+from shardlift.store.cluster_status import find_running_task, make_task_conflict_error, require_available_in_transaction
 from shardlift.store.codec import (
     decode_rebuild,
     decode_request,
@@ -32,12 +33,7 @@ from shardlift.store.earlier_paths import convert_routes_to_jobs
 from shardlift.store.journal import Journal
 from shardlift.store.leases import Lease
 from shardlift.store.scheduling import ACTIVE_JOB, DUE_JOBS, build_due_job_params
-from shardlift.store.store import (
-    find_running_task,
-    insert_task,
-    make_task_conflict_error,
-    require_available_in_transaction,
-)
+from shardlift.store.store import insert_task
 from shardlift.store.tables import job, route, task
 
 _HOP = (task.c.status.label("hop_status"), task.c.aborting.label("hop_aborting"), task.c.fail_message)

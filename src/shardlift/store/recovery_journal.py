@@ -14,12 +14,13 @@ from shardlift.model import RollbackData, Task, TaskStatus
 from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.job import JobKind
 from shardlift.store.abandoned_history import load_upgrade_time, read_abandoned_histories, record_repositories
+from shardlift.store.cluster_status import find_running_task, make_task_conflict_error
 from shardlift.store.codec import from_json, to_json
 from shardlift.store.database import Database, fetch_value
 from shardlift.store.jobs import abort_job
 from shardlift.store.journal import Journal, SettingChange, build_end_task_statement, load_undo_log
 from shardlift.store.scheduling import ACTIVE_JOB, ROLLBACK_DATA
-from shardlift.store.store import find_running_task, insert_task, make_task_conflict_error
+from shardlift.store.store import insert_task
 from shardlift.store.tables import cluster, job, setting_change, task
 
 

@@ -8,16 +8,21 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import ColumnElement, Row, ScalarSelect, Update, bindparam, delete, func, insert, select, update
+from sqlalchemy import ColumnElement, Row, bindparam, delete, func, insert, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import BusyError, NotFoundError, RefusedError, UsageError
 from shardlift.messages.remedy import advise
-from shardlift.model import Cluster, ClusterStatus, Node, Policy, StepStatus, SubStep, Task, TaskKind, TaskStatus
-from shardlift.model.job import JobKind
+from shardlift.model import Cluster, Node, Policy, StepStatus, SubStep, Task, TaskKind, TaskStatus
 from shardlift.model.task import IMAGE_CHANGING_KINDS
 from shardlift.store.abandoned_history import IS_ROLLBACK, read_abandoned_histories
+from shardlift.store.cluster_status import (
+    find_running_task,
+    make_task_conflict_error,
+    require_available_in_transaction,
+    require_idle_in_transaction,
+)
 from shardlift.store.codec import (
     decode_cluster,
     decode_node,
@@ -31,11 +36,10 @@ from shardlift.store.codec import (
 )
 from shardlift.store.database import Database, fetch_column, fetch_rows, fetch_value, write_rows
 from shardlift.store.history import reclaim_space
-from shardlift.store.scheduling import ACTIVE_JOB, SPARE, TASK_QUEUE, build_queue_params
+from shardlift.store.scheduling import SPARE, TASK_QUEUE, build_queue_params
 from shardlift.store.tables import (
     build_project_filter,
     cluster,
-    job,
     node,
     project,
     saved_index,
@@ -134,7 +138,7 @@ class Store:
         try:
             async with self.database.write() as connection:
                 if instead_of is not None:
-                    await _require_idle(connection, instead_of)
+                    await require_idle_in_transaction(connection, instead_of)
                     await connection.execute(delete(cluster).where(cluster.c.id == instead_of.id))
                 await connection.execute(insert(cluster).values(to_row(cluster, new, version=str(new.version))))
                 rows = [to_row(node, new_node, position=position) for position, new_node in enumerate(new.nodes)]
@@ -447,16 +451,6 @@ async def insert_task(connection: AsyncConnection, new: Task) -> None:
     await connection.execute(insert(step), rows)
 
 
-def make_task_conflict_error(cluster_id: str) -> BusyError:
-    """Return the error for a cluster that already has a RUNNING task."""
-    return BusyError(
-        "another task is running on this cluster",
-        field="cluster",
-        value=cluster_id,
-        remedy=advise("wait for the task or abort it; `shardlift task list {}` shows it", cluster_id),
-    )
-
-
 async def _load_cluster_details(connection: AsyncConnection, rows: Sequence[Row[Any]]) -> tuple[Cluster, ...]:
     ids = [row.id for row in rows]
     members: dict[str, list[Node]] = defaultdict(list)
@@ -472,64 +466,9 @@ async def _load_cluster_details(connection: AsyncConnection, rows: Sequence[Row[
     return tuple(clusters.values())
 
 
-_REMOVING = "it is being deleted"
-
-
 async def save_connection_settings(database: Database, cluster_id: str, access: str) -> None:
     """Store the encrypted connection settings of an adopted cluster."""
     await write_rows(database, update(cluster).where(cluster.c.id == cluster_id).values(access=access))
-
-
-async def mark_cluster_available(database: Database, cluster_id: str, at: datetime) -> None:
-    await write_rows(database, _build_status_update(cluster_id, ClusterStatus.AVAILABLE, None, at))
-
-
-async def require_idle(database: Database, target: Cluster) -> None:
-    """Raise BusyError while a task or an upgrade path runs on the cluster."""
-    async with database.read() as connection:
-        await _require_idle(connection, target)
-
-
-async def start_cluster_removal(database: Database, target: Cluster, at: datetime) -> None:
-    """Mark a cluster as being deleted, so that no task can start. Raises BusyError if it is not idle.
-
-    The caller must hold the cluster lease.
-    """
-    async with database.write() as connection:
-        await _require_idle(connection, target)
-        await connection.execute(_build_status_update(target.id, ClusterStatus.UNAVAILABLE, _REMOVING, at))
-
-
-def require_available(name: str, status: ClusterStatus) -> None:
-    """Raise BusyError if the cluster is being created or deleted."""
-    if status is ClusterStatus.AVAILABLE:
-        return
-    creating = status is ClusterStatus.CREATING
-    raise BusyError(
-        f"cluster {name} {'is still being created' if creating else 'is being deleted'}",
-        field="cluster",
-        value=name,
-        remedy=advise("`shardlift cluster show {}` shows how to {} it", name, "complete" if creating else "delete"),
-    )
-
-
-def require_not_busy(cluster: Cluster) -> None:
-    """Raise BusyError unless the cluster is available and no task runs on it."""
-    require_available(cluster.name, cluster.status)
-    if cluster.busy_with is not None:
-        raise BusyError(
-            f"cluster {cluster.name} is busy: {cluster.busy_with}",
-            field="cluster",
-            value=cluster.id,
-            remedy=advise("wait for its task or abort it; `shardlift task list {}` shows it", cluster.name),
-        )
-
-
-async def require_available_in_transaction(connection: AsyncConnection, cluster_id: str | ScalarSelect[str]) -> None:
-    """Raise BusyError if the cluster is being created or deleted. Call this in the transaction that adds a task."""
-    row = (await connection.execute(select(cluster.c.name, cluster.c.status).where(cluster.c.id == cluster_id))).first()
-    if row is not None:
-        require_available(row.name, ClusterStatus(row.status))
 
 
 async def _require_no_pending_system_index_rebuild(connection: AsyncConnection, cluster_id: str) -> None:
@@ -541,36 +480,6 @@ async def _require_no_pending_system_index_rebuild(connection: AsyncConnection, 
             value=cluster_id,
             remedy="wait for it to finish; if no process is running it, repeat the rebuild with --system-indices",
         )
-
-
-async def find_running_task(connection: AsyncConnection, cluster_id: str) -> str | None:
-    """Return the ID of the cluster's running task, if there is one."""
-    running = select(task.c.id).where(task.c.cluster_id == cluster_id, task.c.status == str(TaskStatus.RUNNING))
-    return await connection.scalar(running)
-
-
-async def _require_idle(connection: AsyncConnection, target: Cluster) -> None:
-    task_id = await find_running_task(connection, target.id)
-    if task_id is not None:
-        raise BusyError(
-            f"cluster {target.name} is busy: task {task_id} is running",
-            field="cluster",
-            value=target.name,
-            remedy=advise("wait for the task to finish, or run `shardlift task abort {} --watch`", task_id),
-        )
-    kinds = set(await connection.scalars(select(job.c.kind).where(job.c.cluster_id == target.id, ACTIVE_JOB)))
-    if JobKind.UPGRADE in kinds:
-        raise BusyError(
-            f"cluster {target.name} is busy: an upgrade path is running",
-            field="cluster",
-            value=target.name,
-            remedy=advise("wait for it to finish, or run `shardlift route abort {}`", target.name),
-        )
-
-
-def _build_status_update(cluster_id: str, status: ClusterStatus, reason: str | None, at: datetime) -> Update:
-    values = {"status": str(status), "failed_reason": reason, "updated_at": at}
-    return update(cluster).where(cluster.c.id == cluster_id).values(values)
 
 
 async def set_policy(database: Database, task_id: str, change: Callable[[Policy], Policy], *, approved: bool) -> bool:

@@ -14,7 +14,7 @@ from shardlift.summary.facts import build_version_fact, describe_client_impact
 from shardlift.summary.modes import choose_task_wording
 from shardlift.summary.phase import Phase
 from shardlift.summary.rollback_data import build_rollback_data_fact
-from shardlift.summary.task_summary import describe_node_activity
+from shardlift.summary.task_phases.active import describe_node_activity
 from shardlift.summary.wording import (
     NOUNS,
     format_byte_progress,

@@ -12,7 +12,8 @@ from shardlift.summary.failure import get_short_failure_cause
 from shardlift.summary.modes import choose_task_wording
 from shardlift.summary.phase import Phase
 from shardlift.summary.rollback_data import describe_rollback_data
-from shardlift.summary.task_summary import describe_remaining_downtime, estimate_remaining_s, list_closed_gates
+from shardlift.summary.task_phases.active import describe_remaining_downtime, estimate_remaining_s
+from shardlift.summary.task_phases.waiting import list_closed_gates
 from shardlift.summary.unattended import describe_unattended_task
 from shardlift.summary.wording import (
     NOUNS,

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from shardlift.hosts.agent.systemd import pack_rehearsal_files
+from shardlift.hosts.agent.archives import pack_rehearsal_files
 from tests.support.fake_hosts.agent_shell import AgentShell, open_agent_shell
 
 UNIT, DROP_IN = "units/opensearch.service", "units/opensearch.service.d/slow.conf"

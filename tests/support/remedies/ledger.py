@@ -213,7 +213,7 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
         1, "the hosts of the tests share one kernel, so sysctl would change this machine"
     ),
     "commands.run_sudo": VerifiedRemedy(1, f"{_AGENT}test_remedy_disables_sudo_requiretty"),
-    "task_summary._build_remedy_steps": UnverifiedRemedy(1, "it only searches files"),
+    "ended._build_remedy_steps": UnverifiedRemedy(1, "it only searches files"),
     # Commands on Docker hosts
     "pending_edits.advise_resolving_pending_edit": VerifiedRemedy(
         1, f"{_COMPOSE}test_other_services.py::test_compose_edit_during_task_is_not_applied_automatically"
@@ -238,10 +238,10 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "sqlite_schema._format_restore_command": VerifiedRemedy(
         1, "unit/store/test_older_schema.py::test_migration_saves_backup_and_prints_restore_command"
     ),
-    "ssh_connection._build_host_key_error": VerifiedRemedy(
+    "ssh_login._build_host_key_error": VerifiedRemedy(
         1, "flows/hosts/test_ssh.py::test_unknown_and_changed_host_keys_have_different_remedies"
     ),
-    "ssh_connection._build_auth_error": UnverifiedRemedy(1, "it asks for a passphrase in a terminal"),
+    "ssh_login._build_auth_error": UnverifiedRemedy(1, "it asks for a passphrase in a terminal"),
     "contexts._load_private_key": VerifiedRemedy(1, f"{_SHELL}test_remedy_decrypts_private_key_for_server"),
     "users.remove": UnverifiedRemedy(2, "one only shows a process; the other repeats a command that has just failed"),
     "users.require_access": VerifiedRemedy(1, f"{_SHELL}test_remedy_grants_engine_user_access_to_file"),

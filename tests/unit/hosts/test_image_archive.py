@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from shardlift.hosts.agent.archives import build_tar_archive
 from shardlift.hosts.agent.node import AgentResponse
-from shardlift.hosts.agent.systemd import build_tar_archive
 from shardlift.hosts.compose.helper import build_agent_command
 from shardlift.hosts.compose.image_archive import find_archive_defect
 

@@ -18,6 +18,7 @@ from shardlift.errors import BusyError, NotFoundError, UsageError
 from shardlift.model import HookKind, SnapshotSettings, StepStatus, Strategy, TaskStatus, TrafficHook, Wait, WaitKind
 from shardlift.store import postgresql
 from shardlift.store.changes import Subscription, read_revisions
+from shardlift.store.cluster_status import mark_cluster_available, require_idle, start_cluster_removal
 from shardlift.store.codec import encode_wait
 from shardlift.store.database import StoreError
 from shardlift.store.encryption import Encryption
@@ -27,7 +28,7 @@ from shardlift.store.keys import hash_token
 from shardlift.store.sessions import SessionOwner, SessionRow, SessionStore
 from shardlift.store.snapshots import SnapshotNote, SnapshotStore
 from shardlift.store.sqlite import open_database
-from shardlift.store.store import Store, mark_cluster_available, require_idle, start_cluster_removal
+from shardlift.store.store import Store
 from shardlift.store.tables import metadata, project
 from tests.support.clusters.samples import START, make_task
 from tests.support.clusters.worlds import NEW, SimulationLab, make_cluster, open_lab

@@ -37,7 +37,7 @@ from shardlift.planning.advice.connection import CONNECTION_PHRASES, advise_conn
 from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.rollback_data import find_storage_problems
 from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.store.store import require_not_busy
+from shardlift.store.cluster_status import require_not_busy
 from shardlift.timing.clock import Clock
 
 CLUSTER_FREE = "cluster_free"

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import hashlib
-import re
-import tarfile
-import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import date
 from enum import StrEnum
 from functools import cache
-from io import BytesIO
 
 from shardlift.errors import DriverError
+from shardlift.hosts.agent.archives import pack_rehearsal_files
 from shardlift.hosts.agent.compatibility import (
     AGENT,
     OPTIONAL_VERBS,
@@ -35,13 +32,13 @@ from shardlift.hosts.agent.node import (
     parse_decimal,
 )
 from shardlift.hosts.agent.programs import MissingProgramsError, find_missing_programs
+from shardlift.hosts.agent.report_parser import parse_installed_package, parse_report, parse_time_span
 from shardlift.hosts.protocol import CompletedCommand, Host, HostUnreachableError
 from shardlift.messages.quoting import to_printable
 from shardlift.messages.remedy import advise
 from shardlift.model import HostReport, InstalledPackage, Rehearsal
 from shardlift.model.home_files import HomeChanges
 from shardlift.model.host_programs import Purpose
-from shardlift.model.host_report import PasswordSource
 from shardlift.releases.build_dates import parse_jar_build_date
 
 PART_BYTES = 16 * 1024**2  # as in shell/files.sh
@@ -53,9 +50,7 @@ PARTS = """head files arguments unit configured_paths next_start systemd guard d
     installation packages deb rpm archive plugins keystore configuration restore_configuration restore install_job tidy
     moves spare settle kept kept_release running last_start metadata sandbox_environment rehearsal rollback_rehearsal
     ask sandbox evidence diagnosis home_files trust_store deprecation_log main"""
-_OVERRIDES_FILE = ".shardlift-overrides"  # as in shell/sandbox_environment.sh
 _NOTE_LINE_MAX = 2000  # as in shell/guard.sh
-_SECONDS_PER_UNIT = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
 
 class JobState(StrEnum):
@@ -155,7 +150,7 @@ class HostAgent(MoveAgent):
 
     async def _read_report(self, verb: str, unit: str, *, timeout_s: float) -> HostReport:
         try:
-            report = _parse_report(AgentResponse(await self._call(verb, unit, timeout_s=timeout_s)), unit)
+            report = parse_report(AgentResponse(await self._call(verb, unit, timeout_s=timeout_s)), unit)
         except HostUnreachableError:
             raise
         except DriverError:  # the agent reports a misleading cause if basic programs are missing
@@ -190,7 +185,7 @@ class HostAgent(MoveAgent):
             raise OutdatedAgentError(self.host.name, purpose)
 
     async def fetch_installed_package(self, unit: str) -> InstalledPackage:
-        return _parse_installed_package(AgentResponse(await self._call("installed", unit)))
+        return parse_installed_package(AgentResponse(await self._call("installed", unit)))
 
     async def find_home_changes(self, unit: str, manifest: bytes = b"") -> HomeChanges:
         """Compare the engine's home directory with its package, or with the `manifest` of its archive. Read-only."""
@@ -275,7 +270,7 @@ class HostAgent(MoveAgent):
             unchecked=response.get_value("unchecked"),
             tls_failed=response.get_value("tls") == "failed",
             start_s=parse_decimal(response.get_value("seconds")),
-            start_limit_s=_parse_time_span(response.get_value("start_limit")),
+            start_limit_s=parse_time_span(response.get_value("start_limit")),
         )
 
     async def run_sandbox_verb(self, *words: str, stdin: bytes, timeout_s: float) -> bytes:
@@ -467,74 +462,3 @@ def _sanitize_note_line(line: str) -> str:
     if len(text) > _NOTE_LINE_MAX:
         return f"(truncated) {text[: _NOTE_LINE_MAX // 2]}..."
     return text.rstrip("\\ ")
-
-
-def pack_rehearsal_files(files: Mapping[str, bytes], overrides: Mapping[str, str] | None) -> bytes:
-    """Build the tar archive of input files for a rehearsal.
-
-    The setting overrides are stored as an extra file, which older host agents ignore.
-    """
-    if overrides is None:
-        return build_tar_archive(files)
-    lines = "".join(f"{name}={value}\n" for name, value in overrides.items())
-    return build_tar_archive({**files, _OVERRIDES_FILE: lines.encode()})
-
-
-def build_tar_archive(files: Mapping[str, bytes], mode: int = 0o600) -> bytes:
-    """Return the files as a tar archive, or empty bytes if there are none."""
-    if not files:
-        return b""
-    buffer = BytesIO()
-    with tarfile.open(fileobj=buffer, mode="w") as archive:
-        for name, content in files.items():
-            entry = tarfile.TarInfo(name)
-            entry.size, entry.mode = len(content), mode
-            archive.addfile(entry, BytesIO(content))
-    return buffer.getvalue()
-
-
-def _parse_report(response: AgentResponse, unit: str) -> HostReport:
-    load, enabled = response.get_row("unit_file", 2)
-    java, java_version = response.get_row("java", 2)
-    named_by, secret, state, certain = response.get_row("password", 4)
-    problem = response.get_value("source")
-    ahead_s = (parse_decimal(response.get_value("clock")) or time.time()) - time.time()
-    return HostReport(
-        unit=unit,
-        installed=_parse_installed_package(response),
-        masked=load == "masked",
-        enabled=enabled.startswith("enabled"),
-        home=response.get_value("home"),
-        config=response.get_value("config"),
-        start_timeout_s=_parse_time_span(response.get_value("start_timeout")),
-        drop_ins=response.get_values("drop_in"),
-        certificates=tuple((file, parse_decimal(end)) for file, end in response.get_rows("certificate")),
-        java=java,
-        java_version=java_version,
-        free=tuple((path, int(size)) for path, size in response.get_rows("free")),
-        interferes=response.get_values("interferes"),
-        plugins=response.parse_plugins(),
-        extra_plugins=response.parse_plugins("extra"),
-        keystore=response.get_value("keystore"),
-        edited=response.get_values("edited"),
-        held=bool(response.get_value("held")),
-        pinned=response.get_value("pinned"),
-        source_problem="" if problem == "answers" else problem,
-        offered=response.get_values("offered"),
-        ahead_s=round(ahead_s),
-        password=PasswordSource(named_by, secret, state == "missing", state == "volatile", bool(certain)),
-        untried=response.get_values("untried"),
-        linked=response.get_values("linked"),
-        package_lock=response.get_value("locked"),
-        cannot_empty=next(((cause, remedy) for cause, remedy in response.get_rows("unmovable")), None),
-    )
-
-
-def _parse_installed_package(response: AgentResponse) -> InstalledPackage:
-    return InstalledPackage(*map(response.get_value, ("kind", "package", "version", "state", "engine_version")))
-
-
-def _parse_time_span(text: str) -> float | None:
-    """Convert a systemd time span such as "1min 15s" to seconds. Return None for "infinity"."""
-    parts = re.findall(r"(?<![\d.])([\d.]+)([a-z]+)", text)
-    return sum(float(count) * _SECONDS_PER_UNIT.get(unit, 86_400 * 30) for count, unit in parts) if parts else None

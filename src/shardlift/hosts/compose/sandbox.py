@@ -14,8 +14,8 @@ from typing import Any
 
 from shardlift.engine_logs.failure_cause import ProcessExit, explain_exit
 from shardlift.errors import DriverError
+from shardlift.hosts.agent.archives import build_tar_archive
 from shardlift.hosts.agent.node import AgentResponse, require_success
-from shardlift.hosts.agent.systemd import build_tar_archive
 from shardlift.hosts.compose.container import Container, is_within_directory
 from shardlift.hosts.compose.helper import build_agent_command
 from shardlift.hosts.compose.project import Model

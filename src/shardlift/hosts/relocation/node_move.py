@@ -219,7 +219,7 @@ class NodeMove:
         release = hosts.get_release(self.node)
         package = str(release.engine)
         version = str(release.version)
-        await hosts.stage_package(
+        await hosts.stager.stage_package(
             moved, (await hosts.get_agent(model).fetch_installed_package(hosts.get_unit(model))).kind, package, version
         )
         facts, archives = await hosts.get_agent(model).pack_node_files(key, hosts.get_unit(model))
@@ -234,7 +234,7 @@ class NodeMove:
                     downloaded, sanitized = Path(directory, "made"), Path(directory, "sent")
                     await self._download_archive(key, archive, downloaded)
                     await asyncio.to_thread(sanitize_archive, downloaded, sanitized, replaced)
-                    await hosts.upload_file(moved, (package, version, file), sanitized)
+                    await hosts.stager.upload_file(moved, (package, version, file), sanitized)
         config = next(row[1] for row in facts if row[0] == "config")
         key_files = (PurePosixPath(config, file) for file in list_certificate_and_key_files(self.settings))
         rows += [

@@ -7,10 +7,11 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from shardlift.errors import DriverError
+from shardlift.hosts.agent.archives import build_tar_archive
 from shardlift.hosts.agent.last_start import explain_sandbox_failure
 from shardlift.hosts.agent.node import AgentResponse
 from shardlift.hosts.agent.programs import MissingProgramsError
-from shardlift.hosts.agent.systemd import HostAgent, build_tar_archive
+from shardlift.hosts.agent.systemd import HostAgent
 from shardlift.hosts.protocol import Sandbox
 from shardlift.hosts.sandbox_protocol import select_query_settings, send_sandbox_requests
 from shardlift.model import Image

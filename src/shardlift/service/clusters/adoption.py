@@ -34,11 +34,12 @@ from shardlift.planning.allocation.limits import detect_zone_attribute
 from shardlift.service.clusters.credentials import replace_credentials
 from shardlift.service.clusters.discovery import DiscoveredCluster, build_observed_cluster
 from shardlift.service.clusters.names import validate_adopted_cluster_name
+from shardlift.store.cluster_status import require_idle
 from shardlift.store.encryption import Encryption, load_used_key_ids
 from shardlift.store.hooks import decrypt_connection_settings, encrypt_connection_settings
 from shardlift.store.journal import Journal
 from shardlift.store.leases import Lease, LeaseAcquirer, retry_on_late_renewal
-from shardlift.store.store import Store, require_idle
+from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 
 if TYPE_CHECKING:  # slow to import

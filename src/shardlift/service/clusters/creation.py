@@ -20,11 +20,17 @@ from shardlift.model.requests import CreateClusterRequest
 from shardlift.service.clusters.names import validate_cluster_name
 from shardlift.service.tasks.moves import ZONE
 from shardlift.simulator.clusters import plan_data_layout
+from shardlift.store.cluster_status import (
+    mark_cluster_available,
+    require_available,
+    require_idle,
+    start_cluster_removal,
+)
 from shardlift.store.codec import decode_spare_node
 from shardlift.store.journal import Journal
 from shardlift.store.leases import Lease, Leases, retry_on_late_renewal
 from shardlift.store.scheduling import SPARE
-from shardlift.store.store import Store, mark_cluster_available, require_available, require_idle, start_cluster_removal
+from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 from shardlift.timing.deadlines import Deadline
 

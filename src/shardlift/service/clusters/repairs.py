@@ -13,8 +13,9 @@ from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.protocol import Driver, require_capability
 from shardlift.messages.formatting import format_names
 from shardlift.model import ALLOCATION_ENABLE, Cluster, Task, TaskStatus
+from shardlift.store.cluster_status import require_not_busy
 from shardlift.store.leases import LeaseAcquirer, retry_on_late_renewal
-from shardlift.store.store import Store, require_not_busy
+from shardlift.store.store import Store
 
 
 def get_interrupted_nodes(task: Task | None) -> tuple[str, ...]:

@@ -32,8 +32,9 @@ from shardlift.model.values import normalize_keyword
 from shardlift.model.values.names import format_name_suggestion
 from shardlift.planning.paths.versions import find_upgrade_problem
 from shardlift.service.clusters.adoption import Adoption
+from shardlift.store.cluster_status import require_idle, require_not_busy
 from shardlift.store.jobs import JobStore, make_job_conflict_error
-from shardlift.store.store import Store, require_idle, require_not_busy
+from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 
 LISTEN_MAX_S = 4 * 3600

@@ -25,7 +25,8 @@ from shardlift.service.clusters.adoption import Adoption
 from shardlift.service.clusters.spare_hosts import SpareHosts
 from shardlift.service.tasks import moves
 from shardlift.service.tasks.upgrade_types import validate_host_options
-from shardlift.store.store import Store, require_not_busy
+from shardlift.store.cluster_status import require_not_busy
+from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 
 _log = structlog.get_logger(__name__)

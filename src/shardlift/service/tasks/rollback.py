@@ -28,10 +28,11 @@ from shardlift.model import Cluster, Health, RollbackData, SubStep, Task, TaskKi
 from shardlift.model.job import JobKind
 from shardlift.model.task import IMAGE_CHANGING_KINDS
 from shardlift.service.tasks.rollback_rehearsal import rehearse_rollback
+from shardlift.store.cluster_status import require_not_busy
 from shardlift.store.jobs import JobStore
 from shardlift.store.leases import LeaseAcquirer, retry_on_late_renewal
 from shardlift.store.recovery_journal import RecoveryJournal, add_recovery_task
-from shardlift.store.store import Store, require_not_busy
+from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 
 _FINALIZED = ("the upgrade was finalized, so a rollback is no longer possible",)

@@ -29,8 +29,8 @@ from shardlift.service.tasks.target_state import TargetState, read_target_state
 from shardlift.service.tasks.upgrade_checks import UpgradeChecker
 from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade, resolve_images, validate_group
 from shardlift.service.tasks.upgrade_types import require_host_access, validate_host_options
+from shardlift.store.cluster_status import require_not_busy
 from shardlift.store.jobs import JobStore, make_job_conflict_error
-from shardlift.store.store import require_not_busy
 
 _CONCURRENT_CHECKS = 4
 

@@ -1,0 +1,62 @@
+"""Conversion of the host agent's inspection output to a host report."""
+
+from __future__ import annotations
+
+import re
+import time
+
+from shardlift.hosts.agent.node import (
+    AgentResponse,
+    parse_decimal,
+)
+from shardlift.model import HostReport, InstalledPackage
+from shardlift.model.host_report import PasswordSource
+
+_SECONDS_PER_UNIT = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
+
+
+def parse_report(response: AgentResponse, unit: str) -> HostReport:
+    load, enabled = response.get_row("unit_file", 2)
+    java, java_version = response.get_row("java", 2)
+    named_by, secret, state, certain = response.get_row("password", 4)
+    problem = response.get_value("source")
+    ahead_s = (parse_decimal(response.get_value("clock")) or time.time()) - time.time()
+    return HostReport(
+        unit=unit,
+        installed=parse_installed_package(response),
+        masked=load == "masked",
+        enabled=enabled.startswith("enabled"),
+        home=response.get_value("home"),
+        config=response.get_value("config"),
+        start_timeout_s=parse_time_span(response.get_value("start_timeout")),
+        drop_ins=response.get_values("drop_in"),
+        certificates=tuple((file, parse_decimal(end)) for file, end in response.get_rows("certificate")),
+        java=java,
+        java_version=java_version,
+        free=tuple((path, int(size)) for path, size in response.get_rows("free")),
+        interferes=response.get_values("interferes"),
+        plugins=response.parse_plugins(),
+        extra_plugins=response.parse_plugins("extra"),
+        keystore=response.get_value("keystore"),
+        edited=response.get_values("edited"),
+        held=bool(response.get_value("held")),
+        pinned=response.get_value("pinned"),
+        source_problem="" if problem == "answers" else problem,
+        offered=response.get_values("offered"),
+        ahead_s=round(ahead_s),
+        password=PasswordSource(named_by, secret, state == "missing", state == "volatile", bool(certain)),
+        untried=response.get_values("untried"),
+        linked=response.get_values("linked"),
+        package_lock=response.get_value("locked"),
+        cannot_empty=next(((cause, remedy) for cause, remedy in response.get_rows("unmovable")), None),
+    )
+
+
+def parse_installed_package(response: AgentResponse) -> InstalledPackage:
+    return InstalledPackage(*map(response.get_value, ("kind", "package", "version", "state", "engine_version")))
+
+
+def parse_time_span(text: str) -> float | None:
+    """Convert a systemd time span such as "1min 15s" to seconds. Return None for "infinity"."""
+    parts = re.findall(r"(?<![\d.])([\d.]+)([a-z]+)", text)
+    return sum(float(count) * _SECONDS_PER_UNIT.get(unit, 86_400 * 30) for count, unit in parts) if parts else None

@@ -1,0 +1,157 @@
+"""Inspection of systemd-managed nodes before a task, including their rehearsals."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, replace
+
+from shardlift.errors import DriverError
+from shardlift.hosts.activity import track_activity
+from shardlift.hosts.agent.compatibility import OutdatedAgentError
+from shardlift.hosts.agent.programs import MissingProgramsError
+from shardlift.hosts.concurrency import map_concurrently
+from shardlift.hosts.protocol import (
+    HostUnreachableError,
+)
+from shardlift.hosts.relocation.transport_certificates import list_transport_certificates
+from shardlift.hosts.ssh.config_changes import UnitConfigPlanner, list_files_to_merge
+from shardlift.hosts.ssh.original_release import OriginalReleases
+from shardlift.hosts.ssh.rehearsal import run_upgrade_rehearsal
+from shardlift.hosts.ssh.staging import ReleaseStager
+from shardlift.hosts.ssh.unit_access import UnitAccess
+from shardlift.images.store import ImageStore
+from shardlift.model import HostReport, Image, InstalledPackage, Node, Rehearsal
+from shardlift.model.host_programs import Purpose
+
+
+@dataclass(eq=False, repr=False)
+class UnitInspector:
+    """Builds the host reports that the rules evaluate."""
+
+    _driver: UnitAccess
+    _images: ImageStore
+    _originals: OriginalReleases
+    _config_planner: UnitConfigPlanner
+    _stager: ReleaseStager
+
+    async def inspect_hosts(self, nodes: Collection[Node], rehearse: Image | None = None) -> Mapping[str, HostReport]:
+        """Inspect all hosts in parallel. Nodes that share a host are rehearsed one at a time."""
+        host_locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
+
+        async def inspect_node(node: Node) -> HostReport:
+            with track_activity(node.name, "reading its installation and package repositories"):
+                seen = await self._driver.agent_of(node.address).inspect_host(self._driver.get_unit(node))
+                seen = replace(
+                    seen, sendable=self._images.extras.list_files(str(self._driver.get_release(node).engine))
+                )
+                changes = await self._originals.find_changes(self._driver.agent_of(node.address), seen)
+            report = replace(seen, home_changes=changes)
+            if self._driver.is_version_replaced(node, report.installed):
+                async with host_locks[node.address]:
+                    problem = await self._find_restore_problem(node, report.installed, rehearse=rehearse is not None)
+                report = replace(report, cannot_restore=problem)
+            if rehearse is None or self._driver.has_release(node, rehearse):
+                return report
+            if report.installed.package != rehearse.engine:  # it would fetch the wrong package; the check blocks
+                return report
+            if report.missing_programs.select(Purpose.INSTALL):  # the check blocks
+                return report
+            async with host_locks[node.address]:
+                with track_activity(node.name, f"rehearsing the start with {rehearse.reference}") as activity:
+                    rehearsal = await self._rehearse_upgrade(node, report, rehearse)
+                    if rehearsal.earlier:
+                        activity.what = f"reusing the earlier rehearsal of {rehearse.reference}: nothing has changed"
+                    elif rehearsal.start_s is not None:
+                        activity.what += f" (the copy started in {rehearsal.start_s:.0f} s)"
+            return replace(report, rehearsal=rehearsal)
+
+        return {
+            node.name: report for node, report in zip(nodes, await map_concurrently(nodes, inspect_node), strict=True)
+        }
+
+    async def _find_restore_problem(
+        self, node: Node, installed: InstalledPackage, *, rehearse: bool
+    ) -> tuple[str, str] | None:
+        """Check that the running version can be restored after its package has been replaced on the host.
+
+        Returns the cause and remedy of a problem, or None. The replacement package's install scripts may have converted
+        the keystore or edited settings. Detecting that takes a test start, which runs only if `rehearse` is true.
+        """
+        agent = self._driver.get_agent(node)
+        unit = self._driver.get_unit(node)
+        release = self._driver.get_release(node)
+        package = str(release.engine)
+        version = str(release.version)
+        try:
+            await agent.require_restorable(unit, version)
+            if not rehearse or installed.kind == "archive" or installed.package != package:
+                return None
+            with track_activity(
+                node.name, f"rehearsing the start with {package}:{version}, which is no longer installed"
+            ):
+                await self._stager.stage_package(node, installed.kind, package, version)
+                result = await self._driver.make_rehearser(node).rehearse_start(unit, package, version, {})
+        except HostUnreachableError:
+            raise
+        except DriverError as error:
+            return error.message.removeprefix(f"{agent.host.name}: "), error.remedy or "fix that"
+        if result.starts is not False:
+            return None
+        cause = f"{version} no longer starts with the node's files: {result.cause}"
+        return cause, "restore the files that were changed when its package was replaced"
+
+    async def inspect_startup(self, nodes: Collection[Node]) -> Mapping[str, HostReport]:
+        async def inspect_node(node: Node) -> HostReport:
+            agent = self._driver.agent_of(node.address)  # no retries, because the host may be down
+            try:
+                with track_activity(node.name, "checking the requirements for its next start"):
+                    report = await agent.inspect_startup(self._driver.get_unit(node))
+                    content = (
+                        await agent.read_config_file(
+                            self._driver.get_unit(node), *self._driver.list_settings_files(node)
+                        )
+                        if report.certificates
+                        else None
+                    )
+            except MissingProgramsError as error:
+                return HostReport(unreachable_reason=error.message, missing_programs=error.missing)
+            except DriverError as error:
+                return HostReport(
+                    unreachable_reason=error.explanation,
+                    cannot_empty=(error.message, str(error.remedy)) if isinstance(error, OutdatedAgentError) else None,
+                )
+            files = await asyncio.to_thread(list_transport_certificates, content, report.config) if content else ()
+            return replace(report, transport_certificates=files)
+
+        return {
+            node.name: report for node, report in zip(nodes, await map_concurrently(nodes, inspect_node), strict=True)
+        }
+
+    async def _rehearse_upgrade(self, node: Node, report: HostReport, image: Image) -> Rehearsal:
+        """Test-start a copy of the node with the image and its translated configuration."""
+        edited = [path.removeprefix(f"{report.config}/") for path in report.edited]
+        try:
+            changes = await self._config_planner.plan_config_changes(
+                node, image, list_files_to_merge(report.installed.kind, edited)
+            )
+        except HostUnreachableError:
+            raise
+        except DriverError as error:  # the file needs an operator's decision
+            return Rehearsal(starts=False, cause=error.explanation)
+        files = {name: change.content for name, change in changes.items()}
+        current = None if self._driver.is_version_replaced(node, report.installed) else report.installed.version
+        result = await run_upgrade_rehearsal(
+            self._driver.make_rehearser(node), self._driver.get_unit(node), current, image, files
+        )
+        links = (
+            f"{name} is a symbolic link, and will be replaced by an edited copy"
+            for name in report.linked
+            if name in files
+        )
+        return replace(
+            result,
+            changes=(*(note for change in changes.values() for note in change.notes), *links),
+            diffs=tuple(change.diff for change in changes.values() if change.diff),
+        )

@@ -1,0 +1,130 @@
+"""Listing of a cluster's snapshots, and lookup by ID or name."""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+
+from shardlift.engine.protocol import Engine
+from shardlift.errors import (
+    NotFoundError,
+)
+from shardlift.messages.remedy import advise
+from shardlift.model import (
+    Cluster,
+    ObservedSnapshot,
+    Snapshot,
+)
+from shardlift.model.abandoned_history import (
+    mark_unsafe_snapshots,
+)
+from shardlift.model.values import normalize_keyword
+from shardlift.model.values.names import format_name_suggestion
+from shardlift.snapshots.repository import NoRepositoryError, fetch_repository_location, resolve_repository
+from shardlift.store.snapshots import SnapshotNote, SnapshotStore
+from shardlift.store.store import Store
+
+
+@dataclass(frozen=True)
+class SnapshotLister:
+    """Lists the engine's snapshots together with what Shardlift has recorded about them."""
+
+    _store: Store
+    _snapshot_store: SnapshotStore
+
+    async def list_snapshots_with_selected_details(
+        self, cluster: Cluster, engine: Engine, *more: str
+    ) -> tuple[Snapshot, ...]:
+        """List all snapshots, fetching details only for automatic ones and those named in `more`."""
+        notes = await self._snapshot_store.load_snapshot_metadata(cluster.id)
+        return await self.list_snapshots(
+            cluster, engine, {*more, *(name for name, note in notes.items() if note.automatic)}
+        )
+
+    async def find_snapshot(self, cluster: Cluster, engine: Engine, name: str) -> Snapshot | None:
+        return next(
+            (snapshot for snapshot in await self.list_snapshots(cluster, engine, {name}) if snapshot.seen.name == name),
+            None,
+        )
+
+    async def list_snapshots(
+        self, cluster: Cluster, engine: Engine, detailed: Collection[str] | None = None
+    ) -> tuple[Snapshot, ...]:
+        try:
+            repository = await resolve_repository(cluster, engine)
+        except NoRepositoryError:
+            return ()
+        seen, notes = await asyncio.gather(
+            engine.list_snapshots(repository, detailed), self._snapshot_store.load_snapshot_metadata(cluster.id)
+        )
+        current = await self._store.load_cluster(cluster.id)
+        error = ""
+        if current.abandoned or current.verifications.results:
+            location = await fetch_repository_location(cluster, engine)
+            seen = tuple(
+                current.verifications.mark_snapshots(
+                    repository, location, mark_unsafe_snapshots(current.abandoned, location, seen)
+                )
+            )
+            if result := current.verifications.find_result(repository, location):
+                error = result.skipped or result.failure
+        none = SnapshotNote()
+        snapshots = [
+            _build_snapshot(cluster, snapshot, none if snapshot.foreign else notes.get(snapshot.name, none), error)
+            for snapshot in seen
+        ]
+        return tuple(sorted(snapshots, key=_get_start_timestamp, reverse=True))
+
+
+async def fetch_cluster_snapshot(cluster: Cluster, engine: Engine, ref: str) -> tuple[str, ObservedSnapshot]:
+    """Return the cluster's repository and the snapshot in it with this ID or name. Raises NotFoundError."""
+    try:
+        repository = await resolve_repository(cluster, engine)
+    except NoRepositoryError:
+        raise _make_not_found_error(cluster, (), ref) from None
+
+    async def fetch_snapshot(detailed: Collection[str]) -> ObservedSnapshot:
+        known = [
+            _build_snapshot(cluster, snapshot, SnapshotNote())
+            for snapshot in await engine.list_snapshots(repository, detailed)
+        ]
+        return select_snapshot(cluster, known, ref).seen
+
+    return repository, await fetch_snapshot({(await fetch_snapshot(())).name})
+
+
+def select_snapshot(cluster: Cluster, known: Sequence[Snapshot], ref: str) -> Snapshot:
+    matches = [snapshot for snapshot in known if ref in {snapshot.id, snapshot.seen.name}] or [
+        snapshot for snapshot in known if snapshot.id == normalize_keyword(ref)
+    ]
+    if not matches:
+        raise _make_not_found_error(cluster, known, ref)
+    return matches[0]
+
+
+def _make_not_found_error(cluster: Cluster, known: Sequence[Snapshot], ref: str) -> NotFoundError:
+    hint = format_name_suggestion(ref, [snapshot.seen.name for snapshot in known])
+    return NotFoundError(
+        f"cluster {cluster.name} has no snapshot {ref!r}",
+        field="snapshot",
+        value=ref,
+        remedy=advise("{}`shardlift snapshot list {}` lists all snapshots", hint, cluster.name),
+    )
+
+
+def _build_snapshot(
+    cluster: Cluster, seen: ObservedSnapshot, metadata: SnapshotNote, verification_error: str = ""
+) -> Snapshot:
+    """Combine the engine's snapshot details with Shardlift's metadata.
+
+    The ID is derived from the name, which is unique in a repository, so it does not need to be stored.
+    """
+    snapshot_id = str(uuid.uuid5(uuid.UUID(cluster.id), seen.name))
+    return Snapshot(snapshot_id, metadata.description, metadata.automatic, seen, verification_error=verification_error)
+
+
+def _get_start_timestamp(snapshot: Snapshot) -> float:
+    at = snapshot.seen.started_at
+    return at.timestamp() if at else 0

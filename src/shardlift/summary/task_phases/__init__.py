@@ -1,0 +1,1 @@
+"""Task summaries, grouped by phase."""

@@ -1,0 +1,217 @@
+"""Summaries of a task that is waiting for an event or an operator."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+
+from shardlift.messages.remedy import Remedy, read_remedy
+from shardlift.messages.scripts import is_script
+from shardlift.model import SubStep, TaskKind, Wait, WaitAction, make_pause_wait
+from shardlift.model.wait import CONNECTION_PROBLEM
+from shardlift.planning.gates import GATES
+from shardlift.summary.data import ActionKind, Fact, Summary
+from shardlift.summary.facts import (
+    describe_last_snapshot,
+)
+from shardlift.summary.phase import Absence, get_absent_nodes
+from shardlift.summary.recovery_options import describe_insufficient_snapshots, describe_point_of_no_return
+from shardlift.summary.task_phases.summarizer import TaskSummarizer
+from shardlift.summary.wording import (
+    as_message,
+    as_node_name,
+    format_count,
+    format_node_list,
+    format_rounded_duration,
+    format_time,
+    format_time_estimate,
+    format_time_phrase,
+    join_text,
+    text,
+    to_sentence,
+    truncate_cause,
+)
+
+
+def list_closed_gates(waits: Wait | None) -> list[str]:
+    """Return the `--gate` names of the gates that are blocking a task."""
+    return [GATES[rule] for rule in waits.rules if rule in GATES] if waits else []
+
+
+def describe_closed_gate(finding: Mapping[str, str]) -> str:
+    gate = f"The gate {GATES[rule]}" if (rule := finding.get("rule", "")) in GATES else "A gate"
+    return text("{} is closed at {}: {}.", gate, as_node_name(finding["subject"]), as_message(finding["evidence"]))
+
+
+class WaitingTaskSummarizer(TaskSummarizer):
+    """Summarizes a task that is waiting for an event or an operator."""
+
+    @property
+    def _audience(self) -> str:
+        return "you" if self.may_act else "an operator"
+
+    def _build_remaining_time_fact(self, label: str, reason: str) -> Fact:
+        eta = self.cluster_state.eta
+        return (
+            Fact(label, text("{} remaining", format_time_estimate(eta.left_s)), reason) if eta else Fact(label, reason)
+        )
+
+    @property
+    def _resume_verb(self) -> str:
+        return "continue" if self.task.begun_at else "start"
+
+    def summarize_maintenance_window_wait(self) -> Summary:
+        task = self.task
+        now = self.cluster_state.now
+        opens = format_time_phrase(at, now) if (at := self.cluster_state.window_opens_at) else "later"
+        hours = " or ".join(map(str, task.policy.windows))
+        phase_fact = Fact("Nodes remaining", str(self._remaining_nodes), "Each starts only during a maintenance window")
+        headline = text("{} will {} automatically {}", self._cluster_name, self._resume_verb, opens)
+        return self._build_summary(headline, f"Waiting for its maintenance window: {hours}.", phase_fact)
+
+    def summarize_gate_wait(self) -> Summary:
+        gates = self.task.policy.gates
+        phase_fact = Fact(
+            "Timeout",
+            "The task pauses",
+            text("after {}", format_rounded_duration(gates.wait_timeout_s)) if gates else "",
+        )
+        headline = text("{} will {} automatically when its gates open", self._cluster_name, self._resume_verb)
+        return self._build_summary(headline, self._describe_closed_gates(), phase_fact)
+
+    def _describe_closed_gates(self) -> str:
+        findings = self.task.waits.evidence.get("findings") if self.task.waits else None
+        return join_text(map(describe_closed_gate, findings[:3])) if isinstance(findings, list) else ""
+
+    def summarize_queued_task(self) -> Summary:
+        before = format_count(self.task.queue_position or 1, "cluster")
+        phase_fact = Fact("Queue", f"After {before}", "SHARDLIFT_PROJECT_CLUSTERS_MAX limits concurrent tasks")
+        return self._build_summary(
+            text("{} is queued, and will {} automatically", self._cluster_name, self._resume_verb), "", phase_fact
+        )
+
+    def summarize_unreachable_cluster(self) -> Summary:
+        assert self.task.between_nodes is not None, "a task in this phase is between nodes"
+        reason = as_message(f"Waiting for {self.task.between_nodes.reason}.")
+        headline = text("{} is waiting, because the cluster or one of its hosts is unreachable", self._cluster_name)
+        act = "If this persists"
+        explanation = "Shardlift retries automatically"
+        if CONNECTION_PROBLEM in self.task.between_nodes.evidence:
+            headline = text("{} rejects Shardlift's credentials", self._cluster_name)
+            act, explanation = "Yes", "The task continues with valid credentials"
+        if self.cluster_state.is_in_downtime:
+            act, explanation = "Yes", "The cluster stays down until then"
+        return self._build_summary(
+            headline, reason, Fact("Nodes remaining", str(self._remaining_nodes)), act=act, reason=explanation
+        )
+
+    def summarize_pending_approval(self) -> Summary:
+        cluster_state = self.cluster_state
+        node = next(node.name for node in self.task.plan.nodes if node.canary)
+        canary = as_node_name(node)
+        since = self.task.get_node_steps(node)[SubStep.CLUSTER_REJOIN].begin or cluster_state.now
+        evidence = {} if self.task.waits is None else self.task.waits.evidence
+        empty = evidence.get("copies_held") == 0
+        risk = (
+            "The canary holds no data yet, so no data is at risk until you approve it."
+            if empty
+            else "The canary receives no shards until you approve it."
+        )
+        detail = text("{} It has been waiting since {}.", risk, format_time(since, cluster_state.now))
+        then = format_count(self._remaining_nodes - 1, "more node")
+        approve = self._make_action(ActionKind.APPROVE, text("Approve {}", as_node_name(node)), main=True)
+        phase_fact = self._build_remaining_time_fact("After approval", then)
+        headline = text(
+            "{} is waiting for approval: the canary {} is running {}", self._cluster_name, canary, self._target
+        )
+        missing = str(evidence.get("missing_replicas", ""))
+        if missing:
+            detail = text("{} {}", detail, to_sentence(missing))
+        can_reject = self.task.waits is not None and WaitAction.REJECT in self.task.waits.actions and empty
+        reason = "Approve or reject the canary" if can_reject else "Approve the canary"
+        reason += " soon, because replicas are missing" * bool(missing)
+        is_final = self.task.kind is TaskKind.UPGRADING
+        gap = describe_insufficient_snapshots(cluster_state.snapshots) if is_final else ""
+        actions = [replace(approve, confirmation=gap and f"{gap}, and approval cannot be undone")]
+        if can_reject:
+            actions.append(self._make_action(ActionKind.REJECT, text("Reject {}", canary)))
+            detail = text("{} Rejection reverts the canary to its old version, and ends the upgrade.", detail)
+        if not is_final:
+            return self._build_summary(headline, detail, phase_fact, *actions, act="Yes", reason=reason)
+        detail = join_text((detail, describe_point_of_no_return(cluster_state.snapshots, cluster_state.now)))
+        summary = self._build_summary(headline, detail, phase_fact, *actions, act="Yes", reason=reason)
+        return replace(
+            summary, facts=(*summary.facts, describe_last_snapshot(cluster_state.snapshots, cluster_state.now))
+        )
+
+    def summarize_manual_step(self) -> Summary:
+        waits = self.task.waits
+        assert waits is not None, "a task in this phase has a wait reason"
+        node = str(waits.evidence.get("node", ""))
+        todo = read_remedy(waits.evidence, "todo")
+        name = as_node_name(node)
+        commands = todo.commands
+        phase_fact = Fact("Next", "Shardlift continues automatically", text("when {} has rejoined", name))
+        prefix = f"{self._cluster_name} is waiting for {self._audience}"
+        if not todo:  # there is a problem on the hosts
+            problem = str(waits.evidence.get("problem", ""))
+            headline = text("{}: {}", prefix, as_message(truncate_cause(problem))) if problem else prefix
+            detail = as_message(to_sentence(problem or f"Waiting for {waits.reason}"))
+            return self._build_summary(headline, detail, phase_fact, act="Yes", reason="Immediately")
+        instruction = _refer_to_commands(todo)
+        came_back = "came_back_as" in waits.evidence
+        if get_absent_nodes(self.task).get(node) is not Absence.DUE and not came_back:
+            headline = text("{} is waiting for {} to rejoin", self._cluster_name, name)
+            hint = as_message(f"If the work on its host was interrupted, {instruction}.")
+            summary = self._build_summary(headline, hint, phase_fact, act="Only if it does not rejoin")
+            return replace(summary, commands=commands)
+        instruction = f"it rejoined with its old version: {instruction}" if came_back else instruction
+        headline = text("{}: {} on {}", prefix, "run this command" if commands else "complete this step", name)
+        reason = text("{} keeps serving requests until you stop it", name)
+        summary = self._build_summary(
+            headline,
+            as_message(to_sentence(instruction)),
+            phase_fact,
+            self._make_action(ActionKind.PAUSE),
+            act="Yes",
+            reason=reason,
+        )
+        return replace(summary, commands=commands)
+
+    def summarize_paused_task(self) -> Summary:
+        record = self._find_audit_record("pause")
+        done = len(self.cluster_state.finished_nodes)
+        where = f"after node {done} of {len(self.task.total)}" if done else "before its first node"
+        where = text("at {}", format_node_list(self.task.current)) if self.task.current else where
+        headline = text(
+            "{} is paused {} until {} it",
+            self._cluster_name,
+            where,
+            "you resume" if self.may_act else "an operator resumes",
+        )
+        reason = as_message(f"Waiting for {self.task.waits.reason}.") if self.task.waits else ""
+        # A gate or a restored backup can also pause the task.
+        by_operator = record is not None and self.task.waits == make_pause_wait(self.task.id)
+        who = (
+            text("{} paused it {}.", record.who, format_time_phrase(record.at, self.cluster_state.now))
+            if record and by_operator
+            else reason
+        )
+        mixed = ", and the cluster runs two versions" if self.cluster_state.has_mixed_versions else ""
+        meanwhile = f"Until then, rebalancing stays disabled{mixed}." if self.task.begun_at else ""
+        detail = join_text((self._describe_closed_gates() or who, meanwhile))
+        phase_fact = self._build_remaining_time_fact("After resuming", format_count(self._remaining_nodes, "more node"))
+        resume = self._make_action(ActionKind.RESUME, main=True)
+        return self._build_summary(
+            headline, detail, phase_fact, resume, act="Yes", reason="The task does not continue automatically"
+        )
+
+
+def _refer_to_commands(todo: Remedy) -> str:
+    """Replace the commands in an instruction with references to the list below it, unless several are all short."""
+    if len(todo.commands) == 1:
+        return todo.replace(f"`{todo.commands[0]}`", "the command below")
+    instruction: str = todo
+    for number, line in enumerate(todo.commands if any(map(is_script, todo.commands)) else (), 1):
+        instruction = instruction.replace(f"`{line}`", f"command {number} below")
+    return instruction
