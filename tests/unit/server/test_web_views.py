@@ -250,7 +250,7 @@ def test_failure_log_is_escaped_in_html() -> None:
         task=state.task,
         name=ONE,
         log=(),
-        marked=lambda log: highlight_cause(summarize_sample_task(state).log, "ERROR"),
+        highlight_levels=lambda log: highlight_cause(summarize_sample_task(state).log, "ERROR"),
     ).main
     assert "    ERROR &lt;b&gt;\\x1b</span>" in page
 

@@ -49,7 +49,11 @@ def render_error_content(request: Request, error: Exception) -> PageContent:
         message = error.detail
     findings = error.findings if isinstance(error, RefusedError) else ()
     return render_content(
-        "error.html", message=message, remedy="" if findings else remedy, findings=findings, back=_get_back_url(request)
+        "error.html",
+        message=message,
+        remedy="" if findings else remedy,
+        findings=findings,
+        back_url=_get_back_url(request),
     )
 
 

@@ -72,15 +72,15 @@ def get_template_environment() -> Environment:
     env.filters |= {
         "sentence": wording.to_sentence,
         "size": wording.format_bytes,
-        "part_of": wording.format_byte_progress,
-        "span": wording.format_timespan,
-        "when": wording.format_time,
+        "byte_progress": wording.format_byte_progress,
+        "timespan": wording.format_timespan,
+        "timestamp": wording.format_time,
     }
     env.filters |= {
         "printable": to_printable,
-        "rich": render_message_html,
+        "message_html": render_message_html,
         "button": build_button,
-        "with_cause": highlight_cause,
+        "highlight_cause": highlight_cause,
     }
     env.filters |= {"split_at_commands": split_at_commands, "commands": get_commands, "script": format_script}
     env.globals |= {
@@ -89,7 +89,7 @@ def get_template_environment() -> Environment:
         "nouns": wording.NOUNS,
         "nodes": nodes,
     }
-    env.globals |= {"some": wording.format_node_list, "version": __version__, "Phase": Phase}
+    env.globals |= {"format_names": wording.format_node_list, "version": __version__, "Phase": Phase}
     return env
 
 
@@ -135,4 +135,4 @@ def make_download_response(text: str, name: str) -> HTMLResponse:
 
 def _render_layout(content: PageContent, **values: Any) -> str:
     template = get_template_environment().get_template("base.html")
-    return template.render(part=content, main=Markup(content.main), **values)  # noqa: S704  (rendered by us)
+    return template.render(content=content, main=Markup(content.main), **values)  # noqa: S704  (rendered by us)

@@ -57,12 +57,12 @@ async def build_task_context(
         "summary": await summaries.summarize_task_or_upgrade_path(
             service, state, may_act=may_act, may_rebuild=may_rebuild, records=records
         ),
-        "picture": build_task_chart(
+        "chart": build_task_chart(
             state, task, estimates_s, over=build_interruption_segments(task, interruptions, state.now)
         ),
         "interruptions": interruptions,
-        "moments": history.build_timeline(state, task, records, interruptions),
-        "rules": list(history.describe_task_options(task)),
+        "timeline": history.build_timeline(state, task, records, interruptions),
+        "task_options": list(history.describe_task_options(task)),
         "changes": changes,
         "settings": history.describe_setting_changes(task, changes),
         "diffs": history.group_config_diffs(task),
@@ -84,7 +84,7 @@ def render_comparison(cluster: Cluster, job: Job, examples: Sequence[Example] | 
         "operation": operation,
         "summary": summarize_comparison_job(job, operation),
         "examples": examples,
-        "places": describe_difference_locations,
+        "describe_locations": describe_difference_locations,
     }
     return render_content("comparison.html", cluster=cluster, job=job, **values, **more)
 

@@ -64,7 +64,11 @@ def _render_sign_in_page(request: Request, next_url: str, problem: str = "", sta
     has_provider = bool(get_app_service(request).settings.oidc_issuer)
     csrf = _read_csrf_cookie(request) or secrets.token_hex(32)
     content = render_content(
-        "sign_in.html", next=sanitize_redirect_path(next_url), problem=problem, provider=has_provider, proof=csrf
+        "sign_in.html",
+        next=sanitize_redirect_path(next_url),
+        problem=problem,
+        has_provider=has_provider,
+        csrf_token=csrf,
     )
     response = render_full_page(None, content, status=status)
     secure = request.url.scheme == "https"
@@ -158,7 +162,11 @@ async def enter(request: Request, link: str, next: str = "/") -> Response:  # no
         return render_full_page(
             current,
             render_content(
-                "stay.html", person=current.user, coming=incoming, stay=sanitize_redirect_path(next), change=change
+                "switch_user.html",
+                user=current.user,
+                new_user=incoming,
+                cancel_url=sanitize_redirect_path(next),
+                switch_url=change,
             ),
         )
     return await _sign_in_with_link(request, link, next)

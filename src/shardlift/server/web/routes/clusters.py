@@ -67,7 +67,7 @@ async def show_cluster(visit: VisitorDep, name: str) -> Response:
         if (task := get_active_task(state)) is not None:
             # The task page has the details that the operator needs to decide.
             links.append(Button(f"Open the {NOUNS[task.kind]}", f"/tasks/{task.id}", main=visit.can_run_tasks))
-            summary, values["choices"] = replace(summary, actions=(), steps=(), log=(), commands=(), error=""), ()
+            summary, values["menu_actions"] = replace(summary, actions=(), steps=(), log=(), commands=(), error=""), ()
         tasks = (await service.list_tasks(cluster.id, limit=_TASKS_SHOWN)).items
         past = [
             (past_task, state_loader.find_target_image(service, cluster, past_task.image_id)) for past_task in tasks
@@ -77,13 +77,20 @@ async def show_cluster(visit: VisitorDep, name: str) -> Response:
             "may_act": visit.can_run_tasks,
             "may_remove": visit.has_permission(get_removal_permission(cluster)),
             "is_owner": visit.has_permission(Permission.ADOPT),
-            "compares": visit.has_permission(Permission.COMPARE) and (kind.is_site_bound or kind.bound),
+            "may_compare": visit.has_permission(Permission.COMPARE) and (kind.is_site_bound or kind.bound),
         }
         rows = build_node_rows(state, survey, await state_loader.fetch_elected_master(service, state))
         created = kind.created
         values["project"] = await visit.load_project_name(cluster)
         return render_content(
-            "cluster.html", **values, **permissions, summary=summary, links=links, rows=rows, past=past, created=created
+            "cluster.html",
+            **values,
+            **permissions,
+            summary=summary,
+            links=links,
+            rows=rows,
+            task_history=past,
+            created=created,
         )
 
     return await serve_live_page(visit, render)

@@ -70,7 +70,7 @@ async def _render_form(visit: Visitor, cluster: Cluster, form: Form) -> HTMLResp
         releases=[
             (image, hops) for image, hops in state_loader.list_reachable_releases(visit.service, cluster) if hops == 1
         ],
-        earlier=await visit.service.comparisons.list_recent(cluster, 5),
+        recent_comparisons=await visit.service.comparisons.list_recent(cluster, 5),
         now=visit.service.clock.now(),
     )
 

@@ -106,10 +106,10 @@ def _render_check_page(visit: Visitor, operation_id: str, form: Form | None) -> 
             (group_summary.describe_member_check(member), member.is_ready)
             for member in sorted(result.clusters, key=lambda member: member.is_ready)
         ],
-        ready=len(ready),
+        ready_count=len(ready),
         image=result.image,
         job=operation_id,
-        limits=LIMITS,
+        gate_labels=LIMITS,
     )
 
 

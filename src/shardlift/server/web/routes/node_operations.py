@@ -84,19 +84,25 @@ async def _render_form(
             node_s = await estimate_node_duration_s(service.store, cluster)
             values = {
                 "summary": await check_loader.summarize_move_check(service, cluster, request, report),
-                "to_know": check_summary.list_other_warnings(cluster, report.findings),
-                "picture": None
+                "warnings": check_summary.list_other_warnings(cluster, report.findings),
+                "chart": None
                 if report.plan is None
                 else build_plan_chart(report.plan, estimate_batch_durations_s(report.plan, node_s)),
-                "timed": node_s is not None,
+                "has_estimate": node_s is not None,
             }
     except ShardliftError as error:
         form.add_error(visit, error, *_FIELDS, **_FIELD_ALIASES)
     return render_content(
-        "node_work.html", **values, cluster_state=state, kind=kind, form=form, planned=_serialize_form_values(form),
-        reboots=isinstance(hosts, MachineDriver) or not isinstance(hosts, Driver),
-        has_hosts=not isinstance(hosts, Provisioner), project=await visit.load_project_name(cluster),
-    )  # fmt: skip
+        "node_operation.html",
+        **values,
+        cluster_state=state,
+        kind=kind,
+        form=form,
+        planned=_serialize_form_values(form),
+        can_reboot=isinstance(hosts, MachineDriver) or not isinstance(hosts, Driver),
+        has_hosts=not isinstance(hosts, Provisioner),
+        project=await visit.load_project_name(cluster),
+    )
 
 
 @router.get("/clusters/{name}/nodes/{kind}")

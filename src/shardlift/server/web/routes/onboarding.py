@@ -61,7 +61,9 @@ def render_add_cluster_page(visit: Visitor, form: Form | None = None, **more: An
         "is_administrator": visit.has_permission(Permission.CREATE_CLUSTERS),
     }
     first = visit.request.scope["path"] == "/"
-    return form.render_page(visit, "add.html", roles=roles, first=first, **{"summary": None, **permissions, **more})
+    return form.render_page(
+        visit, "add_cluster.html", roles=roles, is_first_cluster=first, **{"summary": None, **permissions, **more}
+    )
 
 
 @router.get("/add")
@@ -178,7 +180,7 @@ async def check_by_url(visit: VisitorDep) -> HTMLResponse:
             newest = text(
                 "{} runs {}, the latest known release", name, format_engine_version(cluster.engine, cluster.version)
             )
-            return render_add_cluster_page(visit, form, summary=Summary(SummaryState.OK, newest), to_know=())
+            return render_add_cluster_page(visit, form, summary=Summary(SummaryState.OK, newest), warnings=())
         report = await check_cluster_by_url(service.backend, access, UpgradeRequest("", target.id))
     except ShardliftError as error:
         form.add_error(visit, error, *_FIELDS)
@@ -186,7 +188,7 @@ async def check_by_url(visit: VisitorDep) -> HTMLResponse:
     summary = check_summary.build_url_check_verdict(report)
     summary = replace(summary, detail=join_text((summary.detail, "Nothing was stored. To continue, add the cluster.")))
     return render_add_cluster_page(
-        visit, form, summary=summary, to_know=check_summary.list_other_warnings(cluster, report.check.findings)
+        visit, form, summary=summary, warnings=check_summary.list_other_warnings(cluster, report.check.findings)
     )
 
 

@@ -93,7 +93,12 @@ async def _render_wall_display(visit: Visitor, task: Task | None) -> PageContent
     others = [row.cluster_state.cluster.name for row in troubled if row.cluster_state.cluster.id != task.cluster_id]
     summary = await summaries.summarize_task_or_upgrade_path(service, state, may_act=False)
     return render_content(
-        "wall.html", cluster_state=state, now=state.now, summary=summary,
-        users=describe_client_impact(state), picture=build_task_chart(state, state.task, squares=True), others=others,
+        "wall.html",
+        cluster_state=state,
+        now=state.now,
+        summary=summary,
+        client_impact=describe_client_impact(state),
+        chart=build_task_chart(state, state.task, squares=True),
+        problem_clusters=others,
         projects=projects,
-    )  # fmt: skip
+    )

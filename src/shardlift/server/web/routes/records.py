@@ -49,10 +49,10 @@ async def show_activity(
         projects=await visit.load_project_names(),
         query=query,
         link=build_link,
-        who=shown_lines[0].who if shown_lines else who,
+        actor_name=shown_lines[0].who if shown_lines else who,
         start=start,
         total=records.total,
-        each=_PAGE_SIZE,
+        page_size=_PAGE_SIZE,
         now=service.clock.now(),
     )
     return render_full_page(visit, content)

@@ -66,7 +66,10 @@ async def finalize(visit: VisitorDep, task_id: str) -> Response:
         return render_full_page(
             visit,
             render_content(
-                "rollback_data.html", cluster=cluster, project=await visit.load_project_name(cluster), left=leftovers
+                "rollback_data.html",
+                cluster=cluster,
+                project=await visit.load_project_name(cluster),
+                leftovers=leftovers,
             ),
         )
     return redirect_after_change(visit, f"/clusters/{task.cluster_id}")
@@ -81,11 +84,11 @@ async def _render_confirmation(visit: Visitor, task: Task, action: str, form: Fo
         "rollback_data.html",
         cluster=cluster,
         project=await visit.load_project_name(cluster),
-        left=(),
-        what=action,
+        leftovers=(),
+        action=action,
         over_ssh=visit.service.backend.get_cluster_driver(cluster).inspects,
-        kept=rollback_data,
-        old=format_release(rollback_data.release),
-        logins=format_login_test_reminder(await visit.load_task(rollback_data.task_id), "first"),
+        rollback_data=rollback_data,
+        old_release=format_release(rollback_data.release),
+        login_reminder=format_login_test_reminder(await visit.load_task(rollback_data.task_id), "first"),
         losses=describe_rollback_losses(rollback_data, visit.service.clock.now()),
     )

@@ -18,16 +18,16 @@ router = APIRouter()
 
 
 async def _render_share_page(
-    visit: Visitor, back: str = "/", new_links: Sequence[str] = (), *, ended: bool = False
+    visit: Visitor, back: str = "/", new_links: Sequence[str] = (), *, revoked: bool = False
 ) -> HTMLResponse:
     content = render_content(
         "share.html",
-        made=new_links,
-        ended=ended,
+        new_links=new_links,
+        revoked=revoked,
         links=await visit.service.sessions.list_shared_links(visit.user),
-        back=back,
-        only_here=get_public_url(visit.request)[1],
-        person=visit.user,
+        back_url=back,
+        is_local_only=get_public_url(visit.request)[1],
+        user=visit.user,
         now=visit.service.clock.now(),
     )
     return render_full_page(visit, content)
@@ -57,7 +57,7 @@ async def share(visit: VisitorDep, next: str = "/") -> HTMLResponse:  # noqa: A0
 @authorize_as(SessionService.revoke_shared_links)
 async def end_sharing(visit: VisitorDep) -> HTMLResponse:
     await visit.service.sessions.revoke_shared_links(visit.user)
-    return await _render_share_page(visit, ended=True)
+    return await _render_share_page(visit, revoked=True)
 
 
 @router.post("/share/{link_id}/end")

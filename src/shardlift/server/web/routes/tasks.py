@@ -55,10 +55,10 @@ async def build_card_context(service: Service, state: ClusterState) -> dict[str,
     hops = state.path.hops if state.path is not None and len(state.path.hops) > 1 else ()
     return {
         "cluster_state": state,
-        "choices": list_menu_actions(state),
-        "terminal": format_cli_equivalent(state),
+        "menu_actions": list_menu_actions(state),
+        "cli_command": format_cli_equivalent(state),
         "hops": [(hop, state_loader.find_target_image(service, state.cluster, hop.image_id)) for hop in hops],
-        "old": await summaries.plan_old_index_rebuild(service, state),
+        "rebuild_plan": await summaries.plan_old_index_rebuild(service, state),
     }
 
 
@@ -90,7 +90,7 @@ async def show_task(visit: VisitorDep, task_id: str, fails: str = "") -> Respons
         links = await _build_follow_up_links(visit, state) if state.phase in {Phase.DONE, Phase.STOPPED} else []
         approval = await _build_approval_context(visit, state) if state.phase is Phase.APPROVAL else None
         pending = not state.is_idle and state.failure is None and fails not in state.finished_nodes
-        values["fails"] = fails if pending and fails in values["task"].total else ""
+        values["failing_node"] = fails if pending and fails in values["task"].total else ""
         values["project"] = await visit.load_project_name(state.cluster)
         return render_content("task.html", **values, approval=approval, links=links)
 
@@ -197,7 +197,7 @@ async def show_node(visit: VisitorDep, task_id: str, number: int) -> HTMLRespons
             task=task,
             name=name,
             log=highlight_log_levels(log),
-            marked=highlight_log_levels,
+            highlight_levels=highlight_log_levels,
         ),
     )
 
@@ -253,14 +253,16 @@ def _render_confirmation(visit: Visitor, state: ClusterState, task: Task, form: 
         f"/tasks/{task.id}/do/approve",
         sure="Yes, although this upgrade can never be undone",
     )
-    values = {"choices": [choice], "terminal": format_cli_equivalent(state), "back": f"/tasks/{task.id}"}
-    return form.render_page(visit, "more.html", cluster_state=state, **values)
+    values = {"menu_actions": [choice], "cli_command": format_cli_equivalent(state), "back_url": f"/tasks/{task.id}"}
+    return form.render_page(visit, "actions.html", cluster_state=state, **values)
 
 
 def render_actions_page(visit: Visitor, state: ClusterState, form: Form, back: str, only: str = "") -> HTMLResponse:
     offered = [action for action in list_menu_actions(state) if only in {"", action.key}]
     terminal = format_cli_equivalent(state, only)
-    return form.render_page(visit, "more.html", cluster_state=state, choices=offered, terminal=terminal, back=back)
+    return form.render_page(
+        visit, "actions.html", cluster_state=state, menu_actions=offered, cli_command=terminal, back_url=back
+    )
 
 
 @router.post("/tasks/{task_id}/do/{action}")
@@ -360,7 +362,7 @@ async def show_rules(visit: VisitorDep, task_id: str) -> HTMLResponse:
     values = {name: f"{limit:g}" for name, limit in limits.items()} | {
         "window": "; ".join(map(str, task.policy.windows))
     }
-    return Form(values).render_page(visit, "rules.html", cluster_state=state, task=task, limits=LIMITS)
+    return Form(values).render_page(visit, "task_policy.html", cluster_state=state, task=task, gate_labels=LIMITS)
 
 
 @router.post("/tasks/{task_id}/rules")
@@ -373,5 +375,5 @@ async def change_rules(visit: VisitorDep, task_id: str) -> Response:
         await visit.service.set_policy(task.id, PolicyChange(None, {**form.gates, **kept}, form.windows))
     except UsageError as error:
         form.add_error(visit, error, "window", *LIMITS)
-        return form.render_page(visit, "rules.html", cluster_state=state, task=task, limits=LIMITS)
+        return form.render_page(visit, "task_policy.html", cluster_state=state, task=task, gate_labels=LIMITS)
     return redirect_after_change(visit, f"/tasks/{task.id}")

@@ -121,7 +121,7 @@ async def _build_check_context(visit: Visitor, state: ClusterState, form: Form) 
         "may_act": visit.can_run_tasks,
         "may_rebuild": visit.has_permission(Permission.REBUILD_INDICES),
         "may_compare": visit.has_permission(Permission.COMPARE),
-        "limits": LIMITS,
+        "gate_labels": LIMITS,
         "project": await visit.load_project_name(cluster),
     }
     values["has_flags"] = any(form[name] for name in RULE_FLAGS)
@@ -140,11 +140,11 @@ async def _build_check_context(visit: Visitor, state: ClusterState, form: Form) 
             service, cluster, checks, snapshot=form["snapshot"] == "yes"
         ),
         "ready": not any(hop.blocking for hop in hops),
-        "to_know": check_summary.list_other_warnings(cluster, findings),
-        "picture": None if plan is None else build_plan_chart(plan, estimate_batch_durations_s(plan, node_s)),
-        "timed": node_s is not None,
+        "warnings": check_summary.list_other_warnings(cluster, findings),
+        "chart": None if plan is None else build_plan_chart(plan, estimate_batch_durations_s(plan, node_s)),
+        "has_estimate": node_s is not None,
         "query": urlencode(form.values),
-        "rules": list(describe_planned_options(plan, parse_upgrade_form(service, cluster, form).policy)),
+        "task_options": list(describe_planned_options(plan, parse_upgrade_form(service, cluster, form).policy)),
     }
 
 
@@ -193,7 +193,7 @@ async def show_commands(visit: VisitorDep, name: str) -> HTMLResponse:
     form = build_upgrade_form(cluster, visit.request.query_params)
     request = parse_upgrade_form(visit.service, cluster, form)
     actions = await visit.service.upgrades.build_runbook(replace(request, snapshot=False))
-    values = {"actions": actions, "back": _build_plan_url(cluster, form), "snapshot": request.snapshot}
+    values = {"actions": actions, "back_url": _build_plan_url(cluster, form), "snapshot": request.snapshot}
     return render_full_page(visit, render_content("commands.html", cluster=cluster, **values))
 
 
