@@ -1,1 +1,1 @@
-"""Access control: permissions, access keys, agencies, sessions and the audit log."""
+"""Access control, including its audit log."""

@@ -1,1 +1,1 @@
-"""Deciding whether a requested task may start."""
+"""Turning a checked request into a stored task."""

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from shardlift.config.settings import Settings
+from shardlift.engine.clients import open_adopted_cluster_client, open_engine
 from shardlift.engine.logins import LoginThrottles
-from shardlift.engine.rest import RestEngine, open_adopted_cluster_client, open_engine
+from shardlift.engine.rest import RestEngine
 from shardlift.errors import ConnectionProblem, DriverError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.kinds import get_cluster_type

@@ -1,1 +1,1 @@
-"""Background loops of servers and workers, including notifications, traces and audit log export."""
+"""The server's continuous loops, such as notifications."""

@@ -1,1 +1,1 @@
-"""Reading Shardlift's own configuration."""
+"""Shardlift's own configuration."""

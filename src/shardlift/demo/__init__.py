@@ -1,1 +1,1 @@
-"""The demo: upgrades a real cluster while a client writes and searches, and checks that no document was lost."""
+"""The demo upgrade of a real cluster."""

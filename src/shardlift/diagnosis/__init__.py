@@ -1,1 +1,1 @@
-"""Read-only diagnosis of nodes that do not start, with the commands that recover them."""
+"""Diagnosing nodes that do not start."""

@@ -1,1 +1,1 @@
-"""The emulator, a server with a simulated cluster and fault injection for testing automation."""
+"""A disposable server for testing users' automation."""

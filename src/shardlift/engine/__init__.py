@@ -1,1 +1,4 @@
-"""The client for a cluster's REST API. `protocol.py` defines the interface, and `calls.py` the requests."""
+"""The client for a cluster's REST API.
+
+`protocol.py` defines the interface, and `calls.py` the requests.
+"""

@@ -13,23 +13,18 @@ from datetime import UTC, datetime
 from typing import Any, TypeVar
 
 from shardlift.engine import calls, explanations, parsers
-from shardlift.engine.access import create_tls_context, fetch_cluster_name
 from shardlift.engine.calls import Call
 from shardlift.engine.cluster_objects import RestObjects
 from shardlift.engine.indices import RestIndices
-from shardlift.engine.logins import LoginThrottle
 from shardlift.engine.protocol import Engine
 from shardlift.engine.readiness import count_long_lived_searches, fetch_readiness, parse_templates
-from shardlift.engine.relay import Relay
 from shardlift.engine.restores import RestRestores
 from shardlift.engine.samples import RestSamples
 from shardlift.engine.snapshots import RestSnapshots
-from shardlift.engine.state_recovery import RecoveryGuard
 from shardlift.engine.system_indices import RestSystemIndices
 from shardlift.engine.transport import Transport
-from shardlift.errors import ConnectionProblem, EngineError, SameNameError, UnresponsiveMemberError
+from shardlift.errors import EngineError, SameNameError, UnresponsiveMemberError
 from shardlift.model import (
-    Access,
     ClusterSettings,
     CopyState,
     EngineKind,
@@ -37,7 +32,6 @@ from shardlift.model import (
     Health,
     Move,
     MoveVerdict,
-    Node,
     Observation,
     ObservedHealth,
     ObservedNode,
@@ -55,10 +49,7 @@ from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 T = TypeVar("T")
 
 _PING_TIMEOUT_S = 2.0
-_CREATED_TIMEOUT_S = 10.0
-_ADOPTED_TIMEOUT_S = 10.0
-_DIRECT_TIMEOUT_S = 15.0  # a busy host may need seconds for the first TLS connection
-_TIMEOUT_S = 60.0  # per request to an existing cluster, which may be large and remote
+DIRECT_TIMEOUT_S = 15.0  # a busy host may need seconds for the first TLS connection
 _STATUS_OK = frozenset({401, 403, 405})  # HTTP works, but access is denied or Elasticsearch 8 has no root page
 _STATUS_NO_MASTER = 503
 _STATUS_FORBIDDEN = 403
@@ -404,7 +395,7 @@ class RestEngine(RestSnapshots, Engine):
         present = {node.name for node in nodes}
         unknown = {node.name: node.id for node in nodes if node.is_named_after_container and node.name not in ids}
         missing = [name for name in ids if unknown and name not in present and self._transport.has_endpoint(name)]
-        reported = await asyncio.gather(*(_fetch_node_name(self._transport, name, _PING_TIMEOUT_S) for name in missing))
+        reported = await asyncio.gather(*(fetch_node_name(self._transport, name, _PING_TIMEOUT_S) for name in missing))
         recreated = {
             name: unknown[reported_name]
             for name, reported_name in zip(missing, reported, strict=True)
@@ -458,101 +449,12 @@ class RestEngine(RestSnapshots, Engine):
             return None
 
 
-class _GuardedEngine(RecoveryGuard, RestEngine):
-    """The client for real clusters."""
-
-
-def open_engine(nodes: Iterable[Node]) -> RestEngine:
-    """Return a client for the cluster formed by the given nodes. The caller must close it."""
-    return _GuardedEngine(Transport({node.name: node.url for node in nodes}, request_timeout_s=_CREATED_TIMEOUT_S))
-
-
-def open_adopted_cluster_client(
-    nodes: Iterable[Node],
-    access: Access,
-    relay: Relay | None = None,
-    logins: LoginThrottle | None = None,
-    remedies: Mapping[ConnectionProblem, str] | None = None,
-) -> RestEngine:
-    """Return a client for an adopted cluster. A node can be addressed by name if `access` includes its URL."""
-    names = {node.url: node.name for node in nodes}
-    endpoints = {names.get(url, url): url for url in access.urls}
-    return _GuardedEngine(
-        Transport(
-            endpoints,
-            request_timeout_s=_ADOPTED_TIMEOUT_S,
-            authorization=access.authorization,
-            tls=create_tls_context(access),
-            cluster_uuid=access.cluster_uuid,
-            node_ids=access.node_ids,
-            relay=relay,
-            logins=logins,
-            remedies=remedies,
-        )
-    )
-
-
-async def _open_transport(access: Access, endpoints: Mapping[str, str], timeout_s: float, **options: Any) -> Transport:
-    tls = await asyncio.to_thread(create_tls_context, access)
-    return Transport(endpoints, request_timeout_s=timeout_s, authorization=access.authorization, tls=tls, **options)
-
-
-async def find_reachable_nodes(access: Access, urls: Mapping[str, str]) -> tuple[frozenset[str], frozenset[str]]:
-    """Find the nodes that this process can reach, using the credentials in `access`.
-
-    `urls` maps each node name to the node's own URL. Returns two sets of names: the nodes that respond at their own
-    URL, and the nodes that respond at one of `access.urls`.
-    """
-    transport = await _open_transport(access, {url: url for url in access.urls} | dict(urls), _DIRECT_TIMEOUT_S)
-    try:
-        direct, given = await asyncio.gather(
-            asyncio.gather(*(is_expected_node(transport, name) for name in urls)),
-            asyncio.gather(*(_fetch_node_name(transport, url) for url in access.urls)),
-        )
-    finally:
-        await transport.close()
-    return frozenset(name for name, ok in zip(urls, direct, strict=True) if ok), frozenset(urls.keys() & given)
-
-
-async def identify_nodes(access: Access, urls: Mapping[str, str], relay: Relay) -> dict[str, str]:
-    """Determine which cluster node responds at each URL.
-
-    Returns a dict that maps each reported node name to the corresponding key in `urls`.
-    """
-    transport = await _open_transport(access, urls, _DIRECT_TIMEOUT_S, relay=relay, cluster_uuid=access.cluster_uuid)
-    try:
-        keys = [key for key in urls if not await transport.identity.is_in_other_cluster(key)]
-        names = await asyncio.gather(*(_fetch_node_name(transport, key) for key in keys))
-    finally:
-        await transport.close()
-    return {name: key for name, key in zip(names, keys, strict=True) if name is not None}
-
-
-async def is_expected_node(transport: Transport, name: str) -> bool:
-    """Return whether the node at the named endpoint responds and reports that name."""
-    return await _fetch_node_name(transport, name) == name
-
-
-async def _fetch_node_name(transport: Transport, endpoint: str, timeout_s: float = _DIRECT_TIMEOUT_S) -> str | None:
+async def fetch_node_name(transport: Transport, endpoint: str, timeout_s: float = DIRECT_TIMEOUT_S) -> str | None:
     try:
         (node,) = (await transport.query_node(endpoint, calls.OWN_NAME, timeout_s=timeout_s))["nodes"].values()
         return str(node["name"])
     except (EngineError, LookupError, TypeError, ValueError, AttributeError):
         return None
-
-
-async def connect_to_cluster(access: Access, relay: Relay | None = None) -> tuple[RestEngine, str]:
-    """Connect to an existing cluster, and return the client and the cluster name. The caller must close the client.
-
-    Raises UsageError if the server is unreachable or is not Elasticsearch or OpenSearch, and EngineError if the cluster
-    rejects the credentials.
-    """
-    transport = await _open_transport(access, {url: url for url in access.urls}, _TIMEOUT_S, relay=relay)
-    try:
-        return _GuardedEngine(transport), await fetch_cluster_name(transport)
-    except BaseException:
-        await transport.close()
-        raise
 
 
 def _require_unique_names(nodes: tuple[ObservedNode, ...]) -> None:

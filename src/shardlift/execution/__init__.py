@@ -1,1 +1,1 @@
-"""Plan execution: after the runner claims a cluster, the executor runs the plan step by step."""
+"""Carrying out a task's sub-steps."""

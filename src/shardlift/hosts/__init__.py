@@ -1,1 +1,1 @@
-"""Drivers that install, configure and run engines on hosts."""
+"""Operating engine installations on their hosts."""

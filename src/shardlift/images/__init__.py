@@ -1,1 +1,1 @@
-"""Engine releases: the catalog, and the store that downloads, verifies and unpacks archives."""
+"""Obtaining the files of engine releases."""

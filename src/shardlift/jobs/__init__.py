@@ -1,1 +1,1 @@
-"""Long-running work other than a single task."""
+"""Multi-stage background work, such as upgrade paths."""

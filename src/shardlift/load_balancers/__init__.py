@@ -1,1 +1,1 @@
-"""Traffic hooks, which remove a node from the cluster's load balancer and add it back."""
+"""Steering client traffic away from a node."""

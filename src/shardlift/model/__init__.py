@@ -1,4 +1,7 @@
-"""Immutable data types shared by all packages. This package does no file I/O and imports no other layer."""
+"""The immutable data types that all packages share.
+
+This package does no file I/O.
+"""
 
 from shardlift.model.access import Access, SshAccess
 from shardlift.model.cluster import ADOPTED, SSH, Cluster, ClusterStatus, InstanceType, Node, Strategy

@@ -1,1 +1,1 @@
-"""Cluster monitoring data and task change notifications, shared between all clients."""
+"""Polling for live status on behalf of clients."""

@@ -1,1 +1,1 @@
-"""Facts about engine releases, such as removed settings, Java options and known issues, loaded from TOML files."""
+"""Facts about each engine release."""

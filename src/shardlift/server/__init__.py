@@ -1,1 +1,1 @@
-"""Serving HTTP: both APIs, plus the web UI."""
+"""The HTTP interfaces, including the web UI."""

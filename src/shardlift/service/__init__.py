@@ -1,1 +1,1 @@
-"""The service layer, which handles all requests from operators and API clients."""
+"""The entry point for every operator request."""

@@ -1,1 +1,1 @@
-"""Simulated clusters and hosts that implement the same protocols as real ones."""
+"""Simulated clusters that implement the real protocols."""

@@ -1,1 +1,1 @@
-"""The database: clusters, tasks, their journal, the undo log and the cluster leases."""
+"""Shardlift's database."""

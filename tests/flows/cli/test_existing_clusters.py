@@ -17,7 +17,7 @@ from urllib.parse import urlencode
 import pytest
 
 from shardlift.engine import calls
-from shardlift.engine.rest import connect_to_cluster
+from shardlift.engine.clients import connect_to_cluster
 from shardlift.errors import EngineError, ShardliftError, UsageError
 from shardlift.model import Access
 from shardlift.tls.contexts import TlsFiles

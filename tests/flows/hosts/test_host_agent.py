@@ -9,6 +9,7 @@ import pytest
 from shardlift.errors import DriverError
 from shardlift.hosts.agent import systemd as agent
 from shardlift.hosts.agent.node import UnitProcess, UnitState
+from shardlift.hosts.agent.report_parser import parse_time_span
 from shardlift.hosts.agent.systemd import AGENT, HostAgent, JobState
 from shardlift.hosts.protocol import CompletedCommand
 from shardlift.model import ObservedPlugin
@@ -217,7 +218,7 @@ async def test_backup_lists_files_and_plugins():
     ("text", "seconds"), [("1min 15s", 75), ("15min", 900), ("infinity", None), ("1h 500ms", 3600.5)]
 )
 def test_systemd_time_span_is_converted_to_seconds(text, seconds):
-    assert agent._parse_time_span(text) == seconds
+    assert parse_time_span(text) == seconds
 
 
 def test_sudoers_rule_allows_only_agent(shardlift):

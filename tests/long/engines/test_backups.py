@@ -17,7 +17,8 @@ import httpx
 import pytest
 import pytest_asyncio
 
-from shardlift.engine.rest import RestEngine, connect_to_cluster
+from shardlift.engine.clients import connect_to_cluster
+from shardlift.engine.rest import RestEngine
 from shardlift.engine.roles import build_role
 from shardlift.errors import EngineError
 from shardlift.model import Access, EngineKind, Finding, Policy, Severity, SnapshotState

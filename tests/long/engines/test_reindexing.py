@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from shardlift.demo.client import ClientRequest, ClusterClient
-from shardlift.engine.rest import open_engine
+from shardlift.engine.clients import open_engine
 from shardlift.errors import RefusedError, ShardliftError
 from shardlift.model import Rebuild
 from shardlift.reindex.rebuilder import Reindexer

@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 
 from shardlift.demo.client import ClientRequest
-from shardlift.engine.rest import open_engine
+from shardlift.engine.clients import open_engine
 from shardlift.model import AWARENESS_ATTRIBUTES, BALANCE, get_forced_awareness_key
 from shardlift.model.requests import MigrateRequest
 from shardlift.planning.allocation.limits import detect_zone_attribute

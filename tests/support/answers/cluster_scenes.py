@@ -14,8 +14,8 @@ from shardlift.engine import calls, parsers
 from shardlift.engine.access import fetch_cluster_name
 from shardlift.engine.authentication import build_security_config_call, parse_domains
 from shardlift.engine.explanations import extract_blocking_setting
+from shardlift.engine.node_probes import is_expected_node
 from shardlift.engine.readiness import count_long_lived_searches
-from shardlift.engine.rest import is_expected_node
 from shardlift.errors import EngineError
 from shardlift.model import (
     AWARENESS_ATTRIBUTES,

@@ -15,7 +15,8 @@ from pathlib import Path
 
 from shardlift.config.settings import Settings
 from shardlift.demo.probe import Rates
-from shardlift.engine.rest import RestEngine, open_engine
+from shardlift.engine.clients import open_engine
+from shardlift.engine.rest import RestEngine
 from shardlift.execution.executor import StepEvent
 from shardlift.hosts.local.driver import LocalDriver
 from shardlift.images.catalog import ImageCatalog

@@ -9,7 +9,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from shardlift.engine.rest import RestEngine, open_engine
+from shardlift.engine.clients import open_engine
+from shardlift.engine.rest import RestEngine
 from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError, SameNameError
 from shardlift.model import CopyState, Health, InstanceType, Node, ObservedBackup, ShardCopy, SnapshotState

@@ -11,7 +11,8 @@ import pytest
 
 from shardlift.engine import calls, transport
 from shardlift.engine.calls import Call
-from shardlift.engine.rest import RestEngine, connect_to_cluster
+from shardlift.engine.clients import connect_to_cluster
+from shardlift.engine.rest import RestEngine
 from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError, UsageError
 from shardlift.model import Access

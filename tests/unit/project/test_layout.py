@@ -1,4 +1,4 @@
-"""Tests that shared test code lives in `tests/support`, and that public class names are unique."""
+"""Tests of the source layout: package subjects, unique class names, and the location of shared test code."""
 
 from __future__ import annotations
 
@@ -58,3 +58,13 @@ def test_public_class_names_are_unique() -> None:
             files_by_name[name].append(file)
     assert "Task" in files_by_name
     assert {name: files for name, files in files_by_name.items() if len(files) > 1} == {}
+
+
+def test_each_package_states_its_one_documented_subject() -> None:
+    table = (ROOT / "docs/dev/source-layout.md").read_text("utf-8")
+    subjects = dict(re.findall(r"^\| `(\w+)/` \| ([^|]+) \|.*\|$", table, re.MULTILINE))
+    assert subjects == {
+        file.parent.name: ast.get_docstring(ast.parse(file.read_text("utf-8"))).partition(".")[0]
+        for file in ROOT.glob("src/shardlift/*/__init__.py")
+    }
+    assert [subject for subject in subjects.values() if len(subject.split()) > 8 or " and " in subject] == []

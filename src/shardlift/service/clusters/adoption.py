@@ -196,7 +196,8 @@ class Adoption:
     async def _discover_cluster(self, access: Access) -> DiscoveredCluster:
         """Discover a cluster through its URLs. With host credentials, also find its systemd units."""
         from shardlift.engine.access import NotListeningError, resolve_pinned_certificate  # noqa: PLC0415  (slow)
-        from shardlift.engine.rest import connect_to_cluster, find_reachable_nodes  # noqa: PLC0415
+        from shardlift.engine.clients import connect_to_cluster  # noqa: PLC0415
+        from shardlift.engine.node_probes import find_reachable_nodes  # noqa: PLC0415
 
         try:
             access = await asyncio.to_thread(resolve_pinned_certificate, access)

@@ -7,7 +7,8 @@ from dataclasses import replace
 from urllib.parse import urlsplit
 
 from shardlift.config.settings import Settings
-from shardlift.engine.rest import connect_to_cluster, identify_nodes
+from shardlift.engine.clients import connect_to_cluster
+from shardlift.engine.node_probes import identify_nodes
 from shardlift.errors import UsageError
 from shardlift.hosts.compose.connection import ComposeConnection
 from shardlift.hosts.compose.discovery import detect_scheme, discover_project

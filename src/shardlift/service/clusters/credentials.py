@@ -21,7 +21,7 @@ async def replace_credentials(
     Returns False if there are no new ones, or if the request's URLs lead to a different cluster.
     """
     from shardlift.engine.access import resolve_pinned_certificate  # noqa: PLC0415  (slow to import)
-    from shardlift.engine.rest import connect_to_cluster  # noqa: PLC0415
+    from shardlift.engine.clients import connect_to_cluster  # noqa: PLC0415
 
     known = decrypt_connection_settings(encryption, cluster)
     merged = _merge_credentials(known, await asyncio.to_thread(resolve_pinned_certificate, requested))

@@ -76,7 +76,7 @@ async def check_cluster_by_url(backend: ClusterBackend, access: Access, request:
 
     Raises UsageError, NotFoundError or EngineError. Raises RefusedError if no upgrade path leads through `via`.
     """
-    from shardlift.engine.rest import connect_to_cluster  # noqa: PLC0415  (slow to import, and most commands do not need it)
+    from shardlift.engine.clients import connect_to_cluster  # noqa: PLC0415  (slow to import, and most commands do not need it)
 
     validate_full_restart_options(request.policy, request.strategy, request.batch_size)
     engine, name = await connect_to_cluster(access)

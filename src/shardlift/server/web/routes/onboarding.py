@@ -150,7 +150,7 @@ def _parse_field(form: Form, name: str, parse: Callable[[str], T]) -> T | None:
 @authorize_as(check_cluster_by_url)
 async def check_by_url(visit: VisitorDep) -> HTMLResponse:
     """Check whether the cluster can be upgraded to the latest release, without changing or storing anything."""
-    from shardlift.engine.rest import connect_to_cluster  # noqa: PLC0415  (slow to import)
+    from shardlift.engine.clients import connect_to_cluster  # noqa: PLC0415  (slow to import)
 
     form = _merge_form_with_draft(visit)
     service = visit.service

@@ -1,0 +1,76 @@
+"""Construction of REST clients from a cluster's connection settings."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from shardlift.engine.access import create_tls_context, fetch_cluster_name
+from shardlift.engine.logins import LoginThrottle
+from shardlift.engine.relay import Relay
+from shardlift.engine.rest import RestEngine
+from shardlift.engine.state_recovery import RecoveryGuard
+from shardlift.engine.transport import Transport
+from shardlift.errors import ConnectionProblem
+from shardlift.model import (
+    Access,
+    Node,
+)
+
+_CREATED_TIMEOUT_S = 10.0
+_ADOPTED_TIMEOUT_S = 10.0
+_TIMEOUT_S = 60.0  # per request to an existing cluster, which may be large and remote
+
+
+class _GuardedEngine(RecoveryGuard, RestEngine):
+    """The client for real clusters."""
+
+
+def open_engine(nodes: Iterable[Node]) -> RestEngine:
+    """Return a client for the cluster formed by the given nodes. The caller must close it."""
+    return _GuardedEngine(Transport({node.name: node.url for node in nodes}, request_timeout_s=_CREATED_TIMEOUT_S))
+
+
+def open_adopted_cluster_client(
+    nodes: Iterable[Node],
+    access: Access,
+    relay: Relay | None = None,
+    logins: LoginThrottle | None = None,
+    remedies: Mapping[ConnectionProblem, str] | None = None,
+) -> RestEngine:
+    """Return a client for an adopted cluster. A node can be addressed by name if `access` includes its URL."""
+    names = {node.url: node.name for node in nodes}
+    endpoints = {names.get(url, url): url for url in access.urls}
+    return _GuardedEngine(
+        Transport(
+            endpoints,
+            request_timeout_s=_ADOPTED_TIMEOUT_S,
+            authorization=access.authorization,
+            tls=create_tls_context(access),
+            cluster_uuid=access.cluster_uuid,
+            node_ids=access.node_ids,
+            relay=relay,
+            logins=logins,
+            remedies=remedies,
+        )
+    )
+
+
+async def open_transport(access: Access, endpoints: Mapping[str, str], timeout_s: float, **options: Any) -> Transport:
+    tls = await asyncio.to_thread(create_tls_context, access)
+    return Transport(endpoints, request_timeout_s=timeout_s, authorization=access.authorization, tls=tls, **options)
+
+
+async def connect_to_cluster(access: Access, relay: Relay | None = None) -> tuple[RestEngine, str]:
+    """Connect to an existing cluster, and return the client and the cluster name. The caller must close the client.
+
+    Raises UsageError if the server is unreachable or is not Elasticsearch or OpenSearch, and EngineError if the cluster
+    rejects the credentials.
+    """
+    transport = await open_transport(access, {url: url for url in access.urls}, _TIMEOUT_S, relay=relay)
+    try:
+        return _GuardedEngine(transport), await fetch_cluster_name(transport)
+    except BaseException:
+        await transport.close()
+        raise
