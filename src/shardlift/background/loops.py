@@ -114,7 +114,7 @@ def import_slow_libraries() -> None:
         "hosts.compose.connection",
         "hosts.ssh.agents",
         "hosts.ssh.driver",
-        "engine.rest",
+        "engine.clients",
         "simulator.clusters_backend",
     ):
         import_module(f"shardlift.{module}")
