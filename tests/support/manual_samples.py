@@ -22,3 +22,8 @@ def write_sample(page: str, name: str, text: str) -> None:
     match = _find_sample(page, name)
     lines = "".join(f"{line.rstrip()}\n" for line in text.rstrip().splitlines())
     (DOCS / page).write_text(match.string[: match.start(1)] + lines + match.string[match.end(1) :], "utf-8")
+
+
+def list_printed_commands(page: Path) -> list[str]:
+    """Return the arguments of each unindented `shardlift` command in a page, without its comment."""
+    return re.findall(r"(?m)^shardlift (.*?)(?: +#.*)?$", page.read_text("utf-8"))

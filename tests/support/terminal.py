@@ -58,9 +58,9 @@ class TerminalSession:
         self._master_fd = side
         self.received = b""
 
-    def read(self) -> bool:
+    def read(self, timeout_s: float = _READ_TIMEOUT_S) -> bool:
         """Wait for more output. Return False once the command has closed the terminal."""
-        assert select.select([self._master_fd], [], [], _READ_TIMEOUT_S)[0], (
+        assert select.select([self._master_fd], [], [], timeout_s)[0], (
             f"the command printed nothing after:\n{self.screen}"
         )
         data = b""
