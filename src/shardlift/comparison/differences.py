@@ -274,7 +274,7 @@ def _compare_response_part(query: Query, name: str, old: Any, new: Any) -> Itera
             values = _format_json(before), _format_json(after)
             yield QueryDifference(Change.BUCKETS, pluralize(len(before), thing), pluralize(len(after), thing), values)
         elif key == "doc_count" and isinstance(before, int) and isinstance(after, int):
-            yield QueryDifference(Change.BUCKETS, f"a bucket of {before:,} documents", f"{after:,} documents")
+            yield QueryDifference(Change.BUCKETS, f"a bucket of {_format_documents(before)}", _format_documents(after))
         else:
             yield _build_value_difference(Change.BUCKETS, location, before, after)
 
@@ -324,3 +324,7 @@ def _format_hit_ids(hits: Sequence[SearchHit]) -> str:
 
 def _format_json(value: Any) -> str:
     return json.dumps(value, ensure_ascii=False)[:300]
+
+
+def _format_documents(count: int) -> str:
+    return "1 document" if count == 1 else f"{count:,} documents"

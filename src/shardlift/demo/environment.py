@@ -27,6 +27,7 @@ from shardlift.errors import EngineError, ShardliftError
 from shardlift.hosts.local import jvm
 from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
+from shardlift.messages.formatting import pluralize
 from shardlift.messages.quoting import command
 from shardlift.model import Cluster, Image, InstanceType, Strategy
 from shardlift.model.requests import CreateClusterRequest, Credentials, NodeGroup
@@ -95,7 +96,9 @@ async def open_demo_environment(options: DemoOptions, echo: Echo) -> AsyncIterat
             open_home_service(settings) as service,
             _open_cluster(service, options, source, echo) as (credentials, cluster),
         ):
-            echo(f"loading {options.documents} documents into {len(INDICES)} indices with one replica each")
+            echo(
+                f"loading {pluralize(options.documents, 'document')} into {len(INDICES)} indices with one replica each"
+            )
             async with ClusterClient([node.url for node in cluster.nodes], timeout_s=60, deadline_s=120) as client:
                 if len(options.zones) > 1:
                     await enable_zone_awareness(client)

@@ -14,6 +14,7 @@ from shardlift.engine.index_roles import fetch_index_roles
 from shardlift.engine.read_filters import detect_read_filters
 from shardlift.engine.transport import Json, Transport, format_engine_error
 from shardlift.errors import EngineError
+from shardlift.messages.formatting import pluralize
 from shardlift.messages.quoting import request
 from shardlift.model import WRITE_BLOCK, EngineKind, IndexBody, ReindexTask, Version
 from shardlift.model.index_roles import IndexRoles
@@ -94,10 +95,8 @@ class RestIndices:
     async def count(self, name: str) -> int:
         await self._transport.request(calls.build_refresh_call(name))
         response = await self._transport.request(calls.build_count_call(name))
-        if response["_shards"]["failed"]:
-            raise EngineError(
-                f"{request('GET /{}/_count', name)}: {response['_shards']['failed']} shards did not respond"
-            )
+        if failed := response["_shards"]["failed"]:
+            raise EngineError(f"{request('GET /{}/_count', name)}: {pluralize(failed, 'shard')} did not respond")
         if not response["_shards"]["successful"]:
             raise EngineError(f"{request('GET /{}/_count', name)}: no shard responded", status=_STATUS_REFUSED)
         return int(response["count"])
@@ -106,7 +105,8 @@ class RestIndices:
         stored = parse_document_counts(await self._transport.request(build_document_stats_call(name)))
         if len(stored) != primaries:
             raise EngineError(
-                f"{request('GET /{}/_stats', name)}: only {len(stored)} of {primaries} primaries responded"
+                f"{request('GET /{}/_stats', name)}: "
+                f"only {len(stored)} of {pluralize(primaries, 'primary', 'primaries')} responded"
             )
         return sum(stored.values())
 

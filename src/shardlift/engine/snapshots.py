@@ -24,6 +24,7 @@ from shardlift.engine.calls import STATE_TIMEOUT_S, Call, build_recoveries_call,
 from shardlift.engine.protocol import ProbeError
 from shardlift.engine.transport import Json, Transport, format_engine_error
 from shardlift.errors import EngineError
+from shardlift.messages.formatting import pluralize
 from shardlift.messages.quoting import request
 from shardlift.model import Observation, ObservedRepository, ObservedSnapshot, SnapshotState
 from shardlift.model.abandoned_history import (
@@ -299,7 +300,7 @@ class RestSnapshots(ABC):
                 await self._find_latest_snapshots(listing, seen, restored)
         except TimeoutError:
             detail = (
-                f"only {len(listing.fresh)} of its {len(listing.snapshots)} snapshots"
+                f"only {len(listing.fresh)} of its {pluralize(len(listing.snapshots), 'snapshot')}"
                 if listing.snapshots
                 else "nothing"
             )

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError, UnresponsiveMemberError
 from shardlift.execution.undo_log import UndoLog
-from shardlift.messages.formatting import format_duration, format_names
+from shardlift.messages.formatting import format_duration, format_names, pluralize
 from shardlift.model import (
     AWARENESS_ATTRIBUTES,
     BALANCE,
@@ -82,8 +82,9 @@ async def restore_cluster_settings(
         health = await engine.fetch_health(wait_stable=True, timeout_s=min(left_s, _LONG_POLL_S))
         times = times + 1 if health.is_stable and not health.timed_out else 0
         if not health.is_stable:
-            moving = f"{health.relocating} shard copies are relocating, {health.initializing} are initializing"
-            await report(f"the cluster to stabilize: {moving}")
+            relocating = pluralize(health.relocating, "shard copy is", "shard copies are")
+            initializing = pluralize(health.initializing, "is", "are")
+            await report(f"the cluster to stabilize: {relocating} relocating, {initializing} initializing")
     return notes
 
 

@@ -13,6 +13,7 @@ from httptools import HttpParserError, HttpResponseParser
 
 from shardlift.errors import DriverError
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
+from shardlift.messages.formatting import pluralize
 from shardlift.model.comparison import Reply, Request, can_affect_results
 
 _WARNING = re.compile(r'299 \S{1,200} "((?:[^"\\]|\\.)*)"')
@@ -32,7 +33,7 @@ async def send_sandbox_requests(
     replies = await asyncio.to_thread(lambda: [_parse_response(response) for response in relayed.split(b"\0")[:-1]])
     if not bool(requests) <= len(replies) <= len(requests):
         raise DriverError(
-            f"{host}: the sandbox responded to {len(replies)} of {len(requests)} requests",
+            f"{host}: the sandbox responded to {len(replies)} of {pluralize(len(requests), 'request')}",
             remedy="start the comparison again",
         )
     return replies

@@ -12,7 +12,7 @@ from functools import cached_property
 from itertools import groupby
 from operator import attrgetter, countOf
 
-from shardlift.messages.formatting import format_names
+from shardlift.messages.formatting import format_names, pluralize
 from shardlift.model.cluster import Strategy
 from shardlift.model.image import Image
 from shardlift.model.plan import Plan
@@ -356,7 +356,8 @@ def describe_partial_progress(task: Task, done: Sequence[str], image: Image | No
     named = f" ({format_names(done)})" if done else ""
     before = f"; remaining: {format_names(remaining)}" if remaining else ""
     target = task.image_id if image is None else _format_target_name(task.plan, image)
-    return f"{len(done)} of {len(task.total)} nodes {task.kind.completion_phrase.format(image=target)}{named}{before}"
+    nodes = pluralize(len(task.total), "node")
+    return f"{len(done)} of {nodes} {task.kind.completion_phrase.format(image=target)}{named}{before}"
 
 
 def _format_target_name(plan: Plan, image: Image) -> str:

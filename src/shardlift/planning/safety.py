@@ -45,6 +45,7 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 from typing import TypeVar
 
+from shardlift.messages.formatting import pluralize
 from shardlift.model import ObservedNode, ShardCopy, Version, VotingConfig
 
 MINIMUM_MASTERS = "discovery.zen.minimum_master_nodes"
@@ -109,7 +110,8 @@ class Electorate:
         """Return the reason why stopping the given nodes now would prevent a master election, or None."""
         staying = len(self.voters.difference(stopping))
         if staying < self.needed:
-            return f"{self.source}: {self.needed} votes are required, but only {staying} would remain"
+            votes = pluralize(self.needed, "vote is", "votes are")
+            return f"{self.source}: {votes} required, but only {staying} would remain"
         if self.electable <= frozenset(stopping):
             return "the remaining nodes can vote, but none of them can be elected"
         return None
@@ -136,7 +138,7 @@ def build_electorate(
         # As in `nodeMayWinElection`: an exclusion counts once the node has lost its vote.
         electable=frozenset(node.name for node in full if node.id in config or node.name not in excluded),
         needed=compute_majority(len(config)),
-        source=f"the voting configuration has {len(config)} nodes",
+        source=f"the voting configuration has {pluralize(len(config), 'node')}",
     )
 
 
@@ -146,4 +148,9 @@ def build_electorate_from_minimum(
     """Build an electorate that requires `minimum` votes, or a majority of `masters` if that is not set."""
     if minimum is not None and minimum.isdecimal():
         return Electorate(masters, electable, int(minimum), f"{MINIMUM_MASTERS} is {minimum}")
-    return Electorate(masters, electable, compute_majority(len(masters)), f"{len(masters)} nodes are master-eligible")
+    return Electorate(
+        masters,
+        electable,
+        compute_majority(len(masters)),
+        f"{pluralize(len(masters), 'node is', 'nodes are')} master-eligible",
+    )

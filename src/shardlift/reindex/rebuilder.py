@@ -24,6 +24,7 @@ import structlog
 
 from shardlift.engine.protocol import Engine, IndicesApi
 from shardlift.errors import EngineError, FencedError, RefusedError, ShardliftError, report_completed
+from shardlift.messages.formatting import pluralize
 from shardlift.messages.quoting import request
 from shardlift.messages.remedy import advise
 from shardlift.model import WRITE_BLOCK, Gates, IndexBody, ObservedNode, Rebuild
@@ -187,8 +188,8 @@ class Reindexer:
         copied = await self._retry_while_unreachable(lambda: indices.count_stored_documents(new, old.primaries))
         if copied < stored:  # it has more if a nested field was mapped after documents with that field were indexed
             raise ShardliftError(
-                f"the shards of {new} store {copied} documents, but those of {old.name} store {stored}, so the account "
-                f"cannot read them all; {old.name} was not deleted",
+                f"the shards of {new} store {pluralize(copied, 'document')}, but those of {old.name} store {stored}, "
+                f"so the account cannot read them all; {old.name} was not deleted",
                 remedy=UNFILTERED_ACCOUNT,
             )
 
@@ -304,7 +305,7 @@ class Reindexer:
             if tries < _TRIES:
                 task = await self._write_api.start_reindex(old, new, self._rate)
         raise ShardliftError(
-            f"the rebuilt index for {old} has {copied} documents instead of {total}: "
+            f"the rebuilt index for {old} has {pluralize(copied, 'document')} instead of {total}: "
             f"{failure or 'the engine gave no reason'}",
             remedy="fix the cause, then try again; the old index is unchanged",
         )

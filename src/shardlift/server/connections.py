@@ -27,6 +27,7 @@ import uvicorn
 
 from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
+from shardlift.messages.formatting import pluralize
 from shardlift.model.values.addresses import build_url
 from shardlift.server.http_server import LimitedHttpProtocol
 from shardlift.server.names import normalize_client_address
@@ -327,7 +328,9 @@ class ConnectionLimiter:
             if connection.waits:
                 self._sites[connection.site].waiting.append(connection)
         if self._closed:
-            self._log_overload(f"closed {self._closed} connections, because at most {self._max} may be open")
+            self._log_overload(
+                f"closed {pluralize(self._closed, 'connection')}, because at most {self._max} may be open"
+            )
         self._next_sweep = self._loop.call_later(self._sweep_s, self._sweep_connections)
 
     def _log_overload(self, reason: str) -> None:

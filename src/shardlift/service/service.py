@@ -13,6 +13,7 @@ from shardlift.access.permissions import Permission, deny_by_default, needs_perm
 from shardlift.errors import DriverError, EngineError, NotFoundError, RefusedError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.jobs.operations import Operation, Progress
+from shardlift.messages.formatting import pluralize
 from shardlift.messages.remedy import advise
 from shardlift.model import (
     Access,
@@ -147,7 +148,8 @@ class Service(Subsystems):
 
                 await asyncio.to_thread(jvm.require_jvm, image, self.settings)
                 await self.image_files.pull(image, report)
-            report.set_stage(f"starting {sum(group.count for group in request.groups)} nodes of {image.reference}")
+            nodes = pluralize(sum(group.count for group in request.groups), "node")
+            report.set_stage(f"starting {nodes} of {image.reference}")
             report.set_cluster_id((await self.create_cluster(request)).id)
 
         return self.operations.start("cluster.create", request.name, create)
@@ -159,7 +161,7 @@ class Service(Subsystems):
         await require_idle(self.store.database, cluster)
 
         async def delete(report: Progress) -> None:
-            report.set_stage(f"removing {len(cluster.nodes)} nodes and their data")
+            report.set_stage(f"removing {pluralize(len(cluster.nodes), 'node')} and all data")
             await self._lifecycle.delete(cluster)
 
         return self.operations.start("cluster.delete", cluster.name, delete)

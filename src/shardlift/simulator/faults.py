@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from shardlift.errors import BusyError, DriverError, NotFoundError, UsageError
+from shardlift.messages.formatting import pluralize
 from shardlift.messages.remedy import advise
 from shardlift.model import Fault, FaultKind
 from shardlift.simulator.clusters import SimulatedCluster
@@ -69,7 +70,7 @@ def trigger_step_fault(cluster: SimulatedCluster, node: str, order: int) -> None
         return
     with cluster.world.lock_for_update():
         remaining = _consume_fault(cluster, fault)
-    frequency = "each time" if remaining is None else f"{remaining} more times"
+    frequency = "each time" if remaining is None else pluralize(remaining, "more time")
     raise DriverError(
         fault.message or f"fault {fault.id} failed this sub-step",
         remedy="retry the task: this fault has expired"

@@ -21,7 +21,7 @@ def describe_canary_problem(summary: Summary, cluster_state: ClusterState) -> Su
         return replace(summary, detail=join_text((text("The {}.", state), summary.detail)))
     headline = text("{}: the {}", cluster_state.cluster.name, state)
     if not problem.is_ongoing:
-        advice = "It is waiting for approval. Find the cause in its log first."
+        advice = "The canary is waiting for approval. Find the cause in its log first."
         return replace(summary, sentence=headline, detail=join_text((advice, summary.detail)))
     actions = tuple(action for action in summary.actions if action.kind is not ActionKind.APPROVE)
     can_reject = any(action.kind is ActionKind.REJECT for action in actions)
@@ -29,5 +29,5 @@ def describe_canary_problem(summary: Summary, cluster_state: ClusterState) -> Su
         Step("Find the cause in its log", command=build_diagnose_command(cluster_state.cluster, [name])),
         Step(f"Then bring it back, or {'reject it' if can_reject else 'abort the task'}", actions=actions),
     )
-    detail = "Do not approve it now. It receives no shards, and no other node stops."
+    detail = "Do not approve the canary now. It receives no shards, and no other node stops."
     return replace(summary, sentence=headline, detail=detail, actions=(), steps=steps)

@@ -77,7 +77,8 @@ def build_upgrade_verdict(
     if not any(hop.blocking for hop in hops):
         summary = _add_repair_warning(summary, cluster, intent, hops[0], causes or {})
     if remaining < len(cluster.nodes):
-        note = f"It is partially upgraded: {remaining} of {len(cluster.nodes)} nodes remain."
+        verb = "remains" if remaining == 1 else "remain"
+        note = f"It is partially upgraded: {remaining} of {len(cluster.nodes)} nodes {verb}."
     else:
         note = "" if named else f"{goal.version} is the latest version within one upgrade."
     if manual := {finding.subject for finding in findings if finding.tag is FindingTag.PATH_WILL_WAIT}:

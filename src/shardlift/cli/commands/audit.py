@@ -15,7 +15,7 @@ from shardlift.cli.display.output import AsJson, print_json, print_notice, print
 from shardlift.cli.options.log_files import open_log_file
 from shardlift.config.text_files import TEXT_MAX_BYTES
 from shardlift.errors import ShardliftError, UsageError
-from shardlift.messages.formatting import format_timestamp
+from shardlift.messages.formatting import format_timestamp, pluralize
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -82,13 +82,16 @@ def verify(
         )
     if result.get("undigested"):  # older servers omit this field
         print_notice(
-            f"{result['undigested']} records have no digest, so they cannot be verified. Either an older version of "
-            "Shardlift wrote them alongside a newer one, or they were inserted"
+            f"{pluralize(result['undigested'], 'record has', 'records have')} no digest, and cannot be verified. "
+            "Such records were either inserted, or written by an older version of Shardlift alongside a newer one"
         )
     if as_json:
         print_json(result)
     elif result["records"]:
-        print_result(f"all {result['records']} records match their digests; the latest is record {result['newest_id']}")
+        matching = f"all {result['records']} records match their digests"
+        if result["records"] == 1:
+            matching = "the only record matches its digest"
+        print_result(f"{matching}; the latest is record {result['newest_id']}")
     else:
         print_notice("no records yet")
 

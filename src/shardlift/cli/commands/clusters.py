@@ -213,7 +213,9 @@ def _confirm_deletion(cluster: Document) -> None:
             value=name,
             remedy=advise("wait for the task or abort it; `{}` shows it", command("shardlift task list {}", name)),
         )
-    consequence = f"this deletes cluster {name}, its {len(cluster['nodes'])} nodes, and all their data and snapshots"
+    consequence = (
+        f"this deletes cluster {name}, its {pluralize(len(cluster['nodes']), 'node')}, and all its data and snapshots"
+    )
     require_terminal(consequence, f"run `{command('shardlift cluster delete {} --yes', name)}`")
     confirm_by_typing_name(name, f"{consequence}. Type {name} to delete it", "nothing was deleted")
 

@@ -26,7 +26,7 @@ from shardlift.cli.display.watch import (
     report_waiting_canary,
 )
 from shardlift.errors import ShardliftError
-from shardlift.messages.formatting import format_timestamp
+from shardlift.messages.formatting import format_timestamp, pluralize
 from shardlift.messages.quoting import command
 from shardlift.model import TaskStatus, UpgradePathStatus, WaitKind
 from shardlift.model.wait import OPERATOR_WAITS
@@ -173,7 +173,9 @@ def _draw_upgrade_path(sheet: OutputBuffer, path: Document) -> None:
     if summary := path.get("summary"):
         sheet.add_headline(summary["state"], summary["sentence"])
         if path["hops_total"] > 1:
-            add_progress_bar(sheet, path["hop"] / path["hops_total"], f"{path['hop']} of {path['hops_total']} hops")
+            add_progress_bar(
+                sheet, path["hop"] / path["hops_total"], f"{path['hop']} of {pluralize(path['hops_total'], 'hop')}"
+            )
         sheet.add_blank_line().text(get_summary_detail(summary), indent=2).add_blank_line()
         add_cluster_health(sheet, path["live"])
     elif path.get("waiting_for"):
@@ -187,7 +189,9 @@ def _print_upgrade_path_result(client: NativeApiClient, ref: str, path: Document
     if path["status"] == UpgradePathStatus.SUCCESS:  # already reported by the last hop
         return
     if path["status"] != UpgradePathStatus.RUNNING:
-        add_or_log_headline(sheet, "warn", f"The upgrade path of {ref} ended after {done} of {len(hops)} hops.")
+        add_or_log_headline(
+            sheet, "warn", f"The upgrade path of {ref} ended after {done} of {pluralize(len(hops), 'hop')}."
+        )
     elif done == path["hop"]:  # a failed hop has already printed its next steps
         if summary := client.get("clusters", path["cluster_id"], "route", summary=True).get("summary"):
             add_or_log_headline(sheet, summary["state"], f"{summary['sentence']}.")

@@ -28,7 +28,7 @@ from shardlift.comparison.sandbox.client import (
 )
 from shardlift.engine.protocol import SamplesApi
 from shardlift.errors import EngineError
-from shardlift.messages.formatting import format_names
+from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.remedy import advise
 from shardlift.model import ObservedBackup, ObservedRepository
 from shardlift.model.comparison import CopiedIndex, IndexMetadata, Request
@@ -162,7 +162,7 @@ class IndexLoader:
         if shards and shards["successful"] == shards["total"] > 0:
             return backup.snapshot
         reason = (
-            f"{shards['failed']} of {shards['total']} shards failed"
+            f"{shards['failed']} of {pluralize(shards['total'], 'shard')} failed"
             if shards
             else describe_error_response(reply, {index})
         )

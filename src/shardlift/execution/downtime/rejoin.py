@@ -22,7 +22,7 @@ from shardlift.execution.nodes.versions import start_planned_version
 from shardlift.execution.steps.cluster_rejoin import require_node_matches_plan, restore_client_traffic
 from shardlift.execution.steps.node_start import start_node_engine
 from shardlift.hosts.concurrency import map_concurrently
-from shardlift.messages.formatting import format_names
+from shardlift.messages.formatting import format_names, pluralize
 from shardlift.model import ALLOCATION_ENABLE, Health, ObservedNode
 from shardlift.model.observation import Members
 from shardlift.model.task import UNVERIFIED
@@ -165,9 +165,9 @@ async def _wait_for_primaries(ctx: StepContext, progress: Mapping[str, object]) 
             continue
         if health.status is not Health.RED:
             return health.status
-        if (
-            current := f"{health.active_shards} shard copies are started, {health.unassigned} are unassigned"
-        ) != reason:
+        active = pluralize(health.active_shards, "shard copy is", "shard copies are")
+        current = f"{active} started, {pluralize(health.unassigned, 'is', 'are')} unassigned"
+        if current != reason:
             reason, moved_s = current, ctx.clock.elapsed_s()
             waits = {"waiting_for": f"all primaries to start: {reason}", "shards_left": health.unassigned}
             await ctx.report({**progress, **waits})

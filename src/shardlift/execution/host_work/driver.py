@@ -111,7 +111,7 @@ class DriverOperations:
         diffs = restored.diffs
         if ctx.plan.host is not None:
             diffs += await ctx.machine_driver.update_seed_hosts(ctx.node, ctx.plan.host, key=ctx.task_id)
-        parts = [f"{len(restored.translated)} settings translated"] if restored.translated else []
+        parts = [f"{pluralize(len(restored.translated), 'setting')} translated"] if restored.translated else []
         if ctx.plan.host is not None:
             parts.append(f"its address is {ctx.plan.host.address}")
         if ctx.plan.to_zone is not None:
@@ -137,7 +137,9 @@ class DriverOperations:
                 remedy="use an image that includes them, or remove them from the node's configuration, then try again",
             )
         return StepResult(
-            f"{len(installed)} plugins are installed." if installed else "Not needed: the node has no plugins.",
+            f"{pluralize(len(installed), 'plugin is', 'plugins are')} installed."
+            if installed
+            else "Not needed: the node has no plugins.",
             {"plugins": [f"{plugin.name} {plugin.version}" for plugin in installed]},
         )
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from shardlift.errors import EngineError, UnresponsiveMemberError
 from shardlift.execution.context import StepContext, StepFailedError
+from shardlift.messages.formatting import pluralize
 
 _VOTING_TIMEOUT_S = 60.0
 # If one of three fails, the others still have a majority.
@@ -45,10 +46,12 @@ async def _find_quorum_problem(ctx: StepContext, leaving: frozenset[str], requir
     if required is not None and required not in voters:
         return f"{required} is not in the cluster as a master-eligible node"
     if (staying := len(voters - leaving)) < _VOTERS_MIN:
-        return f"only {staying} other master-eligible nodes are up, and {_VOTERS_MIN} are required"
+        others = pluralize(staying, "other master-eligible node is", "other master-eligible nodes are")
+        return f"only {others} up, and {_VOTERS_MIN} are required"
     voting = await ctx.engine.fetch_voting_config()  # Elasticsearch 6 has none
     dead = 0 if voting is None else len(voting.config_ids - {member.id for member in members})
-    return f"{dead} nodes in the voting configuration are not in the cluster" if dead else ""
+    subject = pluralize(dead, "node in the voting configuration is", "nodes in the voting configuration are")
+    return f"{subject} not in the cluster" if dead else ""
 
 
 async def _wait_for_enough_voters(

@@ -26,6 +26,7 @@ from shardlift.execution.shards.explicit_moves import (
     report_relocation,
 )
 from shardlift.execution.shards.recovery_rate import run_with_raised_recovery_limit
+from shardlift.messages.formatting import pluralize
 from shardlift.model import EXCLUDE_ID, EXCLUDE_NAME, CopyState, Explanation, ObservedNode, ShardCopy, SubStep
 from shardlift.model.observation import UnresponsiveNode
 from shardlift.planning.advice.blocked_copies import report_stalled_copies
@@ -90,7 +91,7 @@ async def _drain_node(ctx: StepContext) -> StepResult:
             await ctx.count_recoveries()
             count = len(progress.groups)
             return StepResult(
-                f"{SubStep.DATA_MIGRATION.desc} Relocated {count} shard copies.",
+                f"{SubStep.DATA_MIGRATION.desc} Relocated {pluralize(count, 'shard copy', 'shard copies')}.",
                 {"copies_moved": count, "bytes_moved": sum(moved.values())},
             )
         member = await require_cluster_member(ctx)
@@ -154,8 +155,8 @@ async def _evaluate_remaining_copies(
     if not last_copies:
         kept_names = _format_shard_names(left)
         return StepResult(
-            f"{SubStep.DATA_MIGRATION.desc} {len(left)} copies remain, because no other node can hold them; each has "
-            "a started copy on another node.",
+            f"{SubStep.DATA_MIGRATION.desc} {pluralize(len(left), 'copy remains', 'copies remain')}, because no other "
+            f"node can hold {'it; it' if len(left) == 1 else 'them; each'} has a started copy on another node.",
             {"copies_kept": kept_names, "why": [_format_explanation(reason) for reason in explained[:_NAMED_MAX]]},
         )
     progress.reason = _format_explanation(explained[0])
@@ -178,8 +179,8 @@ def _fail_if_relocation_stalled(ctx: StepContext, movable: list[Explanation], pr
         progress.allowed_since_s = ctx.clock.elapsed_s()
     elif now_s - progress.allowed_since_s > max(_ALLOWED_STALL_FACTOR * ctx.settings.drain_stalled_s, 2 * _LONG_POLL_S):
         raise StepFailedError(
-            f"{len(movable)} shard copies can be relocated off the node, but none has moved for "
-            f"{now_s - progress.allowed_since_s:.0f} s",
+            f"{pluralize(len(movable), 'shard copy', 'shard copies')} can be relocated off the node, "
+            f"but none has moved for {now_s - progress.allowed_since_s:.0f} s",
             evidence={"shards_left": [f"{copy.index}[{copy.shard}]" for copy in movable[:_NAMED_MAX]]},
             remedy='search the elected master\'s log for "failing shard", fix the cause, then try again',
         )

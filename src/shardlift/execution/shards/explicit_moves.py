@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from shardlift.execution.context import POLL_IDLE_FACTOR, StepContext, StepFailedError, StepResult
 from shardlift.execution.nodes.stop_check import observe_responding_cluster
 from shardlift.execution.shards.in_flight_limit import Group, start_relocations
+from shardlift.messages.formatting import pluralize
 from shardlift.messages.remedy import advise
 from shardlift.model import CopyState, Finding, Move, ShardCopy
 from shardlift.planning.plan.explicit_moves import plan_evacuation
@@ -168,7 +169,8 @@ async def _plan_moves(ctx: StepContext, state: _EvacuationState, groups: frozens
 def make_stalled_evacuation_error(unreplicated: frozenset[Group], stuck: tuple[Finding, ...]) -> StepFailedError:
     remedy = stuck[0].remedy if stuck else "check them with GET _cluster/allocation/explain, or add replicas"
     return StepFailedError(
-        f"{len(unreplicated)} shard copies cannot be relocated off the node, and have no started copy elsewhere",
+        f"{pluralize(len(unreplicated), 'shard copy', 'shard copies')} cannot be relocated off the node, "
+        f"and {'has' if len(unreplicated) == 1 else 'have'} no started copy elsewhere",
         evidence={"shards_left": format_shard_names(unreplicated)[:_NAMED_MAX]},
         findings=stuck,
         remedy=advise("{}; then try again: the data stays in place until then", remedy),

@@ -9,7 +9,7 @@ from contextlib import suppress
 from shardlift.engine.explanations import extract_blocking_setting
 from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext
-from shardlift.messages.formatting import format_names
+from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import request
 from shardlift.model import Decision, Explanation, Observation, ShardCopy
 from shardlift.planning.rules.reallocation import suggest_reallocation_remedy
@@ -46,7 +46,7 @@ class UnassignedShardExplainer:
         body = {"index": copy.index, "shard": copy.shard, "primary": copy.primary}
         self.remedy = f"find the cause with {request('GET _cluster/allocation/explain', body=body)} and fix it"
         message = (
-            f"{len(copies)} shard copies remain unassigned: "
+            f"{pluralize(len(copies), 'shard copy remains', 'shard copies remain')} unassigned: "
             f"{format_names(format_shard_names(candidate.group for candidate in copies))}"
         )
         with suppress(EngineError):  # it may have been assigned by now
@@ -100,7 +100,7 @@ async def fetch_canary_shard_status(ctx: StepContext) -> tuple[int, str]:
     started = Counter(copy.group for copy in shards if copy.is_serving)
     single = sum(started[group] == 1 for group in set(missing))
     return shard_count, (
-        f"{len(missing)} replicas are unassigned until then ({format_names(format_shard_names(set(missing)))}), "
-        f"and {single} shards "
-        "have only one copy"
+        f"{pluralize(len(missing), 'replica is', 'replicas are')} unassigned until then "
+        f"({format_names(format_shard_names(set(missing)))}), "
+        f"and {pluralize(single, 'shard has', 'shards have')} only one copy"
     )

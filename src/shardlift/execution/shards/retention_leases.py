@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext
-from shardlift.messages.formatting import format_size
+from shardlift.messages.formatting import format_size, pluralize
 from shardlift.model import RetentionLease
 from shardlift.planning.estimates.lease_wait import (
     choose_lease_wait_s,
@@ -60,8 +60,8 @@ async def wait_for_retention_leases(ctx: StepContext) -> tuple[tuple[RetentionLe
             next_poll_s = samples[-1][0] + _POLL_S
         await ctx.report(
             {
-                "waiting_for": f"the engine to renew the retention leases of {len(rebuilt)} shard copies, "
-                "which it does every 30 s; "
+                "waiting_for": "the engine to renew the retention leases of "
+                f"{pluralize(len(rebuilt), 'shard copy', 'shard copies')}, which it does every 30 s; "
                 f"otherwise it would copy about {format_size(estimate_copy_bytes(rebuilt))} again",
                 "lease_wait_s": round(min(ctx.clock.elapsed_s() - start_s + wait_s, timeout_s)),
             }

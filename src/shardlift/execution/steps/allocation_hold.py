@@ -7,6 +7,7 @@ from dataclasses import replace
 from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext, StepResult
 from shardlift.execution.shards.retention_leases import wait_for_retention_leases
+from shardlift.messages.formatting import pluralize
 from shardlift.model import ALLOCATION_ENABLE
 
 _MAX_LISTED = 10
@@ -55,7 +56,8 @@ async def _disable_replica_allocation(ctx: StepContext) -> StepResult:
     if rebuilt:
         return StepResult(
             "Replicas are held until the node rejoins, and all indices are flushed. The engine may copy the files of "
-            f"{len(rebuilt)} shard copies again, because they have had many recent writes. No data is at risk.",
+            f"{pluralize(len(rebuilt), 'shard copy', 'shard copies')} again, because of many recent writes. "
+            "No data is at risk.",
             evidence,
         )
     return StepResult("Replicas are held until the node rejoins, and all indices are flushed.", evidence)

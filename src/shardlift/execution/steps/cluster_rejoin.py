@@ -26,7 +26,7 @@ from shardlift.execution.nodes.process_exit import make_engine_exit_error
 from shardlift.execution.shards.missing_copies import UnassignedShardExplainer
 from shardlift.execution.undo_log import VOTING
 from shardlift.hosts.protocol import Provisioner
-from shardlift.messages.formatting import format_names
+from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
 from shardlift.model import (
@@ -226,7 +226,10 @@ async def _wait_until_stable(ctx: StepContext, progress: Mapping[str, object], n
                     explainer.remedy,
                 )
             else:
-                reason, remedy = f"{health.initializing} copies initializing, {health.relocating} relocating", None
+                reason, remedy = (
+                    f"{pluralize(health.initializing, 'copy', 'copies')} initializing, {health.relocating} relocating",
+                    None,
+                )
                 await recoveries.update(health)
             waiting_for = f"the cluster to stabilize: {reason}{f'; remedy: {remedy}' if remedy else ''}"
             await ctx.report({**progress, "waiting_for": waiting_for, "shards_left": health.initializing})

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from shardlift.errors import HookError
 from shardlift.execution.context import StepContext, StepFailedError, StepResult
+from shardlift.messages.formatting import pluralize
 from shardlift.messages.remedy import advise
 from shardlift.model import Leftovers, TrafficHook
 
@@ -30,9 +31,13 @@ async def drain_client_traffic(ctx: StepContext) -> StepResult:
         )
     if hook is None:
         in_flight = await ctx.engine.count_in_flight_requests(ctx.node.name)
-        count = "an unknown number of" if in_flight is None else str(in_flight)
+        requests = (
+            "An unknown number of requests are"
+            if in_flight is None
+            else pluralize(in_flight, "request is", "requests are")
+        )
         return StepResult(
-            f"No traffic hook is configured, so clients must retry elsewhere. {count} requests are in flight.",
+            f"No traffic hook is configured, so clients must retry elsewhere. {requests} in flight.",
             {"in_flight": in_flight},
         )
     if not hook.is_enabled_for(ctx.node):
@@ -107,9 +112,9 @@ class _InFlightCounts:
         return {"in_flight": self.requests, **known}
 
     def __str__(self) -> str:
-        count = "an unknown number of" if self.requests is None else str(self.requests)
-        known = "" if self.sessions is None else f", {self.sessions} load balancer sessions"
-        return f"{count} requests{known}"
+        requests = "an unknown number of requests" if self.requests is None else pluralize(self.requests, "request")
+        sessions = "" if self.sessions is None else f", {pluralize(self.sessions, 'load balancer session')}"
+        return f"{requests}{sessions}"
 
 
 async def _count_sessions(ctx: StepContext) -> int | None:

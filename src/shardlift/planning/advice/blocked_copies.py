@@ -119,7 +119,7 @@ def _summarize_negative_decisions(by_node: list[tuple[Decision, ...]]) -> tuple[
         Decision(
             decider,
             "NO",
-            f"on {len(objections)} of {len(by_node)} nodes: {objections[0].explanation}",
+            f"on {len(objections)} of {pluralize(len(by_node), 'node')}: {objections[0].explanation}",
             objections[0].node,
         )
         for decider, objections in sorted(by_decider.items(), key=lambda item: _DECIDER_PRIORITY.index(item[0]))
@@ -158,7 +158,7 @@ def report_stuck_copies(
         findings.append(
             (blocks if held else warns)(
                 rule_input.cluster.name,
-                reason=f"{held + kept} more shard copies cannot be relocated",
+                reason=f"{pluralize(held + kept, 'more shard copy', 'more shard copies')} cannot be relocated",
                 evidence=f"{held} of them are the last started copy of their shard, and {kept} are not",
                 remedy="fix the other findings, which often have the same cause, then try again",
                 rule=RULE,
@@ -252,7 +252,8 @@ def report_stalled_copies(rule_input: RuleInput, source: str, explained: Iterabl
         findings.append(
             blocks(
                 f"{index}[{', '.join(str(copy.shard) for copy in group[:_SHARDS_MAX])}] on {source}",
-                reason=f"the engine cannot relocate {len(group)} shard copies to any other node",
+                reason=f"the engine cannot relocate {pluralize(len(group), 'shard copy', 'shard copies')} "
+                "to any other node",
                 evidence="; ".join(sorted(reasons)[:_SHARDS_MAX]) or "no reason given",
                 remedy=suggest_allocation_remedy(rule_input, index, decider),
                 rule=RULE,

@@ -28,8 +28,9 @@ def warn_about_new_indices(cluster: str, seen: Observation, duration_s: float) -
             cluster,
             reason=f"about {pluralize(expected, 'new index is', 'new indices are')} expected during the upgrade, "
             "and may stay yellow for a while",
-            evidence=f"{len(created)} indices with replicas were created in the last 7 days; a replica is never "
-            "allocated to an older node than its primary, so it waits until the next node is upgraded",
+            evidence=f"{pluralize(len(created), 'index with replicas was', 'indices with replicas were')} created in "
+            "the last 7 days; a replica is never allocated to an older node than its primary, "
+            "so it waits until the next node is upgraded",
             remedy="do not restart upgraded nodes during the task, because they may hold the only copy. Shardlift "
             "does not wait for these replicas",
             rule=RULE,

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from shardlift.messages.formatting import pluralize
 from shardlift.planning.roles import get_expected_masters, is_data_node, is_master_eligible
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.safety import (
@@ -88,7 +89,7 @@ def find_temporary_master_problem(rule_input: RuleInput) -> str | None:
         return None
     return (
         f"{MINIMUM_MASTERS} is {value or 'not set'}, "
-        f"but {compute_majority(masters)} of the {masters} master-eligible nodes "
+        f"but {compute_majority(masters)} of the {pluralize(masters, 'master-eligible node')} "
         "must vote"
     )
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from shardlift.engine.protocol import IndicesApi, SystemIndicesApi
 from shardlift.errors import EngineError, ShardliftError
+from shardlift.messages.formatting import pluralize
 from shardlift.model import IndexBody
 from shardlift.model.system_indices import DocumentSet, SavedIndex
 from shardlift.reindex.rebuilder import ProgressCallback
@@ -40,11 +41,11 @@ class DocumentTransfer:
                 await self.journal.save_page(saved.name, pages[-1], documents)
                 count += len(documents)
         if count != total:  # a scroll skips a page if its request is repeated
-            raise EngineError(f"a search of {index.name} returned {count} of {total} documents")
+            raise EngineError(f"a search of {index.name} returned {count} of {pluralize(total, 'document')}")
         stored = await self.indices.count_stored_documents(index.name, index.primaries)
         if stored != count and not (0 < count < stored and has_nested_fields(index.mappings)):
             raise ShardliftError(
-                f"the shards of {index.name} store {stored} documents, but a search returned {count}",
+                f"the shards of {index.name} store {pluralize(stored, 'document')}, but a search returned {count}",
                 remedy="connect directly to the nodes with the admin certificate, then try again",
             )
         for page in pages:

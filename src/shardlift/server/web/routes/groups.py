@@ -15,6 +15,7 @@ from shardlift.access.permissions import Permission, authorize_as
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.jobs.operations import Operations, Progress
+from shardlift.messages.formatting import pluralize
 from shardlift.model import Cluster, Image
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import register_live_route, serve_live_page
@@ -80,7 +81,7 @@ async def check_group(visit: VisitorDep) -> Response:
             requests, lambda number: progress.set_stage(f"Checked {number} of {len(clusters)}")
         )
 
-    operation = service.operations.start("group.check", f"{len(clusters)} clusters", check_clusters)
+    operation = service.operations.start("group.check", pluralize(len(clusters), "cluster"), check_clusters)
     job = WebJob("Checking these clusters", "/?group=version", lambda web_job: f"/groups/{web_job.id}", result=result)
     return await track_job(visit, operation, job)
 
