@@ -1,1 +1,1 @@
-"""Turning a checked request into a stored task."""
+"""Checking a request before it becomes a task."""
