@@ -18,7 +18,11 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext,
 from dataclasses import dataclass, replace
 
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
-from shardlift.admission.checks.check import check_cluster_rules, check_requested_operation, check_rules
+from shardlift.admission.checks.check import (
+    check_cluster_and_hosts,
+    check_cluster_only,
+    check_with_downtime_alternative,
+)
 from shardlift.admission.checks.comparison_history import find_comparison_warnings
 from shardlift.admission.checks.reports import CheckReport
 from shardlift.admission.checks.task_history import add_node_duration_estimate
@@ -117,7 +121,7 @@ class Admission:
             if not intent.policy.is_operator_managed and (
                 hosts.inspects or (intent.should_install_image and not hosts.prepares_at_once)
             ):
-                report, rule_input = await check_cluster_rules(self.backend, self.clock, cluster, image, intent)
+                report, rule_input = await check_cluster_only(self.backend, self.clock, cluster, image, intent)
                 await claim.require_unclaimed()  # another task explains what the rules have found
                 draft = self._build_task(cluster, intent, report, rule_input)
 
@@ -169,7 +173,7 @@ class Admission:
                 await require_idle(self.store.database, cluster)  # the cleanup would remove a task's image
                 try:
                     await self.backend.get_cluster_driver(cluster).prepare_image(image)
-                    return await check_requested_operation(self.backend, self.clock, cluster, image, intent)
+                    return await check_with_downtime_alternative(self.backend, self.clock, cluster, image, intent)
                 finally:
                     await self._remove_staged_packages(cluster, lease)
 
@@ -198,7 +202,7 @@ class Admission:
             try:
                 async with limit:
                     reports = await prepare_hosts(self.backend.get_cluster_driver(cluster), cluster, image, intent)
-                    check, rule_input = await check_rules(
+                    check, rule_input = await check_cluster_and_hosts(
                         self.backend, self.clock, cluster, image, intent, reports=reports, new_hosts=new_hosts
                     )
                     await self.create_claim(cluster).require_unclaimed()

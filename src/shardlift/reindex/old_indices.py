@@ -11,7 +11,7 @@ from dataclasses import replace
 
 import structlog
 
-from shardlift.admission.checks.check import check_cluster_rules
+from shardlift.admission.checks.check import check_cluster_only
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError, FencedError, RefusedError, ShardliftError
 from shardlift.execution.backend import ClusterBackend
@@ -204,7 +204,7 @@ async def _plan_required_rebuilds(ctx: JobContext, job: Job, image: Image) -> Re
         ctx.cluster, job.request, snapshot_first=job.request.snapshot
     )  # it can be taken later
     try:
-        report, _ = await check_cluster_rules(backend, ctx.admission.clock, ctx.cluster, image, intent)
+        report, _ = await check_cluster_only(backend, ctx.admission.clock, ctx.cluster, image, intent)
     except (RefusedError, EngineError) as error:
         _log.info("no index rebuilt", cluster=ctx.cluster.name, error=error.message)
         return ReindexPlan(())

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 import pytest_asyncio
 
-from shardlift.admission.checks.check import check_requested_operation
+from shardlift.admission.checks.check import check_with_downtime_alternative
 from shardlift.errors import EngineError
 from shardlift.images.catalog import ImageCatalog
 from shardlift.model import Finding, Version, ZoneChange
@@ -104,7 +104,7 @@ async def fetch_findings(managed: ManagedCluster, case: RemedyCase) -> list[Find
     else:
         cluster = await managed.service.load_cluster(managed.cluster_id)
         findings = (
-            await check_requested_operation(managed.service.backend, SystemClock(), cluster, image, case.intent)
+            await check_with_downtime_alternative(managed.service.backend, SystemClock(), cluster, image, case.intent)
         ).findings
     return [finding for finding in findings if finding.rule == case.rule]
 

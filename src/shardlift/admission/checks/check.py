@@ -60,14 +60,17 @@ async def require_idle_for_check(claim: ClusterClaim) -> None:
         raise
 
 
-async def check_requested_operation(
+async def check_with_downtime_alternative(
     backend: ClusterBackend, clock: Clock, cluster: Cluster, image: Image, intent: Intent
 ) -> CheckReport:
-    """Check a requested operation without changing anything. Raises RefusedError if the cluster is unreachable."""
-    report, _ = await check_rules(backend, clock, cluster, image, intent)
+    """Evaluate all rules, and also check a full-cluster restart if the cluster is too small for a rolling upgrade.
+
+    Raises RefusedError if the cluster is unreachable.
+    """
+    report, _ = await check_cluster_and_hosts(backend, clock, cluster, image, intent)
     if intent.kind is not TaskKind.UPGRADING or not report.needs_downtime:
         return report
-    restart, _ = await check_rules(backend, clock, cluster, image, as_full_cluster_restart(intent))
+    restart, _ = await check_cluster_and_hosts(backend, clock, cluster, image, as_full_cluster_restart(intent))
     return replace(report, with_downtime=restart)
 
 
@@ -77,7 +80,7 @@ def as_full_cluster_restart(intent: Intent) -> Intent:
     return replace(intent, policy=policy, strategy=Strategy.IN_PLACE, batch_size=1, rehearse=False)
 
 
-async def check_cluster_rules(
+async def check_cluster_only(
     backend: ClusterBackend, clock: Clock, cluster: Cluster, image: Image, intent: Intent
 ) -> tuple[CheckReport, RuleInput]:
     """Evaluate the rules that need no host inspection, and return the report and the rule input.
@@ -93,7 +96,7 @@ async def check_cluster_rules(
     ), rule_input
 
 
-async def check_rules(
+async def check_cluster_and_hosts(
     backend: ClusterBackend,
     clock: Clock,
     cluster: Cluster,

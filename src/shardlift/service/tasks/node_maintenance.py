@@ -10,7 +10,7 @@ import structlog
 from shardlift.access.agencies import ACTION_BY_TASK_KIND
 from shardlift.access.audit import set_audit_action
 from shardlift.admission.admission import Admission, RequestDeadline
-from shardlift.admission.checks.check import check_requested_operation
+from shardlift.admission.checks.check import check_with_downtime_alternative
 from shardlift.admission.checks.reports import CheckReport
 from shardlift.admission.checks.task_history import add_node_duration_estimate
 from shardlift.config.settings import Settings
@@ -71,7 +71,7 @@ class NodeMaintenance:
         intent = moves.build_move_intent(cluster, request, self._get_spare_hosts(cluster))
         await self._validate_host_options(cluster, intent)
         intent = await add_node_duration_estimate(self._store, cluster, intent)
-        report = await check_requested_operation(
+        report = await check_with_downtime_alternative(
             self._backend, self._clock, cluster, self._get_current_image(cluster, intent), intent
         )
         return replace(report, findings=(*new_zones, *intent.skipped, *report.findings))

@@ -5,7 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from shardlift.admission.admission import Admission, require_plan
-from shardlift.admission.checks.check import check_requested_operation, check_rules, require_idle_for_check
+from shardlift.admission.checks.check import (
+    check_cluster_and_hosts,
+    check_with_downtime_alternative,
+    require_idle_for_check,
+)
 from shardlift.admission.checks.comparison_history import find_comparison_warnings
 from shardlift.admission.checks.path_check import check_hops, fetch_rebuild_input
 from shardlift.admission.checks.reports import CheckReport, HopReport
@@ -60,7 +64,9 @@ class UpgradeChecker:
             check = await self._check_first_hop(cluster, images[0], replace(intent, rehearse=rehearses))
             hop = PlannedHop(cluster.engine, cluster.version, images[0])
             return (HopReport(hop, await self._add_snapshot_findings(upgrade, check), 0),)
-        check, rule_input = await check_rules(admission.backend, admission.clock, cluster, images[0], intent)
+        check, rule_input = await check_cluster_and_hosts(
+            admission.backend, admission.clock, cluster, images[0], intent
+        )
         if rehearses:
             check = await self._check_first_hop(cluster, images[0], replace(intent, rehearse=True))
         async with admission.backend.open_engine(cluster) as engine:
@@ -74,7 +80,7 @@ class UpgradeChecker:
         if intent.rehearse:
             return await admission.check_with_rehearsal(cluster, image, intent)
         with admission.activities.record(cluster.id):
-            return await check_requested_operation(admission.backend, admission.clock, cluster, image, intent)
+            return await check_with_downtime_alternative(admission.backend, admission.clock, cluster, image, intent)
 
     async def _add_snapshot_findings(self, upgrade: ResolvedUpgrade, check: CheckReport) -> CheckReport:
         findings = await self.find_snapshot_blockers(upgrade)
@@ -107,7 +113,9 @@ class UpgradeChecker:
         intent = build_upgrade_intent(
             cluster, request, snapshot_first=request.policy.downtime
         )  # The first runbook step.
-        report, rule_input = await check_rules(admission.backend, admission.clock, cluster, upgrade.target, intent)
+        report, rule_input = await check_cluster_and_hosts(
+            admission.backend, admission.clock, cluster, upgrade.target, intent
+        )
         plan = require_plan(cluster, upgrade.target, report, TaskKind.UPGRADING)
         if any(node.spare for node in plan.nodes):
             raise UsageError(
