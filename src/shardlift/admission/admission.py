@@ -34,7 +34,8 @@ from shardlift.execution.preparation import describe_preparation_wait, prepare_h
 from shardlift.hosts.activity import Activities
 from shardlift.messages.formatting import collapse_findings
 from shardlift.model import Cluster, Finding, Image, Plan, Task, TaskKind, TaskStatus
-from shardlift.model.requests import Intent
+from shardlift.model.requests import Intent, extract_options
+from shardlift.model.rule_options import RuleOptions
 from shardlift.model.task import Preparation
 from shardlift.planning.plan.batches import explain_single_node_batches
 from shardlift.planning.rules.archived_settings import list_removable_settings
@@ -271,6 +272,7 @@ class Admission:
                 balancing_max_s=self.settings.rejoin_timeout_s,
                 findings=_collapse_warnings(report.findings),
                 removable_settings=list_removable_settings(rule_input) if intent.kind is TaskKind.UPGRADING else (),
+                rule_options=RuleOptions(**extract_options(intent, RuleOptions)),
             ),
             agency=intent.agency,
             created_at=self.clock.now(),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 
 from shardlift.config.settings import Settings
 from shardlift.engine.protocol import Engine
@@ -26,6 +26,7 @@ from shardlift.model import (
     SubStep,
     Wait,
 )
+from shardlift.model.rule_options import RuleOptions
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.store.journal import Journal, TaskControlState
 from shardlift.timing.clock import Clock
@@ -170,6 +171,7 @@ class StepContext:
     node: Node
     plan: NodePlan
     strategy: Strategy
+    rule_options: RuleOptions
     image: Image
     settings: Settings
     clock: Clock
@@ -259,6 +261,7 @@ class StepContext:
     async def build_rule_input(self, seen: Observation) -> RuleInput:
         own_exclusions = await self.undo_log.load_own_exclusions()
         return RuleInput(
+            **asdict(self.rule_options),
             seen=seen,
             cluster=self.cluster,
             image=self.image,

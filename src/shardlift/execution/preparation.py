@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Coroutine, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import asdict, replace
 from typing import Any, TypeVar
 
 from shardlift.errors import DriverError
@@ -90,6 +90,7 @@ async def prepare_task(context: ClusterContext, task: Task) -> None:
     intent = Intent(task.kind, task.strategy, chosen, hosts=moves, policy=task.policy, rehearse=rehearse)
     reports = await run_with_host_progress(context, task, prepare_hosts(hosts, cluster, image, intent))
     rule_input = RuleInput(
+        **asdict(task.plan.rule_options),
         seen=await context.engine.observe(readiness=True),
         cluster=cluster,
         image=image,

@@ -190,6 +190,7 @@ class TaskRun:
             node=context.cluster.get_node(plan.name),
             plan=plan,
             strategy=self.task.strategy,
+            rule_options=self.task.plan.rule_options,
             image=context.image,
             settings=context.settings,
             clock=context.clock,

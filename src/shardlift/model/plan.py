@@ -7,11 +7,12 @@ its fields.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import chain
 
 from shardlift.model.cluster import Strategy
 from shardlift.model.finding import Finding
+from shardlift.model.rule_options import RuleOptions
 
 AZ_MIGRATE = "az_migrate"
 MULTI_AZ_CHANGE = "multi_az_change"
@@ -232,6 +233,7 @@ class Plan:
     `warnings`: sentences that describe risks to the operator.
     `findings`: the warnings from the admission check.
     `removable_settings`: the cluster settings that an upgrade removes if the target version archives them.
+    `rule_options`: the options for the rules that the task runs. Rollbacks and rejections use the defaults.
     """
 
     cluster_id: str
@@ -252,6 +254,7 @@ class Plan:
     warnings: tuple[str, ...] = ()
     findings: tuple[Finding, ...] = ()
     removable_settings: tuple[str, ...] = ()
+    rule_options: RuleOptions = field(default_factory=RuleOptions)
 
     @property
     def nodes(self) -> tuple[NodePlan, ...]:

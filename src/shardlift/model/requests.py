@@ -17,6 +17,7 @@ from shardlift.model import (
     ZoneChange,
 )
 from shardlift.model.finding import Finding
+from shardlift.model.rule_options import RuleOptions
 
 T = TypeVar("T")
 
@@ -64,22 +65,6 @@ class CreateClusterRequest:
     strategy: Strategy = Strategy.AUTO
     heap_mib: int | None = None
     simulation: Simulation | None = None
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RuleOptions:
-    """The request options that affect the rules.
-
-    Each field is passed to `RuleInput` under the same name.
-
-    `backup_check`: whether every index must be in a successful snapshot.
-    `load_check`: whether to reject the request while the nodes are under load.
-    `batch_size`: the maximum number of nodes that stop together.
-    """
-
-    backup_check: bool = False
-    load_check: bool = False
-    batch_size: int = 1
 
 
 RULE_FLAGS = tuple(option.name for option in fields(RuleOptions) if option.default is False)

@@ -33,7 +33,9 @@ from shardlift.model import (
     Wait,
     WaitKind,
 )
-from shardlift.model.requests import RestartRequest, UpgradeKind, UpgradeRequest
+from shardlift.model.requests import RULE_FLAGS, RestartRequest, UpgradeKind, UpgradeRequest
+from shardlift.planning.rules import registry
+from shardlift.planning.rules.scope import RuleStage, rule
 from shardlift.server.css.documents import UpgradeDetailInfo
 from shardlift.service.service import Service
 from shardlift.simulator.backend import SimBackend
@@ -243,3 +245,26 @@ async def test_upgrade_path_check_rehearses_first_hop_only_on_request(slow: Simu
     assert (await slow.service.upgrades.check(request, kind=UpgradeKind.PATH)).blocking == ()
     rehearsed = await slow.service.upgrades.check(replace(request, rehearse=True), kind=UpgradeKind.PATH)
     assert {finding.rule for finding in rehearsed.blocking} == {"target_starts"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rules", ["HOST_RULES", "NODE_RULES"])
+async def test_rule_options_reach_the_rules_that_a_stored_task_runs(
+    slow: SimulationLab, rules: str, monkeypatch
+) -> None:
+    options = {"batch_size": 2, **dict.fromkeys(RULE_FLAGS, True)}
+    received = []
+
+    @rule(RuleStage.HOSTS | RuleStage.NODE)
+    def new_rule(rule_input):
+        received.append({name: getattr(rule_input, name) for name in options})
+        yield from ()
+
+    monkeypatch.setattr(registry, rules, (*getattr(registry, rules), new_rule))  # no existing rule reads them here
+    for name in list(slow.world.indices):  # so that the backup check passes
+        slow.world.delete_index(name)
+    request = UpgradeRequest(slow.cluster.id, NEW.id, Strategy.IN_PLACE, **options)
+    await slow.service.upgrade(request, deadline=RequestDeadline(50))
+    assert (await slow.run_tasks()).status is TaskStatus.SUCCESS
+    assert received
+    assert received == [options] * len(received)

@@ -31,7 +31,8 @@ from shardlift.model import (
     Strategy,
     TaskKind,
 )
-from shardlift.model.requests import Intent, RuleOptions, extract_options
+from shardlift.model.requests import Intent, extract_options
+from shardlift.model.rule_options import RuleOptions
 from shardlift.planning.advice.blocked_copies import report_rejected_moves, report_unverified_moves
 from shardlift.planning.advice.connection import CONNECTION_PHRASES, advise_connection
 from shardlift.planning.plan.dry_run import plan_and_forecast

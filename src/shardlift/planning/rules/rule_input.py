@@ -23,7 +23,7 @@ from shardlift.model import (
 from shardlift.model.deprecation_log import DeprecationLog
 from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.finding import FindingTag
-from shardlift.model.requests import RuleOptions
+from shardlift.model.rule_options import RuleOptions
 from shardlift.planning.allocation import limits
 
 

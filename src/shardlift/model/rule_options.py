@@ -1,0 +1,22 @@
+"""The request options that rules can read."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RuleOptions:
+    """The request options that affect the rules.
+
+    Each field is passed to `RuleInput` under the same name. A task stores the options in its plan, for the rules that
+    it runs later. A new field needs a default, which applies to the tasks and jobs that are already stored.
+
+    `backup_check`: whether every index must be in a successful snapshot.
+    `load_check`: whether to reject the request while the nodes are under load.
+    `batch_size`: the maximum number of nodes that stop together.
+    """
+
+    backup_check: bool = False
+    load_check: bool = False
+    batch_size: int = 1
