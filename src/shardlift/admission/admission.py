@@ -1,7 +1,7 @@
 """Task admission, which turns a request into a stored task. Only rollbacks and rejections bypass it.
 
 1. Verify the repositories if the task relies on a snapshot. Observe the cluster, evaluate the rules, and plan. If the
-request is refused here, no host has been changed.
+request is refused here, no host has been changed. At the start of an upgrade path, this step covers all hops.
 2. Claim the cluster. Download, inspect and rehearse, under the cluster lease.
 3. Observe again, evaluate all rules, and store the task. A refusal cleans up the hosts and stores nothing.
 
@@ -48,6 +48,7 @@ from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 
 SaveTask = Callable[[Task], Awaitable[None]]
+InitialCheck = Callable[[Cluster, Intent], Awaitable[tuple[CheckReport, RuleInput]]]
 
 _ACTION_PHRASES = {
     TaskKind.UPGRADING: "be upgraded to {image}",
@@ -101,12 +102,14 @@ class Admission:
         keep: SaveTask | None = None,
         lease: Lease | None = None,
         deadline: RequestDeadline | None = None,
+        initial_check: InitialCheck | None = None,
         on_check: Callable[[CheckReport], None] = lambda _report: None,
     ) -> Task:
         """Check a request, then store and return a RUNNING task. Raises RefusedError or BusyError.
 
         `keep`: a callback that stores the task together with its job.
         `lease`: the cluster lease, if the caller already holds it.
+        `initial_check`: a wider check to run before the preparation, in place of `check_cluster_only`.
         `on_check`: receives the complete check on which the task is based.
         """
         require_not_busy(cluster)
@@ -119,10 +122,13 @@ class Admission:
         warnings = await find_comparison_warnings(self.store, cluster, image) if can_compare else ()
         draft = None
         with self.activities.record(cluster.id):
+            checked = await initial_check(cluster, intent) if initial_check else None
             if not intent.policy.is_operator_managed and (
                 hosts.inspects or (intent.should_install_image and not hosts.prepares_at_once)
             ):
-                report, rule_input = await check_cluster_only(self.backend, self.clock, cluster, image, intent)
+                report, rule_input = checked or await check_cluster_only(
+                    self.backend, self.clock, cluster, image, intent
+                )
                 await claim.require_unclaimed()  # another task explains what the rules have found
                 draft = self._build_task(cluster, intent, report, rule_input)
 

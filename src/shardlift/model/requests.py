@@ -131,16 +131,6 @@ class UpgradeKind(StrEnum):
     GROUP = auto()
 
 
-def choose_upgrade_kind(*, clusters: int, hops: int, via: Sequence[str], snapshot: bool) -> UpgradeKind:
-    """Return the simplest upgrade kind that fits the request.
-
-    `hops` is the length of the longest upgrade path among the requested clusters.
-    """
-    if clusters > 1 or snapshot:
-        return UpgradeKind.GROUP
-    return UpgradeKind.PATH if hops > 1 or via else UpgradeKind.TASK
-
-
 @dataclass(frozen=True, slots=True)
 class PolicyChange:
     """An update to a task's policy. Fields that are None are left unchanged.

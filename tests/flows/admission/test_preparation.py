@@ -268,3 +268,12 @@ async def test_rule_options_reach_the_rules_that_a_stored_task_runs(
     assert (await slow.run_tasks()).status is TaskStatus.SUCCESS
     assert received
     assert received == [options] * len(received)
+
+
+@pytest.mark.lab(images=(OLDER, OLD, NEW), runs=OLDER)
+@pytest.mark.parametrize("target", [OLD, NEW], ids=["task", "path"])
+async def test_start_checks_once_before_and_once_after_preparation(slow: SimulationLab, target: Image) -> None:
+    calls = get_slow_driver(slow).calls
+    slow.interceptor.read_fault = lambda _when, call, _where: calls.append(call) if call == "observe" else None
+    await slow.service.upgrades.start(UpgradeRequest(slow.cluster.id, target.id))
+    assert calls == ["observe", "download", "rehearses", "observe"]

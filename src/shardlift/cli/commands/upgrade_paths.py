@@ -25,7 +25,7 @@ from shardlift.errors import RefusedError
 from shardlift.messages.quoting import command
 from shardlift.messages.remedy import advise, list_findings
 from shardlift.model import Finding, TaskStatus
-from shardlift.model.requests import RULE_FLAGS, UpgradeKind, choose_upgrade_kind
+from shardlift.model.requests import RULE_FLAGS, UpgradeKind
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -74,16 +74,25 @@ def abort(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) 
 
 
 def resolve_upgrade_kind(client: NativeApiClient, refs: Sequence[str], body: Document) -> UpgradeKind:
-    """Determine whether to submit the upgrade as a single task, an upgrade path or a group.
+    """Query the server for the kind of an upgrade, because each kind has its own endpoint and response format."""
+    options = {"has_via": bool(body["via"]), "snapshot": body["snapshot"]}
+    cluster = client.get("clusters", refs[0], states=False, to=body["image"], **options)
+    if len(refs) > 1:  # no other endpoint accepts several clusters
+        return UpgradeKind.GROUP
+    return UpgradeKind(cluster.get("upgrade_kind") or _infer_kind_for_older_server(client, cluster, body))
 
-    Each kind has its own API endpoint and response format.
-    """
-    hops = client.get("clusters", refs[0], states=False, to=body["image"]).get("hops_needed")
-    if hops is None:  # an older server
+
+def _infer_kind_for_older_server(client: NativeApiClient, cluster: Document, body: Document) -> UpgradeKind:
+    if body["snapshot"]:
+        return UpgradeKind.GROUP
+    if body["via"]:
+        return UpgradeKind.PATH
+    hops = cluster.get("hops_needed")
+    if hops is None:
         hops = 1
         with suppress(RefusedError):
-            hops = len(client.post("clusters", refs[0], "route", "checks", body=body)["hops"])
-    return choose_upgrade_kind(clusters=len(refs), hops=hops, via=body["via"], snapshot=body["snapshot"])
+            hops = len(client.post("clusters", cluster["cluster_id"], "route", "checks", body=body)["hops"])
+    return UpgradeKind.PATH if hops > 1 else UpgradeKind.TASK
 
 
 def check_upgrade_path(client: NativeApiClient, ref: str, body: Document) -> Document:

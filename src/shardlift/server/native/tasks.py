@@ -77,13 +77,18 @@ async def show_cluster(
     to: Annotated[
         ImageRef | None, Query(description="An image, to find out whether it requires an upgrade path")
     ] = None,
+    *,
+    has_via: Annotated[bool, Query(description="For `upgrade_kind`: whether the upgrade will set `via`")] = False,
+    snapshot: Annotated[bool, Query(description="For `upgrade_kind`: whether the upgrade will set `snapshot`")] = False,
 ) -> ClusterDocument:
     """Return a cluster, with each node's process and reported version, and any spare nodes."""
     service = caller.service
     cluster = caller.cluster
     document = await _fetch_cluster_document(service, cluster) if states else ClusterDocument.from_cluster(cluster)
-    if to is not None:  # without an upgrade path, the check of a single hop explains why
-        document.hops_needed = len((await service.upgrades.resolve(UpgradeRequest(cluster.id, to))).hops) or 1
+    if to is not None:
+        upgrade = await service.upgrades.resolve(UpgradeRequest(cluster.id, to))
+        document.hops_needed = len(upgrade.hops) or 1  # without an upgrade path, the check of a single hop explains why
+        document.upgrade_kind = upgrade.choose_kind(has_via=has_via, snapshot=snapshot)
     return document
 
 

@@ -15,11 +15,11 @@ from shardlift.admission.checks.path_check import check_hops, fetch_rebuild_inpu
 from shardlift.admission.checks.reports import CheckReport, HopReport
 from shardlift.admission.checks.task_history import add_node_duration_estimate
 from shardlift.admission.checks.threads import run_in_thread_if_large
-from shardlift.errors import UsageError
+from shardlift.errors import RefusedError, UsageError
 from shardlift.model import Cluster, Finding, Image, PlannedHop, TaskKind
 from shardlift.model.requests import Intent, build_upgrade_intent
 from shardlift.planning.advice.runbook import RunbookAction, build_runbook
-from shardlift.planning.rules.rule_input import blocks
+from shardlift.planning.rules.rule_input import RuleInput, blocks
 from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade
 from shardlift.snapshots.service import SnapshotService
 
@@ -67,13 +67,36 @@ class UpgradeChecker:
         check, rule_input = await check_cluster_and_hosts(
             admission.backend, admission.clock, cluster, images[0], intent
         )
-        if rehearses:
+        if rehearses:  # separately, because its results do not apply to the later hops
             check = await self._check_first_hop(cluster, images[0], replace(intent, rehearse=True))
-        async with admission.backend.open_engine(cluster) as engine:
-            rebuilds = await fetch_rebuild_input(
-                engine, rule_input.seen, upgrade.target, system_indices=request.system_indices
+        return await self._add_later_hops(upgrade, await self._add_snapshot_findings(upgrade, check), rule_input)
+
+    async def require_unblocked_path(
+        self, upgrade: ResolvedUpgrade, cluster: Cluster, intent: Intent
+    ) -> tuple[CheckReport, RuleInput]:
+        """Check all hops for admission, and return the results of the first. Raises RefusedError if any is blocked."""
+        admission = self._admission
+        check, rule_input = await check_cluster_and_hosts(
+            admission.backend, admission.clock, cluster, upgrade.hops[0], replace(intent, rehearse=False)
+        )
+        hops = await self._add_later_hops(upgrade, check, rule_input)
+        if blocking := tuple(finding for hop in hops for finding in hop.blocking):
+            raise RefusedError(
+                f"cluster {cluster.name} cannot start the {len(hops)} hops to {upgrade.target.reference} now",
+                blocking,
+                remedy="; ".join(dict.fromkeys(finding.remedy for finding in blocking)),
             )
-        return await check_hops(await self._add_snapshot_findings(upgrade, check), rule_input, images, hosts, rebuilds)
+        return check, rule_input
+
+    async def _add_later_hops(
+        self, upgrade: ResolvedUpgrade, first: CheckReport, rule_input: RuleInput
+    ) -> tuple[HopReport, ...]:
+        backend = self._admission.backend
+        async with backend.open_engine(upgrade.cluster) as engine:
+            rebuilds = await fetch_rebuild_input(
+                engine, rule_input.seen, upgrade.target, system_indices=upgrade.request.system_indices
+            )
+        return await check_hops(first, rule_input, upgrade.hops, backend.get_cluster_driver(upgrade.cluster), rebuilds)
 
     async def _check_first_hop(self, cluster: Cluster, image: Image, intent: Intent) -> CheckReport:
         admission = self._admission

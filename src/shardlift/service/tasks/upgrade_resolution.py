@@ -9,7 +9,7 @@ from shardlift.admission.checks.path_check import find_hops, make_no_upgrade_pat
 from shardlift.errors import UsageError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.model import Cluster, Image
-from shardlift.model.requests import UpgradeKind, UpgradeRequest, choose_upgrade_kind
+from shardlift.model.requests import UpgradeKind, UpgradeRequest
 from shardlift.service.tasks.upgrade_types import choose_default_target, require_upgrade_type
 
 
@@ -25,15 +25,20 @@ class ResolvedUpgrade:
     target: Image
     hops: tuple[Image, ...]
 
-    @property
-    def kind(self) -> UpgradeKind:
-        """The `UpgradeKind` to use if this is the only cluster being upgraded.
+    def choose_kind(self, *, has_via: bool, snapshot: bool) -> UpgradeKind:
+        """Return the simplest kind for upgrading only this cluster with the given options.
 
         If no upgrade path exists, the kind defaults to TASK, so that the checks for a single task report why the target
         cannot be reached.
         """
-        request = self.request
-        return choose_upgrade_kind(clusters=1, hops=len(self.hops), via=request.via, snapshot=request.snapshot)
+        if snapshot:
+            return UpgradeKind.GROUP
+        return UpgradeKind.PATH if has_via or len(self.hops) > 1 else UpgradeKind.TASK
+
+    @property
+    def kind(self) -> UpgradeKind:
+        """The kind for the request's own options."""
+        return self.choose_kind(has_via=bool(self.request.via), snapshot=self.request.snapshot)
 
     @property
     def needs_path(self) -> bool:
@@ -41,8 +46,7 @@ class ResolvedUpgrade:
 
         Unlike `kind`, this does not depend on whether a snapshot was requested.
         """
-        kind = choose_upgrade_kind(clusters=1, hops=len(self.hops), via=self.request.via, snapshot=False)
-        return kind is UpgradeKind.PATH
+        return self.choose_kind(has_via=bool(self.request.via), snapshot=False) is UpgradeKind.PATH
 
     def require_upgrade_path(self) -> tuple[Image, ...]:
         """Return the hops. Raises RefusedError if there are none."""

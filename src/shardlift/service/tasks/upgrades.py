@@ -1,7 +1,8 @@
 """The upgrade pipeline: resolve a request, check it, and start it as a task, an upgrade path or a group.
 
 The CLI, both APIs and the web UI only translate requests and results. An API endpoint whose response can represent only
-one `UpgradeKind` requests that kind explicitly. Otherwise, the service chooses the kind.
+one `UpgradeKind` requests that kind explicitly. Otherwise, the service chooses the kind. The CLI queries that choice
+to select the endpoint.
 """
 
 from __future__ import annotations
@@ -10,10 +11,12 @@ import asyncio
 import uuid
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 from shardlift.access.audit import ACCEPTED, AuditLog, get_audit_entry, set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission, require_permission
 from shardlift.admission.admission import Admission, RequestDeadline
+from shardlift.admission.checks.check import require_idle_for_check
 from shardlift.admission.checks.reports import CheckReport, UpgradePathReport
 from shardlift.errors import RefusedError, ShardliftError, UsageError
 from shardlift.jobs.hop_stages import make_queued_status
@@ -178,34 +181,29 @@ class Upgrades:
         if kind is UpgradeKind.GROUP:
             return await self.start_group([request])
         await self._require_startable(upgrade)
-        job = await self._plan_job(upgrade) if kind is UpgradeKind.PATH else None
         checks: dict[str, CheckReport] = {}
-
-        async def store_upgrade_path(task: Task) -> None:
-            assert job is not None, "only an upgrade path is stored this way"
-            await self._jobs.add(replace(job, task_ids=(task.id,)), first=task)
-
-        task = await self._admission.admit_task(
+        admit = partial(
+            self._admission.admit_task,
             upgrade.cluster,
-            upgrade.target if job is None else upgrade.hops[0],
-            build_upgrade_intent(upgrade.cluster, request),
-            keep=None if job is None else store_upgrade_path,
+            intent=build_upgrade_intent(upgrade.cluster, request),
             deadline=deadline,
             on_check=lambda check: checks.update({cluster.name: check}),
         )
+        if kind is UpgradeKind.TASK:
+            task = await admit(upgrade.target)
+        else:
+            job = self._make_job(upgrade)
+            await require_idle_for_check(self._admission.create_claim(upgrade.cluster))
+            task = await admit(
+                upgrade.hops[0],
+                initial_check=partial(self._checker.require_unblocked_path, upgrade),
+                keep=partial(self._store_upgrade_path, job),
+            )
         set_audit_action(_get_audit_action(kind), task_id=task.id)
         return StartedUpgrade(task, checks=checks)
 
-    async def _plan_job(self, upgrade: ResolvedUpgrade) -> Job:
-        """Check all hops and build the job for the upgrade path. Raises RefusedError if a hop is blocked."""
-        hops = await self._checker.check(await self._prepare_for_preflight_checks(upgrade), as_path=True)
-        if blocking := UpgradePathReport(upgrade.cluster.id, hops).blocking:
-            raise RefusedError(
-                f"cluster {upgrade.cluster.name} cannot start the {len(hops)} hops to {upgrade.target.reference} now",
-                blocking,
-                remedy="; ".join(dict.fromkeys(finding.remedy for finding in blocking)),
-            )
-        return self._make_job(upgrade)
+    async def _store_upgrade_path(self, job: Job, first_task: Task) -> None:
+        await self._jobs.add(replace(job, task_ids=(first_task.id,)), first=first_task)
 
     @needs_permission(Permission.RUN_TASKS)
     async def start_group(self, requests: Sequence[UpgradeRequest]) -> StartedUpgrade:

@@ -93,6 +93,11 @@ class ClusterDocument(Document):
     hops_needed: int | None = Field(
         default=None, description="Number of upgrades needed to reach the image `to`; null without it"
     )
+    upgrade_kind: str | None = Field(
+        default=None,
+        description="How to start the upgrade to the image `to`: task (POST upgrade), path (POST route) or group "
+        "(POST groups); null without `to`",
+    )
 
     @classmethod
     def from_cluster(
