@@ -16,7 +16,7 @@ from shardlift.diagnosis.compatibility import (
     needs_legacy_layout,
     needs_other_jvm_options,
 )
-from shardlift.diagnosis.evidence import NodeEvidence, NodeRelease
+from shardlift.diagnosis.evidence import NodeEvidence
 from shardlift.diagnosis.progress import (
     has_unfinished_installation,
     has_untried_repair,
@@ -25,6 +25,7 @@ from shardlift.diagnosis.progress import (
 )
 from shardlift.messages.destructive_advice import strip_warnings
 from shardlift.messages.formatting import format_names
+from shardlift.releases.engine_release import EngineRelease
 
 
 class CauseKind(StrEnum):
@@ -235,7 +236,7 @@ def _match_log_patterns(error: str) -> StartProblem:
     return StartProblem(CauseKind.UNRECOGNIZED, "Shardlift does not recognize the logged error", is_in_files=False)
 
 
-def _check_release(node: NodeEvidence, installed: NodeRelease) -> Iterator[StartProblem]:
+def _check_release(node: NodeEvidence, installed: EngineRelease) -> Iterator[StartProblem]:
     written_by = node.written_by
     if written_by is not None and installed < written_by and not node.is_upper_bound:
         yield StartProblem(CauseKind.NEWER_DATA, f"{installed} cannot open data that {written_by} has written")
@@ -259,7 +260,7 @@ def _check_release(node: NodeEvidence, installed: NodeRelease) -> Iterator[Start
         yield StartProblem(CauseKind.NEWER_LAYOUT, "a newer version has moved the data out of nodes/0")
 
 
-def _check_earlier_steps(node: NodeEvidence, installed: NodeRelease) -> Iterator[StartProblem]:
+def _check_earlier_steps(node: NodeEvidence, installed: EngineRelease) -> Iterator[StartProblem]:
     if list_unrestored_keystores(node, installed):
         yield StartProblem(CauseKind.UNFINISHED_RECOVERY, "an earlier step has set the keystore aside")
     if lost := list_lost_plugins(node, installed):

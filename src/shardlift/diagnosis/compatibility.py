@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from shardlift.diagnosis.evidence import InstalledPlugin, NodeEvidence, NodeRelease
+from shardlift.diagnosis.evidence import InstalledPlugin, NodeEvidence
 from shardlift.model import EngineKind, ObservedIndex, Version
 from shardlift.planning.advice.host_commands import FIRST_MAJOR_WITH_JAVA_AGENT
 from shardlift.planning.paths.versions import (
@@ -13,26 +13,27 @@ from shardlift.planning.paths.versions import (
     find_upgrade_problem,
 )
 from shardlift.releases.dates import list_known_releases
+from shardlift.releases.engine_release import EngineRelease
 from shardlift.releases.keystore_formats import can_read_keystore
 from shardlift.releases.removed_settings import find_removed_setting_value
 
 _FIRST_FLAT_LAYOUT = Version(8, 0, 0)
-_FIRST_READ_ONLY_SUPPORT = NodeRelease(EngineKind.ELASTICSEARCH, Version(9, 0, 0))
+_FIRST_READ_ONLY_SUPPORT = EngineRelease(EngineKind.ELASTICSEARCH, Version(9, 0, 0))
 _AGENT_OPTION = re.compile(r"(?m)^[0-9:-]{0,9}-javaagent:agent/opensearch-agent\.jar")
 
 
-def is_supported(release: NodeRelease) -> bool:
+def is_supported(release: EngineRelease) -> bool:
     """Return whether the version rules cover this release."""
     return find_upgrade_problem(release.engine, release.version, release.engine, release.version) is None
 
 
-def find_version_problem(source: NodeRelease, target: NodeRelease) -> str | None:
+def find_version_problem(source: EngineRelease, target: EngineRelease) -> str | None:
     if not is_supported(target):
         return None
     return find_upgrade_problem(source.engine, source.version, target.engine, target.version)
 
 
-def list_old_indices(node: NodeEvidence, release: NodeRelease) -> list[ObservedIndex]:
+def list_old_indices(node: NodeEvidence, release: EngineRelease) -> list[ObservedIndex]:
     """Return the node's indices that the release cannot open.
 
     Indices that are also incompatible with the release that last wrote the data are omitted. They must be dangling
@@ -47,7 +48,7 @@ def list_old_indices(node: NodeEvidence, release: NodeRelease) -> list[ObservedI
     return [index for index in old if not find_index_incompatibility(written_by.image, index)]
 
 
-def has_old_indices(node: NodeEvidence, release: NodeRelease) -> bool:
+def has_old_indices(node: NodeEvidence, release: EngineRelease) -> bool:
     """Return whether any index is too old for the release, including indices with no shard on this node."""
     if list_old_indices(node, release):
         return True
@@ -60,7 +61,7 @@ def has_old_indices(node: NodeEvidence, release: NodeRelease) -> bool:
     )
 
 
-def can_open_data(node: NodeEvidence, release: NodeRelease) -> bool:
+def can_open_data(node: NodeEvidence, release: EngineRelease) -> bool:
     """Return whether the release can open the node's data.
 
     This is true only if compatibility is known and the vendor supports the upgrade.
@@ -77,16 +78,16 @@ def can_open_data(node: NodeEvidence, release: NodeRelease) -> bool:
     )
 
 
-def list_compatible_releases(node: NodeEvidence) -> list[NodeRelease]:
+def list_compatible_releases(node: NodeEvidence) -> list[EngineRelease]:
     if (written_by := node.written_by) is None:
         return []
-    known = {NodeRelease(written_by.engine, version) for version in list_known_releases(written_by.engine)}
+    known = {EngineRelease(written_by.engine, version) for version in list_known_releases(written_by.engine)}
     return sorted(
         release for release in {*known, written_by, node.installed} if release and can_open_data(node, release)
     )
 
 
-def list_removed_settings(node: NodeEvidence, release: NodeRelease) -> list[str]:
+def list_removed_settings(node: NodeEvidence, release: EngineRelease) -> list[str]:
     return [
         name
         for name, value in node.settings.items()
@@ -94,11 +95,11 @@ def list_removed_settings(node: NodeEvidence, release: NodeRelease) -> list[str]
     ]
 
 
-def list_plugins_to_replace(node: NodeEvidence, release: NodeRelease) -> list[InstalledPlugin]:
+def list_plugins_to_replace(node: NodeEvidence, release: EngineRelease) -> list[InstalledPlugin]:
     return [plugin for plugin in node.plugins if not plugin.is_bundled and plugin.built_for != release.version]
 
 
-def needs_other_jvm_options(node: NodeEvidence, release: NodeRelease) -> bool:
+def needs_other_jvm_options(node: NodeEvidence, release: EngineRelease) -> bool:
     """Return whether the Java agent option in jvm.options must be added or removed for the release.
 
     OpenSearch 3 requires the agent, and older releases must not have it.
@@ -108,13 +109,13 @@ def needs_other_jvm_options(node: NodeEvidence, release: NodeRelease) -> bool:
     return bool(_AGENT_OPTION.search(node.jvm_options)) != (release.version.major >= FIRST_MAJOR_WITH_JAVA_AGENT)
 
 
-def has_unreadable_keystore(node: NodeEvidence, release: NodeRelease) -> bool:
+def has_unreadable_keystore(node: NodeEvidence, release: EngineRelease) -> bool:
     return (
         node.keystore is not None and can_read_keystore(release.engine, release.version, node.keystore.format) is False
     )
 
 
-def needs_legacy_layout(node: NodeEvidence, release: NodeRelease) -> bool:
+def needs_legacy_layout(node: NodeEvidence, release: EngineRelease) -> bool:
     """Return whether the data must be moved back to `nodes/0` for this release.
 
     Elasticsearch 8 moves the data out of that directory even if it then fails to start, and older releases look only

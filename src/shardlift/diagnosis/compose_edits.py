@@ -9,7 +9,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from shardlift.diagnosis.compose_nodes import ContainerEvidence
-from shardlift.diagnosis.evidence import NodeRelease
 from shardlift.diagnosis.steps import get_source_and_target_releases
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.dashboards import is_known_dashboards_service, list_dashboards
@@ -19,8 +18,9 @@ from shardlift.hosts.compose.image_edits import ImageChange, plan_image_change
 from shardlift.hosts.compose.project import Model, ProjectFiles, Sources
 from shardlift.hosts.compose.settings_edits import translate_node_settings
 from shardlift.hosts.compose.version_edits import plan_version_source_edits
+from shardlift.releases.engine_release import EngineRelease
 
-Targets = Sequence[tuple[ContainerEvidence, NodeRelease]]
+Targets = Sequence[tuple[ContainerEvidence, EngineRelease]]
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,7 +6,6 @@ The files are read in a temporary container of the node's own image, with its vo
 from __future__ import annotations
 
 import posixpath
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
@@ -25,6 +24,7 @@ from shardlift.hosts.compose.last_start import explain_container_exit
 from shardlift.hosts.compose.node_containers import find_container_engine, is_node_container
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import list_settings
+from shardlift.hosts.configuration.engine_options import split_engine_options
 from shardlift.hosts.ssh.commands import SshHost
 from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind
@@ -34,7 +34,6 @@ _TIMEOUT_S = 600.0
 _LOG_LINES = 1000
 _CLEAN_EXIT_CODES = frozenset({0, 130, 143})
 _DEFAULT_USER = "1000:0"  # images that start as root switch to this user
-_OPTION = re.compile(r" -E ?([\w.-]{1,200})=(\S+)")
 _CONFIG_VARIABLES = {EngineKind.ELASTICSEARCH: "ES_PATH_CONF", EngineKind.OPENSEARCH: "OPENSEARCH_PATH_CONF"}
 
 
@@ -162,7 +161,7 @@ async def _read_files(docker: Docker, node: ContainerEvidence, engine: EngineKin
         node,
         engine,
         await read("installation", node.home, node.config, engine),
-        overrides=list_settings(container.environment) | dict(_OPTION.findall(container.command)),
+        overrides=list_settings(container.environment) | split_engine_options(container.command)[0],
         is_bundled=lambda plugin: container.find_mount(f"{node.home}/plugins/{plugin}") is None,
     )
     in_home = ("sh", "-c", f"cd || exit\n{script}", "evidence", "backups", f"backup-{container.name}")

@@ -18,7 +18,6 @@ from shardlift.diagnosis.compose_edits import ProjectEdits, Targets, plan_projec
 from shardlift.diagnosis.compose_nodes import ContainerEvidence
 from shardlift.diagnosis.decisions import RecoveryDecision, WayOut
 from shardlift.diagnosis.edit_commands import build_edit_commands
-from shardlift.diagnosis.evidence import NodeRelease
 from shardlift.diagnosis.progress import list_unrestored_keystores
 from shardlift.diagnosis.steps import RecoveryStep, StepKind
 from shardlift.errors import DriverError
@@ -28,6 +27,7 @@ from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import command
 from shardlift.messages.remedy import quote_shell_argument
 from shardlift.messages.scripts import build_script, comment
+from shardlift.releases.engine_release import EngineRelease
 
 _RECREATION_WARNING = "The new container lacks any files that were added to the old one outside its volumes."
 _SHORT_ID = 12
@@ -97,7 +97,7 @@ class ComposeRunbook:
         }
         yield from backup.iter_commands({backup.config_archive: copy(node.config)}, data)
 
-    def _iter_keystore_steps(self, node: ContainerEvidence, target: NodeRelease) -> Iterator[RecoveryStep]:
+    def _iter_keystore_steps(self, node: ContainerEvidence, target: EngineRelease) -> Iterator[RecoveryStep]:
         keystore = f"{node.config}/{target.engine}.keystore"
         if has_unreadable_keystore(node, target) and node.container.find_mount(keystore):
             listing = command(
@@ -111,7 +111,7 @@ class ComposeRunbook:
         for old in list_unrestored_keystores(node, target):
             yield steps.make_manual_secrets_step(node, target, old.stamp)
 
-    def _iter_repair_steps(self, node: ContainerEvidence, target: NodeRelease) -> Iterator[RecoveryStep]:
+    def _iter_repair_steps(self, node: ContainerEvidence, target: EngineRelease) -> Iterator[RecoveryStep]:
         yield from self._iter_keystore_steps(node, target)
         for path in node.data_paths if needs_legacy_layout(node, target) else ():
             line = self._format_volume_script(node, steps.iter_layout_commands(path))
@@ -225,7 +225,7 @@ class ComposeRunbook:
         return self._sudo + " ".join(("docker", *map(quote_shell_argument, arguments)))
 
 
-def _iter_expected_files(node: ContainerEvidence, target: NodeRelease) -> Iterator[str]:
+def _iter_expected_files(node: ContainerEvidence, target: EngineRelease) -> Iterator[str]:
     """Yield the paths that must exist in a recreated container before it is started.
 
     The engine JAR confirms the version. The node metadata files confirm that the data is mounted, since edited Compose
@@ -235,6 +235,6 @@ def _iter_expected_files(node: ContainerEvidence, target: NodeRelease) -> Iterat
     yield from steps.iter_metadata_files(node, target)
 
 
-def _describe_goal(node: ContainerEvidence, target: NodeRelease) -> str:
+def _describe_goal(node: ContainerEvidence, target: EngineRelease) -> str:
     settings = format_names(list_removed_settings(node, target))
     return f"run {node.service} with {target}" + (f" and without {settings}" if settings else "")

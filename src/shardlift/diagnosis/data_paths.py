@@ -8,17 +8,18 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 
 from shardlift.diagnosis.byte_reader import ChecksumError, FormatError
-from shardlift.diagnosis.evidence import RESTORING_DIR, DataPath, Evidence, NodeRelease
+from shardlift.diagnosis.evidence import RESTORING_DIR, DataPath, Evidence
 from shardlift.diagnosis.metadata_files import parse_commit, parse_index_state, parse_node_state
 from shardlift.hosts.agent.node import AgentResponse, parse_decimal
 from shardlift.messages.formatting import pluralize
 from shardlift.model import EngineKind, ObservedIndex, Version
 from shardlift.releases.data_entries import DATA_ENTRIES
+from shardlift.releases.engine_release import EngineRelease
 
 _PAGES_MAX = 200  # of 3 MB each
 _COMMIT = re.compile(r"(?:nodes(?:\.restoring)?/0/)?_state/segments_([0-9a-z]{1,13})")
 _NODE_STATE = re.compile(r"(?:nodes(?:\.restoring)?/0/)?_state/node-([0-9]{1,19})\.st")
-_LAST_RELEASE_6 = NodeRelease(EngineKind.ELASTICSEARCH, Version(6, 8, 23))
+_LAST_RELEASE_6 = EngineRelease(EngineKind.ELASTICSEARCH, Version(6, 8, 23))
 
 FetchIndexPage = Callable[[str], Awaitable[AgentResponse]]
 

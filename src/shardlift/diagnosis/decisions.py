@@ -18,12 +18,13 @@ from shardlift.diagnosis.compatibility import (
     has_unreadable_keystore,
     needs_legacy_layout,
 )
-from shardlift.diagnosis.evidence import RESTORING_DIR, NodeEvidence, NodeRelease, ServiceState
+from shardlift.diagnosis.evidence import RESTORING_DIR, NodeEvidence, ServiceState
 from shardlift.diagnosis.membership import find_required_release, has_unexamined_members, is_linked_to_upgraded_node
 from shardlift.diagnosis.progress import has_untried_repair
 from shardlift.messages.formatting import format_names
 from shardlift.model import Version
 from shardlift.planning.paths.versions import find_index_incompatibility
+from shardlift.releases.engine_release import EngineRelease
 
 _LOGGED_VERSION = re.compile(r"cannot (?:down|up)grade a node from version \[([0-9]{1,4}\.[0-9]{1,4}\.[0-9]{1,4})\]")
 _START_FAILURES = frozenset({CauseKind.REMOVED_SETTING, CauseKind.OUTDATED_PLUGIN, CauseKind.JVM_OPTIONS})
@@ -66,7 +67,7 @@ class RecoveryDecision:
 
     way_out: WayOut
     reason: str = ""
-    target: NodeRelease | None = None
+    target: EngineRelease | None = None
 
 
 def protect_shared_installations(
@@ -171,14 +172,14 @@ def _is_data_unusable(node: NodeEvidence) -> bool:
     return any(find_index_incompatibility(written_by.image, index) for index in node.indices)
 
 
-def _is_contradicted_by_log(node: NodeEvidence, written_by: NodeRelease, installed: NodeRelease) -> bool:
+def _is_contradicted_by_log(node: NodeEvidence, written_by: EngineRelease, installed: EngineRelease) -> bool:
     if version := _LOGGED_VERSION.search(node.log_cause):
         return Version.parse(version[1]) > written_by.version and written_by.engine is installed.engine
     logged = classify_log_cause(node)
     return logged is not None and logged.kind is CauseKind.NEWER_DATA and written_by < installed
 
 
-def _decide_catch_up(node: NodeEvidence, required: NodeRelease | None) -> RecoveryDecision:
+def _decide_catch_up(node: NodeEvidence, required: EngineRelease | None) -> RecoveryDecision:
     """Decide for a node that cannot rejoin with its version. `required` is None if its cluster is not fully known."""
     problem = f"The other nodes are upgraded, so {node.written_by} cannot rejoin them."
     if required is None:
@@ -194,7 +195,7 @@ def _decide_catch_up(node: NodeEvidence, required: NodeRelease | None) -> Recove
     return RecoveryDecision(WayOut.UNKNOWN, f"{problem} {remedy} replace the node if the others hold every shard.")
 
 
-def _decide_repair(installed: NodeRelease, causes: Sequence[StartProblem]) -> RecoveryDecision:
+def _decide_repair(installed: EngineRelease, causes: Sequence[StartProblem]) -> RecoveryDecision:
     if causes and not any(cause.is_in_files for cause in causes):
         reason = f"{installed} has already written this data, so keep it installed, and fix the logged error."
         return RecoveryDecision(WayOut.REPAIR, reason, installed)
@@ -203,8 +204,8 @@ def _decide_repair(installed: NodeRelease, causes: Sequence[StartProblem]) -> Re
 
 def _decide_unfinished_upgrade(
     members: Sequence[NodeEvidence],
-    installed: NodeRelease,
-    written_by: NodeRelease,
+    installed: EngineRelease,
+    written_by: EngineRelease,
     *,
     is_complete: bool,
 ) -> RecoveryDecision:
@@ -230,7 +231,7 @@ def _decide_unfinished_upgrade(
     return RecoveryDecision(WayOut.BACK, reason, written_by)
 
 
-def _can_finish_upgrade(members: Sequence[NodeEvidence], target: NodeRelease) -> bool:
+def _can_finish_upgrade(members: Sequence[NodeEvidence], target: EngineRelease) -> bool:
     """Return whether the unfinished upgrade to `target` can be completed.
 
     The target release must be able to open every node's data. On nodes that already have it installed, the recovery

@@ -5,41 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from functools import total_ordering
 from typing import TypeVar
 
-from shardlift.messages.formatting import format_release
-from shardlift.model import EngineKind, Image, ObservedIndex, Version
-from shardlift.releases.references import parse_release_reference
+from shardlift.model import ObservedIndex, Version
+from shardlift.releases.engine_release import EngineRelease
 
 RESTORING_DIR = "nodes.restoring"  # holds the data on its way back to `nodes`
-
-
-@total_ordering
-@dataclass(frozen=True, slots=True)
-class NodeRelease:
-    """An engine and its version. OpenSearch sorts after Elasticsearch, from which it can be upgraded."""
-
-    engine: EngineKind
-    version: Version
-
-    def __lt__(self, other: NodeRelease) -> bool:
-        if self.engine is not other.engine:
-            return other.engine is EngineKind.OPENSEARCH
-        return self.version < other.version
-
-    def __str__(self) -> str:
-        return format_release(self.reference)
-
-    @property
-    def reference(self) -> str:
-        return f"{self.engine}:{self.version}"
-
-    @property
-    def image(self) -> Image:
-        image = parse_release_reference(self.reference)
-        assert image is not None, "the reference has a full version"
-        return image
 
 
 class ServiceState(StrEnum):
@@ -125,9 +96,9 @@ class DataPath:
     path: str
     entries: tuple[str, ...] = ()
     size_kib: int | None = None
-    written_by: NodeRelease | None = None
+    written_by: EngineRelease | None = None
     is_upper_bound: bool = False
-    oldest_index: NodeRelease | None = None
+    oldest_index: EngineRelease | None = None
     metadata_file: str = ""
     written_at_s: float | None = None
     has_shards: bool = False
@@ -179,7 +150,7 @@ class NodeEvidence:
     unreadable_files: tuple[str, ...] = ()
     plugin_names: frozenset[str] = frozenset()
     traces: RecoveryTraces = field(default_factory=RecoveryTraces)
-    installed: NodeRelease | None = None
+    installed: EngineRelease | None = None
     is_config_known: bool = False
     settings_problem: str = ""
     is_untried: bool = False
@@ -201,7 +172,7 @@ class NodeEvidence:
         return " on ".join(filter(None, (self.service, self.host))) or "this machine"
 
     @property
-    def written_by(self) -> NodeRelease | None:
+    def written_by(self) -> EngineRelease | None:
         """The newest release that has written to a data path. It is unknown unless every path could be read."""
         if any(path.problem for path in self.data_paths):
             return None

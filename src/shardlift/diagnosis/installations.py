@@ -9,7 +9,7 @@ from pathlib import PurePosixPath
 
 from shardlift.diagnosis.byte_reader import FormatError
 from shardlift.diagnosis.data_paths import decode_content, decode_text
-from shardlift.diagnosis.evidence import Evidence, InstalledPlugin, NodeEvidence, NodeRelease, ServiceState
+from shardlift.diagnosis.evidence import Evidence, InstalledPlugin, NodeEvidence, ServiceState
 from shardlift.diagnosis.metadata_files import parse_keystore_header
 from shardlift.diagnosis.progress import parse_traces
 from shardlift.errors import DriverError
@@ -17,6 +17,7 @@ from shardlift.hosts.agent.node import AgentResponse
 from shardlift.hosts.compose.settings_edits import parse_settings
 from shardlift.model import EngineKind, Version
 from shardlift.planning.advice.host_commands import DEMO_GUARD
+from shardlift.releases.engine_release import EngineRelease
 
 _VERSION = r"([0-9]{1,4}\.[0-9]{1,4}\.[0-9]{1,4})"
 _JAR = re.compile(rf"(?:elasticsearch|opensearch)-{_VERSION}")
@@ -67,7 +68,7 @@ def add_installation_evidence(
             gaps.append(f"the engine's user cannot read {engine}.keystore")
     return replace(
         node,
-        installed=NodeRelease(engine, max(versions)) if len(versions) == 1 else None,
+        installed=EngineRelease(engine, max(versions)) if len(versions) == 1 else None,
         has_x_pack=bool(response.get_value("x_pack")),
         plugins=tuple(_parse_plugins(response, is_bundled)),
         plugin_names=frozenset(_get_plugin_name(row[0]) for row in response.get_rows("descriptor")),

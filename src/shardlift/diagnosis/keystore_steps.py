@@ -6,12 +6,12 @@ from collections.abc import Iterator
 
 from shardlift.diagnosis import steps
 from shardlift.diagnosis.compatibility import has_unreadable_keystore
-from shardlift.diagnosis.evidence import NodeRelease
 from shardlift.diagnosis.progress import list_unrestored_keystores
 from shardlift.diagnosis.steps import RecoveryStep, StepKind
 from shardlift.diagnosis.systemd_nodes import UnitEvidence
 from shardlift.messages.quoting import command
 from shardlift.messages.scripts import comment
+from shardlift.releases.engine_release import EngineRelease
 from shardlift.releases.keystore_formats import can_read_keystore
 
 
@@ -21,7 +21,7 @@ class KeystoreTransfer:
     A set-aside keystore has the stamp of its diagnosis as a suffix, and gets a second suffix once it is restored.
     """
 
-    def __init__(self, node: UnitEvidence, target: NodeRelease, stamp: str, backup_check: str) -> None:
+    def __init__(self, node: UnitEvidence, target: EngineRelease, stamp: str, backup_check: str) -> None:
         self._node = node
         self._target = target
         self._stamp = stamp

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from shardlift.diagnosis.evidence import NodeEvidence, NodeRelease
+from shardlift.diagnosis.evidence import NodeEvidence
 from shardlift.model import EngineKind, Version
+from shardlift.releases.engine_release import EngineRelease
 
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")
 _FIRST_WITH_VERSION_BARRIER = Version(7, 14, 0)  # elastic/elasticsearch#73582
@@ -40,7 +41,7 @@ def is_linked_to_upgraded_node(node: NodeEvidence, members: Sequence[NodeEvidenc
     )
 
 
-def find_required_release(node: NodeEvidence, members: Sequence[NodeEvidence]) -> NodeRelease | None:
+def find_required_release(node: NodeEvidence, members: Sequence[NodeEvidence]) -> EngineRelease | None:
     """Return the release of the other members, if they have left the node's version behind.
 
     That is the case if all of them are upgraded, or if most are and no old one can still be in the cluster.
@@ -53,7 +54,7 @@ def find_required_release(node: NodeEvidence, members: Sequence[NodeEvidence]) -
     return None
 
 
-def _excludes(cluster: NodeRelease | None, joining: NodeRelease | None) -> bool:
+def _excludes(cluster: EngineRelease | None, joining: EngineRelease | None) -> bool:
     """Return whether a cluster in which all nodes run one release refuses a node with the other."""
     if cluster is None or joining is None or cluster <= joining:
         return False

@@ -10,10 +10,11 @@ import zlib
 from dataclasses import dataclass
 
 from shardlift.diagnosis.byte_reader import ByteReader, ChecksumError, FormatError
-from shardlift.diagnosis.evidence import Keystore, NodeRelease
+from shardlift.diagnosis.evidence import Keystore
 from shardlift.diagnosis.smile import decode_smile
 from shardlift.engine.parsers import parse_index_version, parse_indices, parse_release_id
 from shardlift.model import EngineKind, ObservedIndex, Version
+from shardlift.releases.engine_release import EngineRelease
 
 _MAGIC = bytes.fromhex("3fd76c17")
 _CHECKSUM_BYTES = 8
@@ -27,8 +28,8 @@ class NodeMetadata:
     index. Each is None if the file does not store it.
     """
 
-    written_by: NodeRelease | None
-    oldest_index: NodeRelease | None = None
+    written_by: EngineRelease | None
+    oldest_index: EngineRelease | None = None
 
 
 def parse_commit(content: bytes) -> NodeMetadata:
@@ -101,5 +102,5 @@ def _find_commit_value(content: bytes, key: bytes) -> str | None:
     return reader.read_text(reader.read_byte())
 
 
-def _to_release(parsed: tuple[EngineKind, Version] | None) -> NodeRelease | None:
-    return NodeRelease(*parsed) if parsed else None
+def _to_release(parsed: tuple[EngineKind, Version] | None) -> EngineRelease | None:
+    return EngineRelease(*parsed) if parsed else None

@@ -14,10 +14,11 @@ from contextlib import suppress
 
 from shardlift.diagnosis.byte_reader import FormatError
 from shardlift.diagnosis.data_paths import decode_content, decode_text
-from shardlift.diagnosis.evidence import NodeEvidence, NodeRelease, RecoveryTraces, SetAsideKeystore
+from shardlift.diagnosis.evidence import NodeEvidence, RecoveryTraces, SetAsideKeystore
 from shardlift.diagnosis.metadata_files import parse_keystore_header
 from shardlift.hosts.agent.node import AgentResponse, parse_decimal
 from shardlift.model import EngineKind
+from shardlift.releases.engine_release import EngineRelease
 from shardlift.releases.keystore_formats import can_read_keystore
 
 DATA_MARKER = "complete"
@@ -77,7 +78,7 @@ def has_unfinished_installation(node: NodeEvidence) -> bool:
     return node.is_package_broken or node.traces.has_demo_guard or bool(find_interrupted_installation(node))
 
 
-def list_lost_plugins(node: NodeEvidence, target: NodeRelease) -> list[str]:
+def list_lost_plugins(node: NodeEvidence, target: EngineRelease) -> list[str]:
     """Return the plugins that a step has downloaded and removed, but not installed again."""
     has_saved_plugins = any("plugins.tar" in files for files in _select_current_backups(node).values())
     if not has_saved_plugins and not has_unfinished_installation(node):
@@ -87,7 +88,7 @@ def list_lost_plugins(node: NodeEvidence, target: NodeRelease) -> list[str]:
     return sorted(name for name in downloaded - node.plugin_names if name.strip(".") not in {"", target.engine})
 
 
-def list_unrestored_keystores(node: NodeEvidence, target: NodeRelease) -> list[SetAsideKeystore]:
+def list_unrestored_keystores(node: NodeEvidence, target: EngineRelease) -> list[SetAsideKeystore]:
     """Return the set-aside keystores whose secure settings the node may lack, newest first."""
     return [
         keystore

@@ -13,13 +13,14 @@ from shardlift.diagnosis.decisions import (
     decide_recovery,
     protect_shared_installations,
 )
-from shardlift.diagnosis.evidence import NodeEvidence, NodeRelease, ServiceState
+from shardlift.diagnosis.evidence import NodeEvidence, ServiceState
 from shardlift.diagnosis.membership import has_unexamined_members, list_cluster_members
 from shardlift.diagnosis.steps import RecoveryStep, StepKind, sort_steps
 from shardlift.diagnosis.upgrade_steps import DiagnosisScope, iter_upgrade_steps, make_node_count_step
 from shardlift.messages.diagnose_hints import format_diagnose_command
 from shardlift.messages.formatting import format_names
 from shardlift.model import Image
+from shardlift.releases.engine_release import EngineRelease
 
 _RESTORE = (
     "Leave this data where it is. If the other nodes hold every shard, add a new node with an empty data path. "
@@ -37,7 +38,7 @@ class NodeDiagnosis:
         return find_causes(self.node) if self.node.needs_recovery else ()
 
     @property
-    def compatible_releases(self) -> list[NodeRelease]:
+    def compatible_releases(self) -> list[EngineRelease]:
         """The releases that can open the node's data.
 
         The next major version must also support the indices on other nodes. It is omitted if no indices were found on

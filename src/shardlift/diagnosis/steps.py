@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from shardlift.diagnosis.backups import DATA_HAS_CHANGED
@@ -16,10 +16,10 @@ from shardlift.diagnosis.causes import (
 )
 from shardlift.diagnosis.compatibility import has_unreadable_keystore, needs_legacy_layout
 from shardlift.diagnosis.decisions import RecoveryDecision, WayOut
-from shardlift.diagnosis.evidence import RESTORING_DIR, DataPath, NodeEvidence, NodeRelease
-from shardlift.hosts.configuration.translation import EngineRelease
+from shardlift.diagnosis.evidence import RESTORING_DIR, DataPath, NodeEvidence
 from shardlift.messages.quoting import command, quote_name
 from shardlift.messages.scripts import comment
+from shardlift.releases.engine_release import EngineRelease
 
 DOWNGRADE_WARNING = "The vendor does not support downgrades, even before the new version has written to the data."
 LAYOUT_WARNING = "Elastic does not support changes inside a data path."
@@ -102,7 +102,7 @@ def iter_layout_commands(path: DataPath) -> Iterator[str]:
     yield 'as_engine mv -T "$new" "$data/nodes"'
 
 
-def iter_keystore_steps(node: NodeEvidence, target: NodeRelease, listing: str, move: str) -> Iterator[RecoveryStep]:
+def iter_keystore_steps(node: NodeEvidence, target: EngineRelease, listing: str, move: str) -> Iterator[RecoveryStep]:
     """Yield the steps that set aside a keystore that a newer release has converted. Only that release can read it."""
     if node.installed is not None and not has_unreadable_keystore(node, node.installed):
         yield RecoveryStep(StepKind.KEYSTORE, node.host, f"List the secure settings of {node.service}", (listing,))
@@ -114,7 +114,7 @@ def iter_keystore_steps(node: NodeEvidence, target: NodeRelease, listing: str, m
     yield RecoveryStep(StepKind.KEYSTORE, node.host, text, (move,), warning)
 
 
-def make_manual_secrets_step(node: NodeEvidence, target: NodeRelease, stamp: str) -> RecoveryStep:
+def make_manual_secrets_step(node: NodeEvidence, target: EngineRelease, stamp: str) -> RecoveryStep:
     text = (
         f"Add the secure settings of {node.service} again, with the {target.engine}-keystore of {target}, and set "
         f"the password if it had one. Then append .restored to the name of {target.engine}.keystore.{stamp}"
@@ -122,26 +122,26 @@ def make_manual_secrets_step(node: NodeEvidence, target: NodeRelease, stamp: str
     return RecoveryStep(StepKind.CONFIGURE, node.host, text)
 
 
-def iter_metadata_files(node: NodeEvidence, target: NodeRelease) -> Iterator[str]:
+def iter_metadata_files(node: NodeEvidence, target: EngineRelease) -> Iterator[str]:
     """Yield the files that prove that the target release will find the node's data."""
     for path in node.data_paths:
         directory = f"{path.path}/nodes/0" if path.has_flat_layout and needs_legacy_layout(node, target) else path.path
         yield f"{directory}/{path.commit_file}"
 
 
-def describe_start_risk(node: NodeEvidence, target: NodeRelease) -> str:
+def describe_start_risk(node: NodeEvidence, target: EngineRelease) -> str:
     if node.written_by == target:
         return ""
     return f"This upgrades the data without Shardlift's checks. Afterwards, only the backup opens on {node.written_by}."
 
 
-def get_source_and_target_releases(node: NodeEvidence, target: NodeRelease) -> tuple[EngineRelease, EngineRelease]:
+def get_source_and_target_releases(node: NodeEvidence, target: EngineRelease) -> tuple[EngineRelease, EngineRelease]:
     """Return the source and target releases for translating the node's settings."""
     source = node.written_by or target
-    return EngineRelease(source.engine, source.version), EngineRelease(target.engine, target.version, node.has_x_pack)
+    return source, replace(target, secured=node.has_x_pack)
 
 
-def iter_manual_fixes(node: NodeEvidence, target: NodeRelease) -> Iterator[RecoveryStep]:
+def iter_manual_fixes(node: NodeEvidence, target: EngineRelease) -> Iterator[RecoveryStep]:
     """Yield a manual step for each startup problem that Shardlift has no command to fix.
 
     If the recovery installs a different release, this includes only the problems that would remain.
@@ -161,7 +161,7 @@ def iter_manual_fixes(node: NodeEvidence, target: NodeRelease) -> Iterator[Recov
             yield make_manual_plugin_step(node, plugin.name, target)
 
 
-def make_manual_plugin_step(node: NodeEvidence, plugin: str, target: NodeRelease) -> RecoveryStep:
+def make_manual_plugin_step(node: NodeEvidence, plugin: str, target: EngineRelease) -> RecoveryStep:
     text = f"Replace the plugin {plugin} of {node.service} with its build for {target}"
     return RecoveryStep(StepKind.PLUGINS, node.host, text)
 

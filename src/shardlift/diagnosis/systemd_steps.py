@@ -14,7 +14,6 @@ from shardlift.diagnosis.compatibility import (
 )
 from shardlift.diagnosis.decisions import RecoveryDecision, WayOut
 from shardlift.diagnosis.edit_commands import build_edit_commands
-from shardlift.diagnosis.evidence import NodeRelease
 from shardlift.diagnosis.keystore_steps import KeystoreTransfer
 from shardlift.diagnosis.progress import find_interrupted_installation, has_unfinished_installation, list_lost_plugins
 from shardlift.diagnosis.steps import RecoveryStep, StepKind
@@ -27,6 +26,7 @@ from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import command
 from shardlift.messages.scripts import comment
 from shardlift.planning.advice.host_commands import PackageInstallation, is_official_plugin
+from shardlift.releases.engine_release import EngineRelease
 
 _SECURITY = ("plugins.security.", "opendistro_security.")
 _PROGRESS_CHECK = (
@@ -86,7 +86,7 @@ class UnitRunbook:
         """Return a step that runs only if the backup is complete."""
         return self._make_step(kind, text, (self._backup.build_check(), *commands), warning)
 
-    def _plan_installation(self, target: NodeRelease) -> PackageInstallation:
+    def _plan_installation(self, target: EngineRelease) -> PackageInstallation:
         node = self._node
         has_security_setting = b"\nplugins.security." in b"\n" + node.settings_file
         resumed = find_interrupted_installation(node)
@@ -151,7 +151,7 @@ class UnitRunbook:
             yield RecoveryStep(StepKind.CONFIGURE, node.host, text, (listing,))
             yield RecoveryStep(StepKind.CONFIGURE, node.host, fix)
 
-    def _iter_install_steps(self, target: NodeRelease) -> Iterator[RecoveryStep]:
+    def _iter_install_steps(self, target: EngineRelease) -> Iterator[RecoveryStep]:
         node = self._node
         warning = steps.DOWNGRADE_WARNING if node.installed and target < node.installed else ""
         if node.kind == "archive":
@@ -165,7 +165,7 @@ class UnitRunbook:
             yield self._make_step(StepKind.DOWNLOAD, text, installation.iter_download())
             yield self._make_guarded_step(StepKind.INSTALL, f"Install {target}", installation.iter_install(), warning)
 
-    def _make_archive_step(self, target: NodeRelease, warning: str) -> RecoveryStep:
+    def _make_archive_step(self, target: EngineRelease, warning: str) -> RecoveryStep:
         node = self._node
         if not node.linked_home:
             text = f"Replace bin, jdk, lib and modules in {node.home} with those of {target}. Keep all other files"
@@ -181,20 +181,20 @@ class UnitRunbook:
             )
         return RecoveryStep(StepKind.INSTALL, node.host, text, warning=warning)
 
-    def _find_other_home(self, target: NodeRelease) -> str:
+    def _find_other_home(self, target: EngineRelease) -> str:
         """Return the directory beside a linked archive that has the target release, if there is exactly one."""
         node = self._node
         jar = f"/lib/{target.engine}-{target.version}.jar"
         homes = [path.removesuffix(jar) for path in node.other_jars if path.endswith(jar)]
         return homes[0] if len(homes) == 1 and node.kind == "archive" and target != node.installed else ""
 
-    def _list_outdated_plugins(self, target: NodeRelease) -> list[str]:
+    def _list_outdated_plugins(self, target: EngineRelease) -> list[str]:
         if self._find_other_home(target):  # it has its own plugins
             return []
         outdated = [plugin.name for plugin in list_plugins_to_replace(self._node, target)]
         return outdated + list_lost_plugins(self._node, target)
 
-    def _iter_plugin_steps(self, target: NodeRelease) -> Iterator[RecoveryStep]:
+    def _iter_plugin_steps(self, target: EngineRelease) -> Iterator[RecoveryStep]:
         node = self._node
         names = self._list_outdated_plugins(target)
         if not node.is_vendor_package or not names:
@@ -213,7 +213,7 @@ class UnitRunbook:
         commands = (*checks, *installation.iter_plugin_replacement(names))
         yield self._make_guarded_step(StepKind.PLUGINS, f"Replace these plugins: {format_names(names)}", commands)
 
-    def _iter_settings_steps(self, target: NodeRelease) -> Iterator[RecoveryStep]:
+    def _iter_settings_steps(self, target: EngineRelease) -> Iterator[RecoveryStep]:
         node = self._node
         path = f"{node.config}/{target.engine}.yml"
         removed = list_removed_settings(node, target)
@@ -237,7 +237,7 @@ class UnitRunbook:
             )
             yield RecoveryStep(StepKind.CONFIGURE, node.host, text)
 
-    def _make_start_step(self, target: NodeRelease) -> RecoveryStep:
+    def _make_start_step(self, target: EngineRelease) -> RecoveryStep:
         """Return the step that starts the unit, after it has verified the results of the earlier steps."""
         node = self._node
         plugins = self._plan_installation(target).list_downloaded_plugins(self._list_outdated_plugins(target))

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from shardlift.diagnosis.evidence import NodeEvidence, NodeRelease
+from shardlift.diagnosis.evidence import NodeEvidence
 from shardlift.diagnosis.membership import has_unexamined_members
 from shardlift.diagnosis.steps import RecoveryStep, StepKind
 from shardlift.messages.formatting import format_names, format_release
@@ -18,7 +18,9 @@ from shardlift.messages.scripts import build_script
 from shardlift.model import EngineKind, Image, PlannedHop
 from shardlift.model.security_default import SECURITY
 from shardlift.planning.advice.host_commands import is_official_plugin
+from shardlift.planning.advice.system_indices import is_plugin_index_name
 from shardlift.planning.paths.upgrade_path import find_upgrade_path, plan_hops
+from shardlift.releases.engine_release import EngineRelease
 
 _VALID_NAME = re.compile(r"[A-Za-z][A-Za-z0-9._-]{0,31}")
 _TLS_SETTINGS = ("plugins.security.ssl.http.enabled", "xpack.security.http.ssl.enabled")
@@ -47,8 +49,8 @@ class DiagnosisScope:
 def iter_upgrade_steps(
     scope: DiagnosisScope,
     members: Sequence[NodeEvidence],
-    start: NodeRelease,
-    goal: NodeRelease,
+    start: EngineRelease,
+    goal: EngineRelease,
     images: Sequence[Image],
 ) -> Iterator[RecoveryStep]:
     """Yield the steps that upgrade a cluster from `start` to `goal`.
@@ -128,14 +130,10 @@ def _make_adoption_step(scope: DiagnosisScope, node: NodeEvidence, name: str) ->
 def _make_reindex_step(name: str, hop: PlannedHop) -> RecoveryStep:
     text = f"Rebuild {format_names(hop.rebuild)}"
     reindex = command("shardlift reindex {} --for {}", name, hop.image.version)
-    if hop.image.engine is EngineKind.OPENSEARCH and any(map(_may_belong_to_plugin, hop.rebuild)):
+    if hop.image.engine is EngineKind.OPENSEARCH and any(map(is_plugin_index_name, hop.rebuild)):
         text += ". System indices require a snapshot, and adoption with the admin certificate (--client-cert)"
         reindex += " --system-indices"
     return RecoveryStep(StepKind.UPGRADE, "", text, (reindex,), "Writes to an index fail while it is being rebuilt.")
-
-
-def _may_belong_to_plugin(index: str) -> bool:
-    return index.startswith(".") and index != ".tasks" and not index.startswith(".ds-")
 
 
 def _build_url(node: NodeEvidence) -> str:

@@ -8,9 +8,10 @@ from collections.abc import Awaitable, Callable, Mapping
 import httpx
 import pytest
 
-from shardlift.hosts.configuration.translation import EngineRelease, translate_settings
+from shardlift.hosts.configuration.translation import translate_settings
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
 from shardlift.images.catalog import ImageCatalog
+from shardlift.releases.engine_release import EngineRelease
 from shardlift.releases.removed_settings import find_removed_setting
 from tests.support.engine.cluster import LocalEngineCluster, get_shared_images_dir, run_real_cluster
 

@@ -13,9 +13,9 @@ from shardlift.hosts.compose.connection import ComposeConnection
 from shardlift.hosts.compose.definitions import get_environment, list_changed_services
 from shardlift.hosts.compose.project import ProjectFiles
 from shardlift.hosts.compose.settings_edits import remove_bootstrap_variables
-from shardlift.hosts.configuration.translation import EngineRelease
 from shardlift.model import EngineKind, SshAccess, Version
 from shardlift.model.access import ComposeProject
+from shardlift.releases.engine_release import EngineRelease
 
 _MASTERS = "cluster.initial_master_nodes"
 _REPLACEMENT = {"discovery.seed_providers": "settings"}  # the service has no other discovery setting

@@ -19,10 +19,10 @@ import pytest
 
 from shardlift.hosts.agent.systemd import HostAgent, JobState
 from shardlift.hosts.configuration.jvm_options import translate_jvm_options
-from shardlift.hosts.configuration.translation import EngineRelease
 from shardlift.hosts.ssh.commands import SshHosts
 from shardlift.model import EngineKind, ObservedPlugin, SshAccess, Version
 from shardlift.planning.advice.manual_upgrade import build_upgrade_command
+from shardlift.releases.engine_release import EngineRelease
 from tests.support.clusters.observations import make_observed_node
 from tests.support.clusters.samples import make_image
 from tests.support.playbook import build_playbook_command

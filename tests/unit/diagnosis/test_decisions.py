@@ -7,10 +7,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from shardlift.diagnosis.compatibility import can_open_data
-from shardlift.diagnosis.evidence import DataPath, Keystore, NodeEvidence, NodeRelease, ServiceState
+from shardlift.diagnosis.evidence import DataPath, Keystore, NodeEvidence, ServiceState
 from shardlift.diagnosis.report import NodeDiagnosis, build_diagnosis, decide_recovery_for_all_nodes
 from shardlift.diagnosis.upgrade_steps import DiagnosisScope
 from shardlift.model import EngineKind, Version
+from shardlift.releases.engine_release import EngineRelease
 
 SCOPE = DiagnosisScope(["--here"], ["--here"])
 OLD, NEW = "7.17.29", "8.19.21"
@@ -19,7 +20,7 @@ VERSIONS = st.sampled_from(["6.8.23", "7.10.2", OLD, "8.19.0", NEW, "9.5.3", "10
 
 
 def make_release(version):
-    return NodeRelease(EngineKind.ELASTICSEARCH, Version.parse(version))
+    return EngineRelease(EngineKind.ELASTICSEARCH, Version.parse(version))
 
 
 def make_node(written_by, installed, state=ServiceState.FAILED, oldest_index="7.0.0", **facts):

@@ -7,13 +7,14 @@ from pathlib import Path
 import pytest
 
 from shardlift.diagnosis.decisions import RecoveryDecision, WayOut
-from shardlift.diagnosis.evidence import DataPath, NodeEvidence, NodeRelease, ServiceState
+from shardlift.diagnosis.evidence import DataPath, NodeEvidence, ServiceState
 from shardlift.diagnosis.joins import add_join_refusals, find_join_refusal
 from shardlift.diagnosis.membership import find_required_release
 from shardlift.diagnosis.report import NodeDiagnosis, build_diagnosis
 from shardlift.diagnosis.steps import RecoveryStep, StepKind
 from shardlift.diagnosis.upgrade_steps import DiagnosisScope
 from shardlift.model import EngineKind, Version
+from shardlift.releases.engine_release import EngineRelease
 
 # Three records of the last node in long/hosts/test_diagnosis_clusters.py, with shortened stack traces.
 LOG = (Path(__file__).parents[2] / "data/join_logs/opensearch-2.19.4.txt").read_text().splitlines()
@@ -31,7 +32,7 @@ ELASTICSEARCH_REFUSALS = [
 
 
 def make_node(host, version, engine=EngineKind.OPENSEARCH):
-    release = NodeRelease(engine, Version.parse(version))
+    release = EngineRelease(engine, Version.parse(version))
     paths = (DataPath("/data", written_by=release),)
     settings = {"discovery.seed_hosts": "h1,h2"}
     return NodeEvidence(host, "node", ServiceState.RUNNING, installed=release, data_paths=paths, settings=settings)

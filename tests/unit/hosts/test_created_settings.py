@@ -7,8 +7,9 @@ from itertools import pairwise
 
 import pytest
 
-from shardlift.hosts.configuration.translation import EngineRelease, translate_local_settings, translate_roles
+from shardlift.hosts.configuration.translation import translate_local_settings, translate_roles
 from shardlift.model import EngineKind, Version
+from shardlift.releases.engine_release import EngineRelease
 from shardlift.releases.removed_settings import find_removed_setting
 from tests.support.removed_settings import IMPLICIT_SETTINGS, get_removed_settings
 

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from shardlift.hosts.configuration.change import ConfigChange
 from shardlift.hosts.configuration.jvm_options import merge_lines, translate_jvm_options
-from shardlift.hosts.configuration.translation import EngineRelease
 from shardlift.model import EngineKind, Version
+from shardlift.releases.engine_release import EngineRelease
 
 DEFAULTS = Path(__file__).parents[2] / "data" / "config"
 OLD, NEW = ((DEFAULTS / f"opensearch-{version}" / "jvm.options").read_text("utf-8") for version in ("2.19.4", "3.4.0"))

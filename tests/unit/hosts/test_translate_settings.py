@@ -10,9 +10,10 @@ from hypothesis import strategies as st
 
 from shardlift.errors import DriverError
 from shardlift.hosts.configuration.change import ConfigChange
-from shardlift.hosts.configuration.translation import EngineRelease, translate_settings
+from shardlift.hosts.configuration.translation import translate_settings
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
 from shardlift.model import EngineKind, Version
+from shardlift.releases.engine_release import EngineRelease
 from tests.support.removed_settings import get_removed_settings
 
 DEFAULTS = Path(__file__).parents[2] / "data" / "config"

@@ -9,6 +9,7 @@ import pytest
 from shardlift.hosts.configuration.startup_settings import parse_engine_options, parse_file_settings
 from shardlift.model import Health, IndexBody, ObservedPlugin
 from shardlift.model.system_indices import DEFAULT_INIT, StartupSettings
+from shardlift.planning.advice.system_indices import is_plugin_index_name
 from shardlift.reindex.system_indices.requirements import (
     SIZE_MAX_BYTES,
     RebuildFacts,
@@ -98,3 +99,8 @@ async def test_each_requirement_is_checked_for_renamed_security_index(lab: Simul
         (Requirement.NO_DEFAULT_INIT, {"settings": settings | {nodes[-1].name: without_access}}),
     ):
         assert list(find_unmet_requirements(replace(facts, **change), index)) == [requirement]
+
+
+def test_not_every_name_with_a_dot_suggests_a_plugin() -> None:
+    names = ("books", ".kibana_1", ".tasks", ".ds-logs-000001", ".rebuilt-2-hidden")
+    assert list(filter(is_plugin_index_name, names)) == [".kibana_1"]

@@ -7,10 +7,11 @@ from dataclasses import replace
 import pytest
 
 from shardlift.errors import DriverError
-from shardlift.hosts.configuration.translation import EngineRelease, translate_settings
+from shardlift.hosts.configuration.translation import translate_settings
 from shardlift.images.catalog import ImageCatalog
 from shardlift.model import Finding, ObservedHost, Readiness, Severity
 from shardlift.planning.rules.removed_settings import no_removed_settings
+from shardlift.releases.engine_release import EngineRelease
 from shardlift.releases.removed_settings import find_removed_setting, load_removed_settings
 from tests.support.clusters.observations import HOST, NAMES, NEW, make_observed_node, make_rule_input
 from tests.support.removed_settings import IMPLICIT_SETTINGS, get_known_settings, get_removed_settings, parse_release

@@ -7,7 +7,8 @@ from dataclasses import replace
 
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import list_settings
-from shardlift.hosts.configuration.discovery import load_discovery_config, split_engine_options
+from shardlift.hosts.configuration.discovery import load_discovery_config
+from shardlift.hosts.configuration.engine_options import split_engine_options
 from shardlift.model.access import ComposeNode
 from shardlift.model.discovery import DiscoveryConfig
 

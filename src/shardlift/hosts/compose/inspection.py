@@ -22,7 +22,6 @@ from shardlift.hosts.compose.settings_edits import decode_setting, remove_bootst
 from shardlift.hosts.compose.sidecars import check_external_sidecars
 from shardlift.hosts.compose.state import Upgrade
 from shardlift.hosts.compose.upgrade_plan import plan_upgrade
-from shardlift.hosts.configuration.translation import EngineRelease
 from shardlift.hosts.protocol import Hosts, HostUnreachableError
 from shardlift.images.catalog import ImageCatalog
 from shardlift.messages.formatting import format_names
@@ -32,6 +31,7 @@ from shardlift.model.deprecation_log import DeprecationLog
 from shardlift.model.discovery import DiscoveryConfig
 from shardlift.releases.build_dates import JAR_HEAD_BYTES, parse_jar_build_date
 from shardlift.releases.built_in_plugins import is_built_in_plugin
+from shardlift.releases.engine_release import EngineRelease
 
 
 class ComposeInspection(Hosts):

@@ -15,11 +15,12 @@ from shardlift.hosts.compose.file_edit import File, FileEdit
 from shardlift.hosts.compose.project import ProjectFiles, Sources
 from shardlift.hosts.compose.service_editor import ServiceEditor
 from shardlift.hosts.configuration.change import ConfigChange, decode_config
-from shardlift.hosts.configuration.translation import EngineRelease, translate_settings
+from shardlift.hosts.configuration.translation import translate_settings
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
 from shardlift.messages.formatting import format_names
 from shardlift.model.discovery import BOOTSTRAP, get_bootstrap_replacement
 from shardlift.model.security_default import SECURITY
+from shardlift.releases.engine_release import EngineRelease
 
 _SETTING = re.compile(r"[a-z0-9_-]+\.[\w.-]+")
 _ENCODED = "ES_SETTING_"

@@ -14,9 +14,9 @@ from shardlift.hosts.compose.settings_edits import SettingsChange, translate_nod
 from shardlift.hosts.compose.state import ServicePlan, Upgrade
 from shardlift.hosts.compose.version_edits import plan_final_edits
 from shardlift.hosts.configuration.jvm_options import JVM_OPTIONS_FILE, LOG4J_FILE, merge_defaults
-from shardlift.hosts.configuration.translation import EngineRelease
 from shardlift.model import Image
 from shardlift.model.access import ComposeNode
+from shardlift.releases.engine_release import EngineRelease
 
 Nodes = Mapping[str, tuple[ComposeNode, str, EngineRelease]]
 """For each service that needs the upgrade: its node, its `Node.image_id`, and its current release."""

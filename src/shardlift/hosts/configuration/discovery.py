@@ -24,12 +24,6 @@ _IDENTITY = {"cluster.name", "node.name", "path.data"}
 # Other settings can contain secrets, so their variables are never requested.
 _WANTED = {*SEED_SETTINGS, *BOOTSTRAP, *_ADDRESSES, *_PORTS, *_IDENTITY, DISCOVERY_TYPE, SECURITY}
 _VARIABLE = re.compile(r"\$\{(\w+)(?::[^${}]*)?\}", re.ASCII)
-_OPTION = re.compile(r" --?E[ =]?([\w.-]+)=(\S*)")
-
-
-def split_engine_options(command: str) -> tuple[dict[str, str], str]:
-    """Return the `-E` options of a command line, and the rest of it."""
-    return dict(_OPTION.findall(command)), _OPTION.sub("", command)
 
 
 async def load_discovery_config(

@@ -17,8 +17,8 @@ from shardlift.hosts.configuration.change import (
     redact_config,
     require_within_size_limit,
 )
-from shardlift.hosts.configuration.translation import EngineRelease
 from shardlift.releases.default_java_options import infer_default_jvm_options
+from shardlift.releases.engine_release import EngineRelease
 from shardlift.releases.removed_java_options import is_java_option_rejected
 
 JVM_OPTIONS_FILE = "jvm.options"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
+from shardlift.hosts.configuration.engine_options import split_engine_options
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
 
 SETTINGS_FILE = "opensearch.yml"
@@ -18,11 +19,9 @@ def parse_engine_options(command_lines: bytes, environment: Mapping[str, str]) -
     `command_lines` has the content of each `/proc/PID/cmdline`, followed by a line break.
     """
     for line in command_lines.decode(errors="replace").split("\0\n"):
-        arguments = line.split("\0")
-        if _MAIN_CLASS in arguments:
-            engine_arguments = arguments[arguments.index(_MAIN_CLASS) + 1 :]
-            pairs = (re.sub(r"^--?E=?", "", argument).partition("=") for argument in engine_arguments)
-            return {key: _resolve_variable(value, environment) for key, separator, value in pairs if separator}
+        if _MAIN_CLASS in line.split("\0"):
+            options, _ = split_engine_options(line, "\0")
+            return {key: _resolve_variable(value, environment) for key, value in options.items()}
     return None
 
 

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
 
 from shardlift.errors import DriverError
 from shardlift.hosts.configuration.change import ConfigChange
 from shardlift.hosts.configuration.yaml_settings import Edits, Setting, SettingsFile
-from shardlift.model import EngineKind, Version
+from shardlift.model import EngineKind
 from shardlift.model.discovery import BOOTSTRAP
 from shardlift.model.security_default import KEEP_SECURITY_REMEDY, SECURITY
+from shardlift.releases.engine_release import EngineRelease
 from shardlift.releases.removed_settings import find_removed_setting_value
 
 # Elasticsearch 8 replaced these booleans by node.roles. Each line overrides the ones above it.
@@ -37,28 +37,6 @@ _BOOLEANS = {
     for form in (word, word.capitalize(), word.upper())
 } | {f"{quote}{word}{quote}": word == "true" for quote in "\"'" for word in ("true", "false")}
 _FOREIGN_ROLES = frozenset({"ml", "transform", "voting_only"})
-
-
-@dataclass(frozen=True, slots=True)
-class EngineRelease:
-    """The engine and version that a configuration is written for.
-
-    `secured` is true if the release's archive includes X-Pack security.
-    """
-
-    engine: EngineKind
-    version: Version
-    secured: bool = False
-
-    @property
-    def is_opensearch(self) -> bool:
-        return self.engine is EngineKind.OPENSEARCH
-
-    def is_at_least(self, elasticsearch: str, opensearch: str) -> bool:
-        return self.version >= Version.parse(opensearch if self.is_opensearch else elasticsearch)
-
-    def __str__(self) -> str:
-        return f"{'OpenSearch' if self.is_opensearch else 'Elasticsearch'} {self.version}"
 
 
 def translate_roles(roles: tuple[str, ...], release: EngineRelease) -> tuple[str, ...]:

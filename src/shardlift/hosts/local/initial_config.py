@@ -9,12 +9,13 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from shardlift.config.state_dir import validate_path_component
-from shardlift.hosts.configuration.translation import EngineRelease, has_role_list, translate_roles
+from shardlift.hosts.configuration.translation import has_role_list, translate_roles
 from shardlift.hosts.local import untrusted_dirs
 from shardlift.hosts.local.jvm import VECTOR, Jvm
 from shardlift.hosts.local.layout import NodePaths
 from shardlift.images.store import UnpackedImage
 from shardlift.model import EngineKind, Node, Version
+from shardlift.releases.engine_release import EngineRelease
 
 _MANAGERS = frozenset({"master", "cluster_manager"})
 PATH_REPO = "path.repo"

@@ -8,7 +8,8 @@ from functools import partial
 
 from shardlift.hosts.agent.node import require_success
 from shardlift.hosts.agent.systemd import HostAgent
-from shardlift.hosts.configuration.discovery import load_discovery_config, split_engine_options
+from shardlift.hosts.configuration.discovery import load_discovery_config
+from shardlift.hosts.configuration.engine_options import split_engine_options
 from shardlift.model.discovery import DiscoveryConfig
 
 _VENDOR_COMMAND = re.compile(

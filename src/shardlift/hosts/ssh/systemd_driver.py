@@ -22,7 +22,6 @@ from shardlift.hosts.agent.systemd import HostAgent, JobState
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.configuration.change import ConfigChange
 from shardlift.hosts.configuration.jvm_options import JVM_OPTIONS_FILE
-from shardlift.hosts.configuration.translation import EngineRelease
 from shardlift.hosts.protocol import (
     CannotRevertError,
     ConfigRestoreResult,
@@ -47,6 +46,7 @@ from shardlift.model import EngineKind, HostReport, Image, InstalledPackage, Nod
 from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.host_programs import Purpose
 from shardlift.model.system_indices import StartupSettings
+from shardlift.releases.engine_release import EngineRelease
 from shardlift.timing.deadlines import Deadline
 
 _START_TIMEOUT_S = 20.0  # from the start request until systemd reports a process

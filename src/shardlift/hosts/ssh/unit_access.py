@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Protocol
 
 from shardlift.hosts.agent.systemd import HostAgent
-from shardlift.hosts.configuration.translation import EngineRelease
 from shardlift.hosts.ssh.rehearsal import UnitRehearser
 from shardlift.model import Image, InstalledPackage, Node
+from shardlift.releases.engine_release import EngineRelease
 
 
 class UnitAccess(Protocol):

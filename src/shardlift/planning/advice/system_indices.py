@@ -29,12 +29,16 @@ def is_system_index(index: ObservedIndex) -> bool:
 
 
 def is_plugin_index(index: ObservedIndex) -> bool:
-    """Return whether the index may belong to a plugin that depends on its name.
+    """Return whether the index may belong to a plugin that depends on its name."""
+    return is_system_index(index) or is_plugin_index_name(index.name)
 
-    Many plugins do not register their indices as system indices, so a name that starts with a dot also counts, unless
-    it starts with `.rebuilt-`.
+
+def is_plugin_index_name(name: str) -> bool:
+    """Return whether the name suggests a plugin's index. Many plugins do not register theirs as system indices.
+
+    Task results, backing indices of data streams and Shardlift's own copies also start with a dot, but do not count.
     """
-    return is_system_index(index) or (index.name.startswith(".") and not index.name.startswith(".rebuilt-"))
+    return name.startswith(".") and name != ".tasks" and not name.startswith((".ds-", ".rebuilt-"))
 
 
 def is_stack_index(index: ObservedIndex, target: Image) -> bool:

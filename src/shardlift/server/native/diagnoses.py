@@ -9,10 +9,11 @@ from shardlift.access.permissions import authorize_as
 from shardlift.diagnosis.causes import CauseKind
 from shardlift.diagnosis.compatibility import list_old_indices
 from shardlift.diagnosis.decisions import WayOut
-from shardlift.diagnosis.evidence import NodeRelease, ServiceState
+from shardlift.diagnosis.evidence import ServiceState
 from shardlift.diagnosis.report import Diagnosis, NodeDiagnosis
 from shardlift.diagnosis.steps import StepKind
 from shardlift.model import SshAccess
+from shardlift.releases.engine_release import EngineRelease
 from shardlift.server.bodies import parse_native_body
 from shardlift.server.docs import build_body_spec
 from shardlift.server.native.access import CallerDep, ClusterDep
@@ -114,7 +115,7 @@ class DiagnosisDocument(Document):
         )
 
 
-def _get_release_reference(release: NodeRelease | None) -> str | None:
+def _get_release_reference(release: EngineRelease | None) -> str | None:
     return release.reference if release else None
 
 
