@@ -98,7 +98,7 @@ def make_node_count_step(members: Sequence[NodeEvidence]) -> RecoveryStep:
     """Return a step that verifies the node count, because an adoption sees only the nodes that have joined."""
     node = members[0]
     is_complete = not has_unexamined_members(members)
-    expected = f"all {len(members)} nodes" if is_complete else "all nodes"
+    expected = f"all {len(members)} nodes" if is_complete and len(members) > 1 else "all nodes"
     if not is_complete or node.kind == "compose" or _may_need_credentials(node):
         return RecoveryStep(StepKind.ADOPT, "", f"Check that GET _cat/nodes lists {expected} before you continue")
     commands = (

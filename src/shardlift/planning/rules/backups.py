@@ -25,13 +25,9 @@ _CLOSED_SHARDS = Version(7, 2, 0)  # in earlier versions, a snapshot that includ
 def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
     """With `--backup-check`: every index is in a successful snapshot, including closed and system indices.
 
-    A snapshot does not count if it was taken before the index was created or restored, or if its repository is
-    read-only. The rule warns if the latest snapshot of an index is older than two days or is missing shards. It also
-    warns about each broken or slow repository, and counts only the others. After a rollback, snapshots that may contain
-    files from the rolled-back upgrade do not count, and the rule warns about their repository.
-
-    A snapshot also does not count if its repository failed verification. A check uses the recorded result, and warns if
-    the last verification could not run. An upgrade verifies the repositories first.
+    `shardlift docs snapshots#backup-check` explains which snapshots count. The rule warns if an index's latest snapshot
+    is older than two days or is missing shards. It also warns about each repository that is broken, slow or unsafe
+    after a rollback, or whose last verification could not run.
     """
     if not rule_input.backup_check:
         return

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from shardlift.messages.formatting import format_names
+from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import request
 from shardlift.messages.remedy import advise
 from shardlift.model import ALLOCATION_ENABLE, Finding, Health, Observation, ObservedNode
@@ -71,7 +71,8 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
         enable = rule_input.seen.settings.get_effective_value(ALLOCATION_ENABLE) or "all"
         restricted = rule_input.node is None and enable.lower() != "all"
         yield blocks(
-            reason=f"{len(unexplained)} shard copies are unassigned, and not because of mixed node versions",
+            reason=f"{pluralize(len(unexplained), 'shard copy is', 'shard copies are')} unassigned, "
+            "and not because of mixed node versions",
             evidence=format_names(shown),
             remedy=f"{ALLOCATION_ENABLE} is {enable}: enable shard allocation first, and wait for the replicas"
             if restricted
@@ -105,7 +106,7 @@ def cluster_state_at_rest(rule_input: RuleInput) -> Iterator[Finding]:
     if health.pending_tasks > _PENDING_TASKS_MAX or health.in_flight_fetch:
         yield blocks(
             reason="the elected master has a backlog",
-            evidence=f"{health.pending_tasks} pending tasks (the limit is {_PENDING_TASKS_MAX}), "
+            evidence=f"{pluralize(health.pending_tasks, 'pending task')} (the limit is {_PENDING_TASKS_MAX}), "
             f"{health.in_flight_fetch} in-flight shard fetches",
             remedy="wait until GET _cluster/pending_tasks is empty, then try again",
             tag=FindingTag.PASSES_BY_ITSELF,

@@ -68,7 +68,7 @@ def downtime_needed(rule_input: RuleInput) -> Iterator[Finding]:
     data = len(get_expected_data_nodes(rule_input))
     yield warns(
         reason="all nodes will stop together, although the cluster could stay available if they stopped one at a time",
-        evidence=f"it has {masters} master-eligible nodes and {data} data nodes",
+        evidence=f"it has {pluralize(masters, 'master-eligible node')} and {pluralize(data, 'data node')}",
         remedy="omit --downtime"
         + (", unless you want to be able to roll back" if rule_input.can_save_rollback_data else ""),
     )

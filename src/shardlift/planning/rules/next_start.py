@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from shardlift.messages.formatting import format_names
+from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import command
 from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind, Finding, HostReport, Readiness, TaskKind
@@ -210,6 +210,8 @@ def check_host_environment(name: str, host: HostReport, rule_input: RuleInput) -
                 reason="a certificate has expired, so the node may not rejoin after its restart"
                 if end_s < now_s
                 else "a certificate expires soon",
-                evidence=f"{file}, {days:.0f} days ago" if end_s < now_s else f"{file}, in {days:.0f} days",
+                evidence=f"{file}, {pluralize(round(days), 'day')} ago"
+                if end_s < now_s
+                else f"{file}, in {pluralize(round(days), 'day')}",
                 remedy="renew it on all nodes first",
             )

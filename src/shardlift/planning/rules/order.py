@@ -164,7 +164,7 @@ def last_old_master(rule_input: RuleInput) -> Iterator[Finding]:
             yield blocks(
                 str(batch),
                 reason="the last old master-eligible node must come after all other old nodes",
-                evidence=f"{others} old nodes that are not master-eligible come later",
+                evidence=f"{pluralize(others, 'old node')} without the master role would come later",
                 remedy="put the nodes that are not master-eligible first, or let Shardlift choose the order",
             )
 

@@ -56,9 +56,10 @@ def copies_fit(rule_input: RuleInput) -> Iterator[Finding]:
         yield blocks(
             index.name,
             reason=f"during an evacuation, only {pluralize(room, 'node is', 'nodes are')} left for "
-            f"{copies} copies of each shard",
+            f"{pluralize(copies, 'copy', 'copies')} of each shard",
             evidence=(
-                f"number_of_replicas is {index.replicas}, with {len(get_expected_data_nodes(rule_input))} data nodes"
+                f"number_of_replicas is {index.replicas}, "
+                f"with {pluralize(len(get_expected_data_nodes(rule_input)), 'data node')}"
             ),
             remedy=f"add a data node{rule_input.suggest_strategy(Strategy.IN_PLACE)}"
             + (advise(", or {}", format_replica_removal(index, room - 1)) if room > 0 else ""),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
-from shardlift.messages.formatting import format_names
+from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import quote_name
 from shardlift.model import ALLOCATION_ENABLE, AWARENESS_ATTRIBUTES, ClusterSettings, EngineKind, Finding, Severity
 from shardlift.planning.advice.remedies import suggest_allocation_remedy
@@ -45,11 +45,12 @@ def copies_can_return(rule_input: RuleInput) -> Iterator[Finding]:
         by_cause.setdefault((decider, remedies[copy.index, decider]), []).append(copy)
     minors = {(node.engine, node.version.major, node.version.minor) for node in rule_input.seen.nodes}
     for (decider, fix), copies in islice(by_cause.items(), _FINDINGS_MAX):
-        count = f"{'at least ' if len(unassignable) == _COPIES_MAX else ''}{len(copies)}"
+        at_least = "at least " if len(unassignable) == _COPIES_MAX else ""
         objection = copies[0].objection
         yield (warns if decider == "node_version" and len(minors) == 1 else blocks)(
             format_names([f"{entry.index}[{entry.shard}] on {entry.objection.node}" for entry in copies]),
-            reason=f"{count} shard copies would stay unassigned after their node restarts ({decider})",
+            reason=f"{at_least}{pluralize(len(copies), 'shard copy', 'shard copies')} would stay unassigned "
+            f"after {'its' if len(copies) == 1 else 'their'} node restarts ({decider})",
             evidence=f"{objection.node}: {objection.explanation}; no other node accepts the copy",
             remedy=fix,
         )
