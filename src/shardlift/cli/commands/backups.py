@@ -39,6 +39,7 @@ def copy(
     from shardlift.service.home.backups import copy_to_postgresql, copy_to_sqlite  # noqa: PLC0415 - slow to import
 
     reject_url_option(context)
+    _log_to_stderr()
     settings = load_settings()
     if to is DatabaseKind.POSTGRESQL:
         rows = copy_to_postgresql(settings)
@@ -63,6 +64,7 @@ def backup(
     from shardlift.service.home.backups import create_backup  # noqa: PLC0415 - slow to import
 
     reject_url_option(context)
+    _log_to_stderr()
     settings = load_settings()
     if not settings.home.is_dir():
         raise UsageError(
@@ -89,6 +91,7 @@ def restore(
     from shardlift.service.home.backups import restore_backup  # noqa: PLC0415 - slow to import
 
     reject_url_option(context)
+    _log_to_stderr()
     settings = load_settings()
     try:
         source = file.open("rb")  # open it before the process switches to the state directory's owner
@@ -105,6 +108,14 @@ def restore(
             "cluster, then resume or abort it:\n"
             + "\n".join(command("shardlift task show {}", task_id) for task_id in restored.paused)
         )
+
+
+def _log_to_stderr() -> None:
+    """Keep the warnings of a schema migration out of the JSON output."""
+    from shardlift.cli.logging_setup import configure_cli_logs, configure_logs  # noqa: PLC0415 - slow to import
+
+    configure_logs()
+    configure_cli_logs()
 
 
 def _write_backup(archive: IO[bytes], file: Path) -> None:
