@@ -446,6 +446,7 @@ def migrate(url: str) -> None:
         if _read_schema_version(lock) < schema.get_latest_revision():
             creator = partial(_connect_sync, url, lock_timeout_s=_TABLE_TIMEOUT_S)
             schema.upgrade(create_engine("postgresql+psycopg://", creator=creator, poolclass=NullPool))
+            schema.warn_about_development_build(version)
 
 
 def _read_schema_version(connection: psycopg.Connection[Any]) -> str:

@@ -5,11 +5,15 @@ from __future__ import annotations
 import threading
 from pathlib import Path
 
+import structlog
 from sqlalchemy import Engine
 
 _MIGRATIONS = Path(__file__).parent / "migrations"
 # Alembic keeps global state, so only one thread can use it at a time.
 _MIGRATING = threading.Lock()
+# The schema of the first release. Only development builds wrote earlier ones.
+_FIRST_RELEASED_REVISION = "0025"
+_log = structlog.get_logger(__name__)
 
 
 class NewerSchemaError(Exception):
@@ -19,6 +23,16 @@ class NewerSchemaError(Exception):
 def get_latest_revision() -> str:
     """Return the latest schema revision that this version supports."""
     return max(file.name for file in (_MIGRATIONS / "versions").glob("*.py")).partition("_")[0]
+
+
+def warn_about_development_build(old_revision: str) -> None:
+    """Refer to the manual steps if a development build wrote the migrated database. A new one has no revision."""
+    if "" < old_revision < _FIRST_RELEASED_REVISION:
+        _log.warning(
+            "update_needs_manual_steps",
+            reason="the database is from a development build",
+            remedy=f"follow the steps for schema {old_revision} in `shardlift docs development-builds`",
+        )
 
 
 def upgrade(engine: Engine, to: str = "head") -> None:

@@ -76,6 +76,7 @@ def _migrate_under_lock(path: Path, *, keep: bool, exclusive: bool) -> None:
             backup = _create_migration_backup(path, exclusive=exclusive) if keep and has_outdated_schema(path) else None
             if not path.exists():
                 path.touch(mode=PRIVATE_FILE_MODE)  # SQLite would create it readable by other users.
+            old_revision = "" if is_empty(path) else _read_schema_state(path)[0]
             _run_migrations(path)
     except Timeout:
         raise BusyError(
@@ -89,6 +90,7 @@ def _migrate_under_lock(path: Path, *, keep: bool, exclusive: bool) -> None:
             f"this version of Shardlift cannot read {path}, which was written by a newer version: {error}",
             remedy=f"reinstall the newer version, or {_suggest_downgrade_remedy(path)}",
         ) from None
+    schema.warn_about_development_build(old_revision)
     if backup is not None:
         _log.warning(
             "database_updated",

@@ -1,0 +1,60 @@
+"""Tests that a migration refers to the steps for development builds once, and only if such a build wrote the data."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+from sqlalchemy import NullPool, create_engine
+from structlog.testing import capture_logs
+
+from shardlift.store import postgresql, schema
+from tests.support.databases.old_state_dirs import unpack_state_dir
+from tests.support.databases.postgresql import get_shared_server
+
+pytestmark = pytest.mark.slow
+
+PAGE = "development-builds"
+SCHEMAS = {"55dc6a5": "0007", "5a164b9": "0016", "3e474f9c": "0017", "1f3a1b29": "0022", "46806acb": "0023"}
+
+
+def list_reported_schemas(output: object) -> list[str]:
+    return re.findall(rf"schema (\d+) in `shardlift docs {PAGE}`", str(output))
+
+
+@pytest.mark.parametrize(("commit", "revision"), SCHEMAS.items())
+def test_sqlite_migration_refers_to_steps_once(shardlift, fast_home: Path, commit: str, revision: str) -> None:
+    unpack_state_dir(commit, fast_home)
+    code, _, err = shardlift("project", "list", "--json")
+    assert (code, list_reported_schemas(err)) == (0, [revision])
+    assert f"These steps apply to schema {revision}" in shardlift("docs", PAGE)[1]
+    assert PAGE not in shardlift("project", "list")[2]
+
+
+@pytest.mark.parametrize("commit", [None, "d123409e"])
+def test_new_database_and_released_schema_get_no_warning(shardlift, fast_home: Path, commit: str | None) -> None:
+    if commit:
+        unpack_state_dir(commit, fast_home)
+    code, _, err = shardlift("project", "list")
+    assert (code, PAGE in err) == (0, False)
+
+
+def test_restored_backup_refers_to_steps(shardlift, fast_home: Path, tmp_path: Path, monkeypatch) -> None:
+    unpack_state_dir("46806acb", fast_home)
+    backup = str(tmp_path / "backup.tar")
+    assert shardlift("backup", backup)[0] == 0
+    monkeypatch.setenv("SHARDLIFT_HOME", str(tmp_path / "restored"))
+    code, _, err = shardlift("restore", backup)
+    assert (code, list_reported_schemas(err)) == (0, ["0023"])
+
+
+@pytest.mark.parametrize(("revision", "expected"), [(None, []), ("0017", ["0017"]), ("0024", ["0024"]), ("0025", [])])
+def test_postgresql_migration_refers_to_steps_once(revision: str | None, expected: list[str]) -> None:
+    url = get_shared_server().create_database("template0")
+    if revision:
+        schema.upgrade(create_engine(url.replace("://", "+psycopg://"), poolclass=NullPool), revision)
+    with capture_logs() as logs:
+        postgresql.migrate(url)
+        postgresql.migrate(url)
+    assert list_reported_schemas(logs) == expected
