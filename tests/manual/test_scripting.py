@@ -8,6 +8,9 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+import pytest
+
+from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
 from tests.support.scripting_examples import list_jobs, list_units, run_playbook, run_script, write_queries
 
 
@@ -46,3 +49,22 @@ def test_scheduled_upgrade_command_is_idempotent(books, fast_home: Path, tmp_pat
         run_script(command, fast_home, tmp_path)
     assert {version[0] for version in get_versions(books)} == {"3"}
     assert books("task", "list", "books", "--json")[1]["total"] == 1
+
+
+@pytest.mark.parametrize("options", [(), ("--snapshot",)])
+def test_status_reports_upgrade_that_nothing_runs(books, options: tuple[str, ...]) -> None:
+    upgrade = ("upgrade", "books", "--to", "3.4", *options)
+    assert books(*upgrade)[0] == 0
+    assert books("status", "books", "--json")[1]["interrupted"] is True
+    assert books(*upgrade, "--if-needed", "--watch")[0] == 0
+    assert books("status", "books", "--json")[1]["interrupted"] is False
+    assert get_versions(books) == ["3.4.0"] * 3
+
+
+@pytest.mark.parametrize(("target", "state"), [("3.4", "needs_operator"), ("2.19.5", "ok")])
+def test_summary_state_of_successful_check_predicts_failed_start(shardlift, target: str, state: str) -> None:
+    """OpenSearch 3 does not start with the JVM options of OpenSearch 2."""
+    with serve_cluster(RestCluster([RestNode(f"data-{number}") for number in range(3)])) as url:
+        code, report, _ = shardlift("check", url, "--to", target, "--json")
+    assert (code, report["ok"], report["summary"]["state"]) == (0, True, state)
+    assert ("jvm.options" in str(report["summary"]["steps"])) == (state == "needs_operator")

@@ -146,7 +146,7 @@ def test_interfaces_of_earlier_releases_are_still_supported(today: Interface) ->
     assert len(releases) == 6
     differences = set(chain.from_iterable(PARTS[part](old[part], today[part]) for old in releases for part in PARTS))
     assert sorted(differences - DIFFERENT.keys()) == [], (
-        "restore compatibility, or give the reason in DIFFERENT and docs/updating.md"
+        "restore compatibility, or give the reason in DIFFERENT and docs/development-builds.md"
     )
     assert sorted(DIFFERENT.keys() - differences) == [], "remove these obsolete entries from DIFFERENT"
 

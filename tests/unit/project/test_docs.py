@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import fnmatch
+import os
 import re
 import tomllib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +25,8 @@ from tests.support.manual_tables import ROOT, read_table_rows
 from tests.support.tool_loader import load_tool
 
 DOCUMENTS = sorted((*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")))
+# A name that CONTRIBUTING.md forbids, and paths that exist only after a build or at run time.
+NOT_SOURCE_PATHS = {"utils.py", "dist/"}
 
 
 def extract_anchors(text: str) -> set[str]:
@@ -50,7 +53,7 @@ def iter_code_snippets(text: str) -> Iterator[str]:
     for block in re.findall(r"^```sh\n(.*?)^```", text, re.DOTALL | re.MULTILINE):
         yield from (line.partition("#")[0] for line in block.splitlines())
     prose = re.sub(r"^```.*?^```", "", text, flags=re.DOTALL | re.MULTILINE)
-    yield from (" ".join(piece.split()) for piece in re.findall(r"`([^`]+)`", prose))
+    yield from (" ".join(piece.split()) for piece in re.findall(r"`([^`]+)`", re.sub(r"``.+?``|(?m:^<!--.*)", "", prose)))
 
 
 def test_generated_doc_sections_are_up_to_date(reference: Any):
@@ -98,17 +101,18 @@ def test_command_reference_lists_every_visible_option(reference: Any):
         assert options - {"--json"} <= set(re.findall(r"--[\w-]+", section)), name
 
 
-def test_only_update_page_mentions_earlier_builds():
+def test_only_development_builds_page_mentions_earlier_builds():
     builds = [path.stem for path in (ROOT / "tests/data/offers").glob("*.json")]
     assert [name for name, text in load_manual_pages().items() if any(build in text for build in builds)] == [
-        "updating"
+        "development-builds"
     ]
 
 
 def test_every_page_is_listed_for_its_audience():
     for index, directory in ((ROOT / "README.md", "docs"), (ROOT / "docs/dev/README.md", "docs/dev")):
         linked = {index.parent / to for to in re.findall(r"\]\(([^)#]+)", index.read_text("utf-8"))}
-        assert set((ROOT / directory).glob("*.md")) - linked <= {index}
+        assert set((ROOT / directory).glob("*.md")) - linked <= {index, ROOT / "docs/development-builds.md"}
+    assert "(development-builds.md)" in (ROOT / "docs/updating.md").read_text("utf-8"), "new users do not need it"
 
 
 def test_every_strategy_and_sub_step_is_documented():
@@ -126,19 +130,51 @@ def test_linked_files_exist():
     assert [(str(path.relative_to(ROOT)), to) for path, to in links if not (path.parent / to).exists()] == []
 
 
-def list_documented_names(pattern: str) -> set[str]:
-    """Return the code spans in all documents that match a regular expression."""
-    snippets = (code for path in DOCUMENTS for code in iter_code_snippets(path.read_text("utf-8")))
+def list_documented_names(pattern: str, documents: Iterable[Path] = DOCUMENTS) -> set[str]:
+    """Return the code spans in the documents that match a regular expression."""
+    snippets = (code for path in documents for code in iter_code_snippets(path.read_text("utf-8")))
     return {code for code in snippets if re.fullmatch(pattern, code)}
 
 
-@pytest.mark.slow
-def test_documented_python_files_exist():
-    directories = ("src", "tests", "tools", "trials", "benchmarks", "docs")
-    files = [str(path) for directory in directories for path in (ROOT / directory).rglob("*.py")]
-    patterns = list_documented_names(r"[\w*/]+\.py") - {"utils.py"}  # CONTRIBUTING.md forbids this name
-    assert len(patterns) > 100
-    assert {pattern for pattern in patterns if not fnmatch.filter(files, f"*/{pattern}")} == set()
+def list_path_suffixes() -> set[str]:
+    """Return each way to name a project file or directory, such as `store/tables.py`, `tables.py` and `store/`."""
+    suffixes = {path.name for path in ROOT.iterdir()}
+    for top in ("src", "tests", "tools", "trials", "benchmarks", "docs", "deploy"):
+        for directory, _, files in os.walk(ROOT / top):
+            parts = Path(directory).relative_to(ROOT).parts
+            if "__pycache__" in parts or not files:  # a moved package leaves its bytecode behind
+                continue
+            for start in range(len(parts) + 1):
+                suffixes.update("/".join((*parts[start:], name)) for name in files)
+                suffixes.update("/".join(parts[start:end]) + "/" for end in range(start + 1, len(parts) + 1))
+    return suffixes
+
+
+def test_documented_source_paths_exist():
+    """On the pages for operators, only Python files are source paths."""
+    for_maintainers = [ROOT / "CONTRIBUTING.md", *ROOT.glob("docs/dev/**/*.md")]
+    names = list_documented_names(r"[\w*/]+\.py")
+    names |= list_documented_names(r"\w[\w*/-]*(/|\.(sh|toml|html|md))", for_maintainers)
+    assert len(names) > 100
+    existing = list_path_suffixes()
+    assert {name for name in names - existing - NOT_SOURCE_PATHS if not fnmatch.filter(existing, name)} == set()
+
+
+def test_every_environment_variable_is_documented():
+    """Settings are in a generated list. This finds the variables that the code reads or sets by name."""
+    source = "\n".join(path.read_text("utf-8") for path in (ROOT / "src").rglob("*.py"))
+    variables = set(re.findall(r'"(SHARDLIFT_\w+)"', source)) | set(re.findall(r'environ\.get\("(\w+)"', source))
+    assert {"SHARDLIFT_SUDO_PASSWORD", "JAVA_HOME"} <= variables
+    manual = "\n".join(path.read_text("utf-8") for path in ROOT.glob("docs/*.md"))
+    standard = {"PATH", "HOME", "DISPLAY", "WAYLAND_DISPLAY"}
+    assert variables - standard - set(re.findall(r"`([A-Z_]+)", manual)) == set()
+
+
+def test_test_markers_are_invisible_to_readers():
+    visible = re.compile(r"# (?:Needs a real site|exit code \d)")
+    misplaced = re.compile(r"^ +<!-- test:|^<!-- test:.*\n(?!\n*(?:<!-- test:|```sh\n))", re.MULTILINE)
+    texts = {path: path.read_text("utf-8") for path in DOCUMENTS}
+    assert [path for path, text in texts.items() if visible.search(text) or misplaced.search(text)] == []
 
 
 def test_documented_decorators_exist():
