@@ -53,7 +53,9 @@ def iter_code_snippets(text: str) -> Iterator[str]:
     for block in re.findall(r"^```sh\n(.*?)^```", text, re.DOTALL | re.MULTILINE):
         yield from (line.partition("#")[0] for line in block.splitlines())
     prose = re.sub(r"^```.*?^```", "", text, flags=re.DOTALL | re.MULTILINE)
-    yield from (" ".join(piece.split()) for piece in re.findall(r"`([^`]+)`", re.sub(r"``.+?``|(?m:^<!--.*)", "", prose)))
+    yield from (
+        " ".join(piece.split()) for piece in re.findall(r"`([^`]+)`", re.sub(r"``.+?``|(?m:^<!--.*)", "", prose))
+    )
 
 
 def test_generated_doc_sections_are_up_to_date(reference: Any):
