@@ -22,7 +22,8 @@ def collect_responses(page: Path, directory: Path, home: Path) -> list[dict]:
     """Run a page's commands, and return each response of `upgrade/detail`."""
     code, output = run_script(build_page_script(page), directory, home)
     assert code == 0, output[-6000:]
-    return [json.JSONDecoder().raw_decode(output, match.start())[0] for match in re.finditer('{"totalSize"', output)]
+    starts = (match.start() for match in re.finditer(r'{\s*"totalSize"', output))
+    return [json.JSONDecoder().raw_decode(output, start)[0] for start in starts]
 
 
 def is_excerpt(part: object, whole: object) -> bool:

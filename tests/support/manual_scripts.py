@@ -29,7 +29,7 @@ class ShellBlock:
 
     @property
     def is_skipped(self) -> bool:
-        return "skip" in self.markers or self.text.startswith("# Needs a real site")
+        return "skip" in self.markers
 
     def build_script(self) -> str:
         """Return the commands, with an assertion for each exit code that a marker expects."""
@@ -59,7 +59,6 @@ def extract_shell_blocks(page: Path) -> list[str]:
 def build_page_script(page: Path) -> str:
     """Combine a page's shell blocks into one script, skipping `make` commands."""
     text = "".join(block for block in extract_shell_blocks(page) if not block.startswith("make "))
-    text = re.sub(r"^(.*?) +# exit code (\d+)$", r"code=0; \1 || code=$?; test $code = \2", text, flags=re.MULTILINE)
     if text.startswith("shardlift serve\n"):
         return _SERVE + text.removeprefix("shardlift serve\n")
     if not text or "shardlift emulate" in text:

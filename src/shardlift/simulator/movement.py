@@ -3,9 +3,9 @@
 A peer recovery reads from the primary. Each node sends or receives at `indices.recovery.max_bytes_per_sec`, shared
 among its recoveries. If the target already has the shard's data, it receives only the missing operations.
 
-Two additional delays were measured on three real nodes with up to 205 copies each (docs/benchmarks.md). First, source
-and target must receive the cluster state, which takes the same time for any number of copies. Then each copy has a
-fixed, sequential overhead.
+Two additional delays were measured on three real nodes with up to 205 copies each (docs/dev/performance.md). First,
+source and target must receive the cluster state, which takes the same time for any number of copies. Then each copy has
+a fixed, sequential overhead.
 """
 
 from __future__ import annotations

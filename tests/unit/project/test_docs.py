@@ -25,7 +25,7 @@ from tests.support.manual_tables import ROOT, read_table_rows
 from tests.support.tool_loader import load_tool
 
 DOCUMENTS = sorted((*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")))
-# A name that CONTRIBUTING.md forbids, and paths that exist only after a build or at run time.
+# A name that CONTRIBUTING.md forbids, and the build output.
 NOT_SOURCE_PATHS = {"utils.py", "dist/"}
 
 
@@ -141,7 +141,7 @@ def list_documented_names(pattern: str, documents: Iterable[Path] = DOCUMENTS) -
 def list_path_suffixes() -> set[str]:
     """Return each way to name a project file or directory, such as `store/tables.py`, `tables.py` and `store/`."""
     suffixes = {path.name for path in ROOT.iterdir()}
-    for top in ("src", "tests", "tools", "trials", "benchmarks", "docs", "deploy"):
+    for top in ("src", "tests", "tools", "trials", "benchmarks", "docs", "deploy", "requirements"):
         for directory, _, files in os.walk(ROOT / top):
             parts = Path(directory).relative_to(ROOT).parts
             if "__pycache__" in parts or not files:  # a moved package leaves its bytecode behind

@@ -14,7 +14,7 @@ from trials.virtual_time import VirtualClock
 VIRTUAL_TIME = True
 _ALLOCATION = "cluster.routing.allocation"
 # Copies per node, concurrent recoveries, and the mean seconds of the "Cluster rejoin" sub-step. Measured on two idle
-# cores during an in-place upgrade of three nodes from OpenSearch 2.19.4 to 3.4.0 (docs/benchmarks.md).
+# cores during an in-place upgrade of three nodes from OpenSearch 2.19.4 to 3.4.0 (docs/dev/performance.md).
 _MEASUREMENTS = [
     (15, 8, 2.4),
     (15, 64, 1.9),

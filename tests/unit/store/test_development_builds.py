@@ -43,9 +43,9 @@ def test_new_database_and_released_schema_get_no_warning(shardlift, fast_home: P
 def test_restored_backup_refers_to_steps(shardlift, fast_home: Path, tmp_path: Path, monkeypatch) -> None:
     unpack_state_dir("46806acb", fast_home)
     backup = str(tmp_path / "backup.tar")
-    assert shardlift("backup", backup)[0] == 0
+    assert shardlift("backup", backup, "--json")[0] == 0
     monkeypatch.setenv("SHARDLIFT_HOME", str(tmp_path / "restored"))
-    code, _, err = shardlift("restore", backup)
+    code, _, err = shardlift("restore", backup, "--json")
     assert (code, list_reported_schemas(err)) == (0, ["0023"])
 
 
