@@ -13,18 +13,24 @@ _PACKAGE = Path(__file__).parent
 _DIRECTORY = _PACKAGE / "docs" if (_PACKAGE / "docs").is_dir() else _PACKAGE.parents[1] / "docs"  # in a checkout
 _PATH_PREFIX = re.compile(r"^(?:\.\./)*(?:docs/)?")
 _HEADING = re.compile(r"(#+) (.+)")
-_COMMENT = re.compile(r"^<!-- .* -->\n*", re.MULTILINE)  # markers around generated lists
-
-
-def remove_comments(text: str) -> str:
-    return _COMMENT.sub("", text)
+_COMMENT = re.compile(r"^ *<!--.*--> *$\n*", re.MULTILINE)  # markers for tests and generators
 
 
 def load_manual_pages() -> dict[str, str]:
-    """Return the text of every manual page, keyed by a name such as `dev/tests`."""
+    """Return the text of every manual page without its comments, keyed by a name such as `dev/tests`."""
     files = {str(path.relative_to(_DIRECTORY).with_suffix("")): path for path in _DIRECTORY.rglob("*.md")}
     files.setdefault("changelog", _DIRECTORY.parent / "CHANGELOG.md")
-    return {name: path.read_text("utf-8") for name, path in sorted(files.items())}
+    return {name: _COMMENT.sub("", path.read_text("utf-8")) for name, path in sorted(files.items())}
+
+
+def load_table_of_contents(pages: dict[str, str]) -> dict[str, dict[str, str]]:
+    """Return the titles of the pages for operators, by topic and page name, in reading order."""
+    topics = tomllib.loads((_DIRECTORY / "contents.toml").read_text("utf-8"))
+    return {topic: {name: parse_title(pages[name]) for name in names.split()} for topic, names in topics.items()}
+
+
+def parse_title(text: str) -> str:
+    return parse_headings(text)[0][2]
 
 
 @cache

@@ -9,9 +9,9 @@ from typing import Annotated
 
 import typer
 
-from shardlift.cli.display.manual import print_manual_page
-from shardlift.cli.display.output import AsJson, make_stdout_console, print_json, print_notice, print_table
-from shardlift.manual import get_manual_text, load_manual_pages, parse_headings, remove_comments
+from shardlift.cli.display.manual import print_manual_page, print_table_of_contents
+from shardlift.cli.display.output import AsJson, make_stdout_console, print_json
+from shardlift.manual import get_manual_text, load_manual_pages, load_table_of_contents, parse_title
 
 
 def docs(
@@ -22,20 +22,17 @@ def docs(
     as_json: AsJson = False,
 ) -> None:
     """Show a page of the manual, or list all pages."""
-    known = load_manual_pages()
+    pages = load_manual_pages()
     if page is None:
-        titles = {name: parse_headings(text)[0][2] for name, text in known.items()}
         if as_json:
-            print_json({"pages": [{"page": name, "title": title} for name, title in titles.items()]})
+            print_json({"pages": [{"page": name, "title": parse_title(text)} for name, text in pages.items()]})
         else:
-            rows = [(name, title) for name, title in titles.items() if not name.startswith("dev/")]
-            print_table(("PAGE", "TITLE"), rows, empty="this installation does not include the manual")
-            print_notice("Show a page with `shardlift docs PAGE`. For maintainers: `shardlift docs dev/README`")
+            print_table_of_contents(load_table_of_contents(pages), make_stdout_console())
         return
-    text = get_manual_text(known, page)
+    text = get_manual_text(pages, page)
     if as_json:
         print_json({"page": page, "text": text})
     elif (console := make_stdout_console()).is_terminal:
-        print_manual_page(remove_comments(text), console)
+        print_manual_page(text, console)
     else:
-        typer.echo(remove_comments(text))
+        typer.echo(text)

@@ -6,12 +6,26 @@ import re
 from itertools import takewhile
 
 from rich.console import Console
+from rich.text import Text
 
 from shardlift.cli.display.layout import OutputBuffer
 
 _WIDTH_MAX = 120  # the line length of the Markdown source
 _ITEM = re.compile(r"(?:-|\d+\.) ")
 _CELL_END = re.compile(r"(?<!\\)\|")
+
+
+def print_table_of_contents(topics: dict[str, dict[str, str]], console: Console) -> None:
+    """Print the name and title of each page, by topic."""
+    output = OutputBuffer(console)
+    width = max(len(name) for titles in topics.values() for name in titles)
+    for topic, titles in topics.items():
+        output.text(topic, style="bold")
+        for name, title in titles.items():
+            output.text(title, indent=2, lead=Text(f"{name:<{width}}  ", "cyan"))
+        output.add_blank_line()
+    output.text("Show a page with `shardlift docs PAGE`. Start with `shardlift docs tutorial`.")
+    output.text("For maintainers: `shardlift docs dev/README`").print()
 
 
 def print_manual_page(page: str, console: Console) -> None:

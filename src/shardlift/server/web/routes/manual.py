@@ -16,9 +16,9 @@ from shardlift.access.permissions import Permission, authorize_as
 from shardlift.manual import (
     get_manual_text,
     load_manual_pages,
+    load_table_of_contents,
     make_heading_anchor,
-    parse_headings,
-    remove_comments,
+    parse_title,
     resolve_page,
 )
 from shardlift.server.web.rendering import render_content, render_full_page
@@ -33,8 +33,7 @@ _MARKDOWN = MarkdownIt("commonmark", {"html": False}).enable("table")
 @router.get("/help")
 @authorize_as(Permission.SEE)
 async def show_help(visit: VisitorDep) -> HTMLResponse:
-    titles = {name: parse_headings(text)[0][2] for name, text in _read_pages().items() if "/" not in name}
-    return render_full_page(visit, render_content("help.html", pages=sorted(titles.items(), key=lambda item: item[1])))
+    return render_full_page(visit, render_content("help.html", topics=load_table_of_contents(_read_pages())))
 
 
 @router.get("/help/{name:path}")
@@ -43,7 +42,7 @@ async def show_manual_page(visit: VisitorDep, name: str) -> HTMLResponse:
     """Render a page of the manual. The name is only a lookup key, and is never used in a file path."""
     manual = _read_pages()
     name, _ = resolve_page(name)
-    text = remove_comments(get_manual_text(manual, name))
+    text = get_manual_text(manual, name)
     tokens = _MARKDOWN.parse(text)
     for index, token in enumerate(tokens):
         if token.type == "heading_open":
@@ -51,7 +50,7 @@ async def show_manual_page(visit: VisitorDep, name: str) -> HTMLResponse:
         token.attrs.pop("style", None)  # the CSP forbids inline styles, such as column alignment
         token.children = token.children and list(_rewrite_links(token.children, name, list(manual)))
     body = Markup(_MARKDOWN.renderer.render(tokens, _MARKDOWN.options, {}))  # noqa: S704 - the renderer escapes HTML
-    return render_full_page(visit, render_content("manual.html", heading=parse_headings(text)[0][2], body=body))
+    return render_full_page(visit, render_content("manual.html", heading=parse_title(text), body=body))
 
 
 def _rewrite_links(tokens: Sequence[Token], name: str, names: Sequence[str]) -> Iterator[Token]:
