@@ -17,6 +17,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cache, partial
 from importlib import import_module
+from itertools import takewhile
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -135,7 +136,7 @@ def _normalize_token(word: str) -> str:
 
 app = typer.Typer(
     name="shardlift", cls=_LazyCommandGroup, no_args_is_help=True, pretty_exceptions_enable=False,
-    context_settings={"token_normalize_func": _normalize_token},
+    context_settings={"token_normalize_func": _normalize_token, "help_option_names": ["--help", "-h"]},
 )  # fmt: skip
 for _name, (_, _summary) in COMMANDS.items():
     app.command(_name, help=_summary)(lambda: None)  # enough for `shardlift --help`
@@ -189,10 +190,28 @@ def run(arguments: Sequence[str], session: Session | None = None) -> int:
         session.close()
 
 
+def _expand_aliases(arguments: Sequence[str]) -> list[str]:
+    """Translate `help [COMMAND]` to `[COMMAND] --help`, and `version` to `--version`."""
+    words = [_normalize_token(argument) for argument in arguments]
+    if words and words[0].partition("=")[0] == "--url":
+        words = words[1:] if "=" in words[0] else words[2:]
+    match words:
+        case ["help", *rest]:
+            # Drop all options. One that lacks its value would consume --help, and the command would run.
+            topic = list(takewhile(lambda word: not word.startswith("-") and word not in {"help", "version"}, rest))
+            group = [_GROUPS[topic[0]]] if topic and topic[0] in _GROUPS else []
+            return [*group, *topic, "--help"]
+        case ["version", *rest]:
+            return ["--version", *rest]
+    return list(arguments)
+
+
 def _invoke_command(arguments: Sequence[str], session: Session) -> int:
     as_json = "--json" in arguments
     try:
-        code = _get_root_command()(args=list(arguments), prog_name="shardlift", standalone_mode=False, obj=session)
+        code = _get_root_command()(
+            args=_expand_aliases(arguments), prog_name="shardlift", standalone_mode=False, obj=session
+        )
     except ShardliftError as error:
         if isinstance(error, BusyError) and error.field == "cluster" and session.is_in_process:
             from shardlift.cli.display.status import explain_busy_cluster  # noqa: PLC0415 - rarely needed

@@ -7,7 +7,7 @@ import shlex
 
 import pytest
 
-from shardlift.cli.help.pages import list_command_examples, load_help_texts
+from shardlift.cli.help.pages import describe_parameters, list_command_examples, load_help_texts
 from shardlift.cli.main import COMMANDS
 from tests.support.terminal import find_overlong_lines
 from tests.support.tool_loader import load_tool
@@ -68,10 +68,7 @@ def test_help_groups_options_and_shows_metavars(help_of, wording):
 @pytest.mark.parametrize(
     ("typed", "suggested"),
     [
-        ("-h", "shardlift --help"),
-        ("task watch -h", "shardlift task watch --help"),
-        ("help upgrade", "shardlift upgrade --help"),
-        ("version", "shardlift --version"),
+        ("help tutorial", "shardlift --help"),
         ("logs prod", "shardlift task show prod --verbose"),
         ("task cancel prod", "shardlift task abort prod"),
         ("upgrade prod --dry-run", "shardlift check CLUSTER --to VERSION"),
@@ -86,3 +83,38 @@ def test_commands_from_other_tools_get_a_suggestion(shardlift, typed: str, sugge
 def test_missing_argument_error_lists_choices_on_one_line(shardlift):
     code, _, error = shardlift("cluster", "role")
     assert (code, "elasticsearch, opensearch" in error) == (2, True)
+
+
+@pytest.mark.parametrize(
+    ("alias", "original"),
+    [
+        ("-h", "--help"),
+        ("task watch -h", "task watch --help"),
+        ("help", "--help"),
+        ("help help", "--help"),
+        ("help task", "task --help"),
+        ("help task watch", "task watch --help"),
+        ("help rollback", "task rollback --help"),
+        ("help restart prod --node", "restart --help"),
+        ("--url http://127.0.0.1:1 help status", "status --help"),
+        ("version", "--version"),
+    ],
+)
+def test_help_and_version_have_their_usual_aliases(shardlift, alias: str, original: str):
+    assert shardlift(*alias.split()) == (0, shardlift(*original.split())[1], "")
+
+
+def test_upgrade_help_shows_required_target_and_recommends_snapshot(help_of, leaves):
+    assert "Usage: shardlift upgrade CLUSTER [CLUSTER...] --to VERSION" in help_of("upgrade")
+    assert all("--snapshot" in example for example in list_command_examples("upgrade"))
+    groups = describe_parameters("upgrade", leaves["upgrade"])
+    assert dict(groups["Options"])["--to VERSION"].endswith("Required.")
+    assert {"--if-needed", "--yes"} <= dict(groups["Automation"]).keys()
+
+
+def test_shared_option_does_not_describe_a_different_command(leaves):
+    commands_by_help: dict[str, list[str]] = {}
+    for name, command in leaves.items():
+        for param in command.params:
+            commands_by_help.setdefault(param.help or "", []).append(name)
+    assert [text for text, names in commands_by_help.items() if any(f"`{name}`" in text for name in names)] == []

@@ -79,7 +79,7 @@ TargetOption = Annotated[
     str | None,
     typer.Option(
         "--to",
-        help="Target, such as 3.8 or opensearch:3.8.0. `check` defaults to the latest version within one hop.",
+        help="Target, such as 3.8 or opensearch:3.8.0.",
         autocompletion=complete_target_version,
     ),
 ]
@@ -103,8 +103,15 @@ Rehearse = Annotated[
     bool | None,
     typer.Option(
         "--rehearse/--no-rehearse",
-        help="First start a sandboxed copy of each node with the target version. Default for `upgrade`.",
+        help="First start a sandboxed copy of each node with the target version. Default with host access.",
     ),
+]
+RehearseInCheck = Annotated[
+    bool | None,
+    typer.Option("--rehearse/--no-rehearse", help="Also start a sandboxed copy of each node with the target version."),
+]
+SnapshotInCheck = Annotated[
+    bool, typer.Option("--snapshot", help="Check an upgrade that starts with a snapshot. No snapshot is taken.")
 ]
 LoadCheck = Annotated[
     bool, typer.Option("--load-check", help="Refuse the upgrade while the nodes are under heavy load.")
@@ -128,12 +135,12 @@ def check(
     backup_check: BackupCheck = False,  # noqa: ARG001 - see `_build_body`
     load_check: LoadCheck = False,  # noqa: ARG001
     canary: Canary = None,
-    rehearse: Rehearse = None,
+    rehearse: RehearseInCheck = None,
     gate: Gate = None,
     window: Window = None,
     via: Via = None,
     downtime: Downtime = False,
-    snapshot: SnapshotFirst = False,
+    snapshot: SnapshotInCheck = False,
     user: User = None,
     password_file: PasswordFile = None,
     api_key_file: ApiKeyFile = None,

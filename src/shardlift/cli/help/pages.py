@@ -44,7 +44,9 @@ def print_root_help(root: Any, summaries: Mapping[str, str]) -> None:
     for title, names in load_help_texts()["command_groups"].items():
         _add_section(sheet, title, [(name, summaries[name]) for name in names.split()], width)
     _add_section(
-        sheet, "Options", [(_format_parameter_label("", param), _format_parameter_help(param)) for param in root.params]
+        sheet,
+        "Options",
+        [(_format_parameter_label("", param), _format_parameter_help("", param)) for param in root.params],
     )
     for paragraph in paragraphs:
         sheet.add_blank_line().text(paragraph)
@@ -82,7 +84,7 @@ def print_help(name: str, command: Any) -> None:
 def describe_parameters(name: str, command: Any) -> dict[str, list[tuple[str, str]]]:
     """Return the label and the help text of each visible argument and option, by group title."""
     return {
-        title: [(_format_parameter_label(name, param), _format_parameter_help(param)) for param in params]
+        title: [(_format_parameter_label(name, param), _format_parameter_help(name, param)) for param in params]
         for title, params in _group_parameters(command.params)
     }
 
@@ -91,9 +93,11 @@ def format_usage(name: str, command: Any) -> str:
     """Return a command's usage line, with its arguments and required options."""
     if hasattr(command, "commands"):
         return f"shardlift {name} COMMAND"
-    needed = (param for param in command.params if param.required or not _is_option(param))
+    needed = (param for param in command.params if _is_required(name, param) or not _is_option(param))
     labels = (
-        _format_parameter_label(name, param) if param.required else f"[{_format_parameter_label(name, param)}]"
+        _format_parameter_label(name, param)
+        if _is_required(name, param)
+        else f"[{_format_parameter_label(name, param)}]"
         for param in needed
     )
     return " ".join(("shardlift", name, *labels))
@@ -137,6 +141,10 @@ def _group_parameters(parameters: Sequence[Any]) -> Iterator[tuple[str, list[Any
     return ((title, params) for title, params in groups.items() if params)
 
 
+def _is_required(name: str, parameter: Any) -> bool:
+    return bool(parameter.required) or parameter.opts[0] in load_help_texts()["required_options"].get(name, ())
+
+
 def _is_option(parameter: Any) -> bool:
     return str(parameter.opts[0]).startswith("-")
 
@@ -153,11 +161,7 @@ def _format_parameter_label(name: str, parameter: Any) -> str:
     values = load_help_texts()["values"]
     by_kind = "FILE" if kind == "Path" or first.endswith("-file") else "N" if kind in {"int", "float"} else ""
     default_metavar = parameter.metavar or by_kind or first.lstrip("-").upper()
-    value = (
-        "KIND"
-        if first in values and _list_choices(parameter)
-        else values.get(f"{name} {first}", values.get(first, default_metavar))
-    )
+    value = values.get(f"{name} {first}", values.get(first, default_metavar))
     return f"{spellings} {value}"
 
 
@@ -165,9 +169,11 @@ def _list_choices(parameter: Any) -> list[str]:
     return [_format_value(choice) for choice in parameter.type_descriptor.choices or ()]
 
 
-def _format_parameter_help(parameter: Any) -> str:
+def _format_parameter_help(name: str, parameter: Any) -> str:
     """Return a parameter's help text, including its choices and default."""
     sentences = [parameter.help or ""]
+    if _is_option(parameter) and _is_required(name, parameter):
+        sentences.append("Required.")
     if choices := _list_choices(parameter):
         sentences.append(f"One of: {', '.join(choices)}.")
     default = parameter.default

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from shardlift.messages.quoting import command
 from shardlift.messages.remedy import advise
 
 _MOVES = ("restart", "replace", "migrate")
@@ -19,11 +18,8 @@ def suggest_command(arguments: Sequence[str]) -> str:
     positional = [argument for argument in arguments if not argument.startswith("-")]
     first = positional[:1]
     rest = positional[1:]
-    if "-h" in arguments or first == ["help"]:
-        topic = rest if first == ["help"] else positional
-        return advise("run `{}`", command(" ".join(["shardlift", *["{}"] * len(topic), "--help"]), *topic))
-    if first == ["version"]:
-        return advise("run `shardlift --version`")
+    if first == ["help"]:
+        return advise("`shardlift --help` lists the commands, and `shardlift docs` lists the pages of the manual")
     if first in (["logs"], ["log"]):
         return advise(
             "`shardlift task show {} --verbose` shows the sub-steps, and `shardlift audit list` shows all requests",
