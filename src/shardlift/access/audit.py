@@ -6,7 +6,7 @@ the end. An entry holds IDs, names and codes but no request bodies, so it never 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import asdict, dataclass
@@ -113,6 +113,11 @@ class AuditLog:
         """
         total, rows = await self._store.list(project_id, start, limit, task_id, only)
         return Page(total, rows)
+
+    @needs_permission(Permission.SEE)
+    async def load_cluster_names(self, project_id: str | None, cluster_ids: Collection[str]) -> dict[str, str]:
+        """Return the names that the audit log has for these clusters, which may no longer exist."""
+        return await self._store.load_cluster_names(project_id, cluster_ids) if cluster_ids else {}
 
     @needs_permission(Permission.VERIFY_AUDIT)
     async def verify(self) -> AuditVerificationResult:

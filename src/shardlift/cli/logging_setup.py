@@ -14,6 +14,8 @@ from structlog.typing import ExcInfo
 from shardlift.messages.quoting import to_printable
 
 _SHOWN_BY_COMMANDS = {"sub-step failed", "upgrade path waits", "new_zone", "unknown_name"}
+# These events help to size a server. They resolve themselves, so the user of a command has nothing to do.
+_ONLY_FOR_SERVERS = {"leases renewed late", "last_use_not_noted"}
 
 
 def configure_logs(*, as_json: bool = False) -> None:
@@ -74,7 +76,7 @@ def _render_cli_event(_logger: object, level: str, event: MutableMapping[str, An
     name = event.pop("event")
     error = event.pop("exc_info", None)
     remedy = event.pop("remedy", None)
-    if name in _SHOWN_BY_COMMANDS:
+    if name in _SHOWN_BY_COMMANDS | _ONLY_FOR_SERVERS:
         raise structlog.DropEvent
     reasons = [str(event.pop(key)) for key in ("reason", "error") if key in event]
     context = f" ({', '.join(f'{key} {to_printable(value)}' for key, value in event.items())})" if event else ""

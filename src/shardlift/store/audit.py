@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from typing import Any
@@ -9,6 +10,7 @@ from typing import Any
 from sqlalchemy import ColumnElement, and_, bindparam, delete, func, insert, not_, select, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from shardlift.model.audit import CLUSTER_NAMING_ACTIONS
 from shardlift.store.audit_chain import AuditVerificationResult, ChainVerifier, compute_record_digest, get_chain_name
 from shardlift.store.codec import from_row
 from shardlift.store.database import Database
@@ -141,6 +143,17 @@ class AuditStore:
             total = await connection.scalar(select(func.count()).select_from(audit).where(*where))
             rows = await connection.execute(query)
             return total or 0, tuple(from_row(AuditRow, row) for row in rows)
+
+    async def load_cluster_names(self, project_id: str | None, cluster_ids: Collection[str]) -> dict[str, str]:
+        """Return the last recorded name of each cluster, by ID."""
+        query = select(audit.c.cluster_id, audit.c.subject).where(
+            *build_project_filter(audit, project_id),
+            audit.c.cluster_id.in_(cluster_ids),
+            audit.c.action.in_(CLUSTER_NAMING_ACTIONS),
+            audit.c.subject != "",
+        )
+        async with self._database.read() as connection:
+            return {row.cluster_id: row.subject for row in await connection.execute(query.order_by(audit.c.id))}
 
     async def verify(self) -> AuditVerificationResult:
         """Verify all records against their digests, ignoring those written before digests were introduced."""

@@ -71,15 +71,19 @@ _REQUESTS = {
 _ACTION_DESCRIPTIONS = {name: description for description, names in _REQUESTS.items() for name in names.split()}
 _INTERFACE_LABELS = {"page": "web UI", "native": "API", "css": "CSS API", "command": "command line"}
 _CODES = {
-    "invalid value": "CSS.0001 CSS.0006 CSS.0076 CSS.5011 CSS.5012 CSS.5130",
+    "invalid request or unmet requirement": "CSS.0001",
+    "invalid value": "CSS.0006 CSS.0076 CSS.5011 CSS.5012 CSS.5130",
     "not permitted": "CSS.0010",
     "the cluster is busy": "CSS.0011",
     "not found": "CSS.0015 CSS.0016 CSS.0022 CSS.0082",
-    "not possible in that state": "CSS.0074 CSS.0078 CSS.5090 CSS.5140",
+    "not possible in that state": "CSS.0074 CSS.0078 CSS.5090",
+    "no host access, or not supported for this cluster": "CSS.5140",
     "an index is not in any snapshot": "CSS.0083",
     "unknown key or invalid signature": "APIGW.0301",
 }
 _REASONS = {code: reason for reason, codes in _CODES.items() for code in codes.split()}
+# These requests report missing host access with the generic code, and a record has only the code.
+_HOST_REQUESTS = {"compare query results", "add a spare host", "replace a node", "move nodes to another zone"}
 
 
 def describe_audit_action(action: str) -> str:
@@ -91,6 +95,8 @@ def describe_audit_outcome(row: AuditRow) -> str:
     """Describe a record's outcome, such as "refused: not permitted" or "failed". Empty if it was accepted."""
     if row.outcome == ACCEPTED:
         return ""
+    if row.code == "CSS.0001" and describe_audit_action(row.action) in _HOST_REQUESTS:
+        return f"{row.outcome}: no host access, or an invalid request"
     return f"{row.outcome}: {_REASONS[row.code]}" if row.code in _REASONS and row.outcome != FAILED else row.outcome
 
 

@@ -260,7 +260,7 @@ def test_maintenance_operations_work_and_appear_in_audit_log(site: WebUiServer, 
     page.get_by_label("Only rejected").check()
     click_button(page, "Show")
     expect(page.locator("tbody tr")).to_have_text(
-        [re.compile(r"Take a snapshot:\s+books.*Refused: invalid value", re.DOTALL)]
+        [re.compile(r"Take a snapshot:\s+books.*Refused: invalid request", re.DOTALL)]
     )
 
 

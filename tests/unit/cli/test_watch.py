@@ -273,6 +273,16 @@ def test_log_warnings_are_printed_as_sentences(capsys) -> None:
     assert capsys.readouterr().err == "warning: node not removed (node a\\x1b[2J): it is busy\nremedy: try again\n"
 
 
+def test_late_lease_renewal_is_logged_only_by_servers(capsys) -> None:
+    configure_logs()
+    structlog.get_logger().warning("leases renewed late", clusters=1)
+    assert "leases renewed late" in capsys.readouterr().err
+    configure_cli_logs()
+    structlog.get_logger().warning("leases renewed late", clusters=1)
+    structlog.get_logger().warning("leases not renewed", error="the disk is full")
+    assert capsys.readouterr().err == "warning: leases not renewed: the disk is full\n"
+
+
 def type_response(keys: KeyReader, terminal: int, typed: bytes) -> bool:
     """Type the given keys after the quiet period, and return whether they count as approval."""
     keys.poll_key()

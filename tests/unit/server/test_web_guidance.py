@@ -102,6 +102,24 @@ async def test_error_shows_who_aborted_task_and_activity_lists_refusals(world: A
     assert find_texts(r'<th scope="row">.*?</th>', by_key) == [who]
 
 
+@pytest.mark.slow
+@shared
+async def test_activity_names_deleted_cluster(world: ApiProject) -> None:
+    world.credentials = await world.service.keys.create(world.credentials.project_id, administrator=True)
+    task = await world.store_task(status=TaskStatus.SUCCESS, ended_at=START, done=39)
+    await world.call("POST", f"/api/v1/tasks/{task.id}/approve", token=True)
+    (await world.call("DELETE", f"/api/v1/clusters/{world.cluster.id}", token=True)).raise_for_status()
+    while (await world.service.list_clusters(world.credentials.project_id)).total:  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+    browser = await sign_in_with_token(world.api, world.credentials.token)
+    for path in ("/activity", "/activity?refused=yes"):  # the filter hides the deletion
+        text = await fetch_page_text(browser, path)
+        assert "Approve the canary: books (removed)" in text
+        assert world.cluster.id not in text
+    other = await make_api_project(world.api)
+    assert await world.service.audit.load_cluster_names(other.credentials.project_id, [world.cluster.id]) == {}
+
+
 def test_every_form_action_has_audit_log_label() -> None:
     changes = [route for part in routes.ROUTERS for route in part.routes if "POST" in route.methods]
     names = {route.name for route in changes if not route.path.endswith(("/checks", "/plan"))}

@@ -16,6 +16,7 @@ from shardlift.cli.options.log_files import open_log_file
 from shardlift.config.text_files import TEXT_MAX_BYTES
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.messages.formatting import format_timestamp, pluralize
+from shardlift.model.audit import CLUSTER_NAMING_ACTIONS
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -35,7 +36,13 @@ def list_(
     if as_json:
         print_json(result)
         return
-    names = {cluster["cluster_id"]: cluster["name"] for cluster in client.fetch_all("clusters", project=project)}
+    # The newest records come first, so a cluster's removal is listed whenever its other records are.
+    names = {
+        row["cluster_id"]: row["subject"]
+        for row in result["records"]
+        if row["action"] in CLUSTER_NAMING_ACTIONS and row["cluster_id"] and row["subject"]
+    }
+    names |= {cluster["cluster_id"]: cluster["name"] for cluster in client.fetch_all("clusters", project=project)}
     rows = [
         (
             format_timestamp(row["at"]),

@@ -41,7 +41,9 @@ async def show_activity(
     def build_link(**changed: object) -> str:
         return f"/activity?{urlencode({name: value for name, value in {**query, **changed}.items() if value})}"
 
-    shown_lines = list(format_audit_records(records.items, clusters, keys))
+    removed_ids = {row.cluster_id for row in records.items if row.cluster_id} - {entry.id for entry in clusters}
+    removed_names = await service.audit.load_cluster_names(project_id, removed_ids)
+    shown_lines = list(format_audit_records(records.items, clusters, keys, removed_names))
     content = render_content(
         "activity.html",
         lines=shown_lines,

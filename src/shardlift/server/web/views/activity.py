@@ -33,9 +33,12 @@ class ActivityLine:
 
 
 def format_audit_records(
-    rows: Iterable[AuditRow], clusters: Sequence[Cluster], keys: Mapping[str, str]
+    rows: Iterable[AuditRow], clusters: Sequence[Cluster], keys: Mapping[str, str], removed_names: Mapping[str, str]
 ) -> Iterator[ActivityLine]:
-    """Yield a display line for each audit record. `keys` maps access key IDs to their names."""
+    """Yield a display line for each audit record.
+
+    `keys` and `removed_names` map the IDs of access keys and of removed clusters to their names.
+    """
     by_id = {entry.id: entry for entry in clusters}
     by_name = {(entry.project_id, entry.name): entry for entry in clusters}
     for row in rows:  # a rejected request records the cluster as the client specified it
@@ -44,6 +47,9 @@ def format_audit_records(
         request = describe_audit_action(row.action)
         subject = format_key_label(row.subject, keys) or ("" if cluster else row.cluster_id)
         subject = "" if subject == who or (cluster and subject == cluster.name) else subject
+        if name := removed_names.get(row.cluster_id):
+            detail = "" if subject in {"", name, row.cluster_id} else f", {subject}"
+            subject = f"{name} (removed){detail}"
         yield ActivityLine(
             row,
             who,

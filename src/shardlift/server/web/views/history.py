@@ -54,7 +54,7 @@ class HistoryEntry:
 def build_timeline(
     state: ClusterState, task: Task, records: Iterable[AuditRecord], interruptions: Sequence[Interruption] = ()
 ) -> list[HistoryEntry]:
-    """Return a task's history, newest first: node starts and completions, failures, and operator actions."""
+    """Return a task's history, newest first: the work on each node, failures, and operator actions."""
     noun = NOUNS[task.kind]
     entries = []
     for record in records:
@@ -76,7 +76,11 @@ def build_timeline(
     for row in (row for row in task.steps if row.begin is not None):
         begin = task.get_node_steps(row.node)[0].begin if row.order == SubStep.TASK_STATUS_UPDATE else None
         if row.order == SubStep.DATA_MIGRATION and row.begin is not None:
-            entries.append(HistoryEntry(row.begin, SummaryState.RUNNING, text("{} started", as_node_name(row.node))))
+            entries.append(
+                HistoryEntry(
+                    row.begin, SummaryState.RUNNING, text("The {} of {} started", noun, as_node_name(row.node))
+                )
+            )
         elif begin is not None and (done_at := row.done_at) is not None:
             duration = format_timespan((done_at - begin).total_seconds())
             entries.append(
@@ -86,7 +90,7 @@ def build_timeline(
         started = HistoryEntry(
             interruption.begun_at or interruption.at,
             SummaryState.RUNNING,
-            text("{} started", as_node_name(interruption.node or "")),
+            text("The {} of {} started", noun, as_node_name(interruption.node or "")),
         )
         entries += [started] if interruption.begun_at and started not in entries else []
         entries.append(
