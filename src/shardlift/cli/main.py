@@ -86,8 +86,8 @@ class _LazyCommandGroup(TyperGroup):
         if (group := _GROUPS.get(_normalize_token(args[0]))) and not ctx.resilient_parsing:
             line = shlex.join(["shardlift", group, *args])
             raise UsageError(f"`{args[0]}` is a subcommand of `{group}`", remedy=advise("run `{}`", line))
-        name, _, rest = super().resolve_command(ctx, args)  # fails for an unknown name
-        return name, load_command(str(name)), rest
+        name, _, rest = super().resolve_command(ctx, args)  # fails for an unknown name, except during completion
+        return name, name and load_command(name), rest
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         del ctx, formatter
@@ -242,7 +242,7 @@ def _invoke_command(arguments: Sequence[str], session: Session) -> int:
 
 
 def main() -> None:
-    """Entry point of `shardlift`."""
+    """Run the command in `sys.argv`, and exit."""
     os.umask(0o077)  # files that others may read get their mode explicitly
     if not sys.warnoptions:
         warnings.simplefilter("ignore")  # library warnings are for developers; `python -W default` shows them

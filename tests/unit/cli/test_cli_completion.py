@@ -2,18 +2,32 @@
 
 from __future__ import annotations
 
+import json
+import os
+import re
+import subprocess
+import sys
+
 import pytest
 
+from shardlift.cli.completion.lookup import INDEX_FILE, print_completions
 from shardlift.cli.main import run
+from tests.support.tool_loader import load_tool
+
+
+def split_completions(output: str) -> list[str]:
+    """Return the parts of a response in a fixed order, because Typer has none for -h and --help."""
+    return sorted(re.split(r"\n|\(\(|\)\)", output))
 
 
 @pytest.fixture
 def complete(monkeypatch, capsys, fast_home):
-    """Return a function that gives the shell's tab completions for a command line."""
+    """Return a function that gives the tab completions for a command line, after comparing the index with Typer."""
     monkeypatch.setenv("SHARDLIFT_HOME", str(fast_home))
     monkeypatch.delenv("SHARDLIFT_URL", raising=False)
+    monkeypatch.setenv("COLUMNS", "10000")  # as the entry point does
 
-    def complete_line(line: str, shell: str = "bash") -> str:
+    def complete_line(line: str, shell: str = "bash", *, is_indexed: bool = True) -> str:
         monkeypatch.setenv("_SHARDLIFT_COMPLETE", f"complete_{shell}")
         monkeypatch.setenv("COMP_WORDS", line)
         monkeypatch.setenv("COMP_CWORD", str(line.count(" ")))
@@ -22,8 +36,12 @@ def complete(monkeypatch, capsys, fast_home):
         with pytest.raises(SystemExit) as ended:
             run(())
         assert ended.value.code == 0
+        from_typer = capsys.readouterr().out
+        assert print_completions() == (0 if is_indexed else None), line
         monkeypatch.delenv("_SHARDLIFT_COMPLETE")
-        return capsys.readouterr().out
+        if is_indexed:
+            assert split_completions(capsys.readouterr().out) == split_completions(from_typer), line
+        return from_typer
 
     return complete_line
 
@@ -64,3 +82,39 @@ def test_completes_versions_and_snapshot_names(books, complete):
     assert "8.19.21" in complete("shardlift check other --to 8.").split()
     assert books("snapshot", "list", "books", "--json")[1]["snapshots"][0]["version"] == "2.19.4"
     assert " 2.19.4 " in books("snapshot", "list", "books")[1]
+
+
+@pytest.mark.slow
+def test_completion_index_is_up_to_date(monkeypatch):
+    is_current = INDEX_FILE.read_text("utf-8") == load_tool("completion_index", monkeypatch).format_index()
+    assert is_current, "run `make docs`"
+
+
+@pytest.mark.slow
+def test_index_agrees_with_typer_for_every_command_and_option(books, complete):
+    for command, entry in json.loads(INDEX_FILE.read_text("utf-8")).items():
+        for shell in ("bash", "zsh", "fish"):
+            complete(f"{command} ", shell)
+            complete(f"{command} -", shell)
+        if not entry["commands"]:
+            complete(f"{command} books ")
+            for name, option in entry["options"].items():
+                complete(f"{command} books {name} ")
+                complete(f"{command} {name}{' 1' if 'values' in option else ''} -")
+
+
+def test_unusual_lines_are_left_to_typer(books, complete):
+    assert complete("shardlift upgrade books --strategy=dr", is_indexed=False).split() == ["drain"]
+    assert complete("shardlift upgrade --window 'sat' b", is_indexed=False).split() == ["books"]
+    assert complete("shardlift --url https://127.0.0.1:1 status b", is_indexed=False).split() == []
+    assert complete("shardlift misspelled x", is_indexed=False).split() == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("line", "expected"), [("help up", "upgrade"), ("upgrade b", "books")])
+def test_completion_imports_neither_typer_nor_the_model(books, line: str, expected: str):
+    request = {"_SHARDLIFT_COMPLETE": "complete_bash", "COMP_WORDS": f"shardlift {line}", "COMP_CWORD": "2"}
+    command = [sys.executable, "-X", "importtime", "-m", "shardlift"]
+    result = subprocess.run(command, env=os.environ | request, capture_output=True, text=True, check=True, timeout=100)
+    assert result.stdout.split() == [expected]
+    assert {"typer", "rich", "pydantic", "shardlift.model"}.isdisjoint(result.stderr.split())

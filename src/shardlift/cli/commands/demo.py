@@ -17,7 +17,7 @@ def demo(
     *,
     source: Annotated[str, typer.Option("--from", help="Image that the cluster starts with.")] = "opensearch:2.19.4",
     target: Annotated[str, typer.Option("--to", help="Image to upgrade to.")] = "opensearch:3.4.0",
-    nodes: Annotated[int, typer.Option(min=3, max=20, help="Number of nodes. Each needs about 1 GiB of memory.")] = 3,
+    nodes: Annotated[int, typer.Option(min=3, max=20, help="Number of nodes. Each needs about 700 MiB of memory.")] = 3,
     docs: Annotated[
         int, typer.Option(min=1, max=10_000_000, help="Number of documents to load before the upgrade.")
     ] = 40_000,
