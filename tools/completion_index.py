@@ -24,7 +24,7 @@ def format_index() -> str:
 def _describe_commands(name: str, command: Any, parent: typer.Context | None) -> Iterator[tuple[str, dict[str, Any]]]:
     context = typer.Context(command, parent, name, resilient_parsing=True, **command.context_settings)
     subcommands = {item.value: item.help for item in command.shell_complete(context, "")}
-    options = {}
+    options: dict[str, dict[str, Any]] = {}
     arguments = []
     for parameter in command.get_params(context):
         spellings = [*parameter.opts, *parameter.secondary_opts]

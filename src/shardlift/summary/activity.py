@@ -82,8 +82,6 @@ _CODES = {
     "unknown key or invalid signature": "APIGW.0301",
 }
 _REASONS = {code: reason for reason, codes in _CODES.items() for code in codes.split()}
-# These requests report missing host access with the generic code, and a record has only the code.
-_HOST_REQUESTS = {"compare query results", "add a spare host", "replace a node", "move nodes to another zone"}
 
 
 def describe_audit_action(action: str) -> str:
@@ -95,7 +93,8 @@ def describe_audit_outcome(row: AuditRow) -> str:
     """Describe a record's outcome, such as "refused: not permitted" or "failed". Empty if it was accepted."""
     if row.outcome == ACCEPTED:
         return ""
-    if row.code == "CSS.0001" and describe_audit_action(row.action) in _HOST_REQUESTS:
+    if row.code == "CSS.0001" and row.action in _REQUESTS["compare query results"].split():
+        # A comparison reports missing host access with the generic code, and a record has only the code.
         return f"{row.outcome}: no host access, or an invalid request"
     return f"{row.outcome}: {_REASONS[row.code]}" if row.code in _REASONS and row.outcome != FAILED else row.outcome
 

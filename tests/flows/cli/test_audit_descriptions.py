@@ -19,7 +19,6 @@ def test_records_explain_missing_host_access_and_keep_name_of_forgotten_cluster(
             "upgrade prod --to 3.4",
             "restart prod",
             "compare prod --to 3.4",
-            "host add prod 127.0.0.1 --zone a",
             "replace prod data-1",
         ):
             assert shardlift(*line.split())[0] == 2
@@ -28,4 +27,4 @@ def test_records_explain_missing_host_access_and_keep_name_of_forgotten_cluster(
             assert "no host access" in describe_audit_outcome(SimpleNamespace(**record)), line
         assert shardlift("cluster", "forget", "prod")[0] == 0
     _header, *rows = shardlift("audit", "list")[1].strip().splitlines()
-    assert [" prod " in row for row in rows] == [True] * 7, rows
+    assert [" prod " in row for row in rows] == [True] * 6, rows
