@@ -97,6 +97,7 @@ test-page: $(STAMP)
 
 docs: $(STAMP) ## generate the manual's lists of commands, settings, rules, API calls and errors
 	@$(BIN)/python tools/reference.py
+	@$(BIN)/python tools/completion_index.py
 
 # regenerate docs/images: the upgrade diagram, the terminal, and the web UI during a real upgrade
 pictures: $(STAMP)

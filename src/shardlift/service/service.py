@@ -121,7 +121,7 @@ class Service(Subsystems):
         self, cluster_id: str, upgrade_type: str, project_id: str | None = None
     ) -> tuple[Image, ...]:
         """Return the valid target images for an upgrade type, most recommended first."""
-        cluster = await self.adoption.refresh_versions(await self.load_cluster(cluster_id, project_id), keep=False)
+        cluster = await self.node_versions.refresh_versions(await self.load_cluster(cluster_id, project_id), keep=False)
         return filter_upgrade_targets(cluster, upgrade_type, self.backend.list_images())
 
     # Clusters

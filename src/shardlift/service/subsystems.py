@@ -24,6 +24,7 @@ from shardlift.monitoring.monitor import Monitor
 from shardlift.monitoring.runner_detection import RunnerDetector
 from shardlift.monitoring.task_changes import TaskChangeFeed
 from shardlift.service.clusters.adoption import Adoption
+from shardlift.service.clusters.node_versions import NodeVersionTracker
 from shardlift.service.tasks.control import TaskControl
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
 from shardlift.store.audit import AuditStore
@@ -102,6 +103,7 @@ class Subsystems:
         self.monitor = Monitor(backend, clock)
         self.presences = MembershipCache(backend, clock)
         self.attendance = RunnerDetector()
+        self.node_versions = NodeVersionTracker(self.store, backend, self._encryption)
         self.adoption = Adoption(self.store, backend, self._encryption, clock, settings, held=self.leases.hold)
         self._objects = SnapshotObjectStore(database, self._encryption)
         self._jobs = JobStore(database)
@@ -186,7 +188,7 @@ class Subsystems:
     def upgrades(self) -> Upgrades:
         from shardlift.service.tasks.upgrades import Upgrades
 
-        return Upgrades(self.admission, self.adoption, self._checker, self._jobs, self.audit)
+        return Upgrades(self.admission, self.node_versions, self._checker, self._jobs, self.audit)
 
     @cached_property
     def spare_hosts(self) -> SpareHosts:
@@ -199,7 +201,7 @@ class Subsystems:
         from shardlift.service.tasks.node_maintenance import NodeMaintenance
 
         return NodeMaintenance(
-            self.store, self.backend, self.settings, self.clock, self.adoption, self.spare_hosts, self.admission
+            self.store, self.backend, self.settings, self.clock, self.node_versions, self.spare_hosts, self.admission
         )
 
     @cached_property
@@ -220,7 +222,7 @@ class Subsystems:
     def comparisons(self) -> Comparisons:
         from shardlift.service.tasks.comparisons import Comparisons
 
-        return Comparisons(self.store, self.backend, self.clock, self.adoption, self.leases.owner)
+        return Comparisons(self.store, self.backend, self.clock, self.node_versions, self.leases.owner)
 
     @cached_property
     def repairs(self) -> Repairs:

@@ -164,7 +164,7 @@ def _build_cluster_state(
     seen = service.monitor.get_cached_reading(cluster.id)
     if newest is not None and _is_cached_status_stale(seen, newest):
         seen = ClusterReading(service.clock.now())
-    cluster = service.adoption.apply_observed_versions(cluster, seen.nodes) if seen.nodes else cluster
+    cluster = service.node_versions.apply_observed_versions(cluster, seen.nodes) if seen.nodes else cluster
     target = None if task is None else releases.find_by_id(cluster, task.image_id)
     return ClusterState(cluster, seen, service.clock.now(), task, target, newer=releases.find_latest_target(cluster))
 

@@ -129,7 +129,7 @@ async def _fetch_cluster_details(service: Service, clusters: Sequence[Cluster]) 
     async def fetch_detail(cluster: Cluster) -> ClusterDetail:
         task = newest.get(cluster.id)
         presence = await service.presences.fetch_membership(cluster, task)
-        cluster = service.adoption.apply_observed_versions(cluster, presence.members)
+        cluster = service.node_versions.apply_observed_versions(cluster, presence.members)
         image = find_catalog_image(service, cluster.image_id)
         return build_cluster_detail(cluster, image, task, presence, logs_in=service.adoption.has_credentials(cluster))
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import itertools
 import uuid
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING
 
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
@@ -14,7 +15,6 @@ from shardlift.config.settings import Settings
 from shardlift.config.state_dir import load_state_dir_id
 from shardlift.errors import (
     BusyError,
-    EngineError,
     NotFoundError,
     RefusedError,
     ShardliftError,
@@ -26,7 +26,7 @@ from shardlift.hosts.kinds import get_cluster_type, select_driver
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
-from shardlift.model import SSH, Access, Cluster, Node, ObservedNode, SshAccess, Task, TaskStatus
+from shardlift.model import SSH, Access, Cluster, SshAccess
 from shardlift.model.access import ComposeProject
 from shardlift.model.cluster import HERE
 from shardlift.planning.advice.diagnose_commands import build_access_diagnose_command
@@ -34,6 +34,7 @@ from shardlift.planning.allocation.limits import detect_zone_attribute
 from shardlift.service.clusters.credentials import replace_credentials
 from shardlift.service.clusters.discovery import DiscoveredCluster, build_observed_cluster
 from shardlift.service.clusters.names import validate_adopted_cluster_name
+from shardlift.service.clusters.node_versions import is_retryable, resolve_image_id
 from shardlift.store.cluster_status import require_idle
 from shardlift.store.encryption import Encryption, load_used_key_ids
 from shardlift.store.hooks import decrypt_connection_settings, encrypt_connection_settings
@@ -166,7 +167,9 @@ class Adoption:
         site = self._settings.site
         if get_cluster_type(driver).bound:  # Bound to this state directory, like a cluster created here.
             site = load_state_dir_id(self._settings.home) if self._store.database.shared else ""
-        cluster = build_observed_cluster(name, members, attribute, self._clock.now(), self._resolve_image_id)
+        cluster = build_observed_cluster(
+            name, members, attribute, self._clock.now(), partial(resolve_image_id, self._backend)
+        )
         cluster = _assign_ids(replace(cluster, project_id=project_id, site=site), urls, before)
         if before is not None:
             cluster, known = await self._retain_down_nodes(cluster, known, before)
@@ -288,54 +291,6 @@ class Adoption:
             await self._store.add_cluster(cluster, instead_of=other)
 
     @needs_permission(Permission.SEE)
-    async def refresh_versions(self, cluster: Cluster, *, keep: bool = True) -> Cluster:
-        """Return an adopted cluster with its current node versions, since operators can upgrade nodes manually.
-
-        With `keep`, also store the versions. The cluster is returned unchanged if it is unreachable or a task is
-        running.
-        """
-        if get_cluster_type(cluster.driver).created or cluster.busy_with is not None:
-            return cluster
-        try:
-            async with self._backend.open_engine(cluster) as engine:
-                members = await engine.fetch_nodes()
-        except EngineError:  # The pre-upgrade check reports this error.
-            return cluster
-        updated = self._update_node_ids(self.apply_observed_versions(cluster, members), members)
-        if keep and updated is not cluster:
-            _, newest = await self._store.list_tasks(cluster.id, limit=1)
-            if not any(map(_is_retryable, newest)):  # A retry needs the nodes' previous versions.
-                await self._store.replace_cluster(updated)
-        return updated
-
-    def _update_node_ids(self, cluster: Cluster, members: Sequence[ObservedNode]) -> Cluster:
-        """Return the cluster with its current node IDs. A node gets a new ID when its data is wiped."""
-        if cluster.access is None:
-            return cluster
-        access = decrypt_connection_settings(self._encryption, cluster)
-        names = {node.name for node in cluster.nodes}
-        ids = {**access.node_ids, **{member.name: member.id for member in members if member.name in names}}
-        if ids == access.node_ids:
-            return cluster
-        return replace(
-            cluster, access=encrypt_connection_settings(self._encryption, cluster, replace(access, node_ids=ids))
-        )
-
-    @needs_permission(Permission.SEE)
-    def apply_observed_versions(self, cluster: Cluster, members: Sequence[ObservedNode]) -> Cluster:
-        """Return the cluster with the versions that `members` report. Only idle, adopted clusters are updated."""
-        if get_cluster_type(cluster.driver).created or cluster.busy_with is not None:
-            return cluster
-        by_name = {member.name: member for member in members}
-        nodes = tuple(self._update_node_image(cluster, node, by_name.get(node.name)) for node in cluster.nodes)
-        if nodes == cluster.nodes:
-            return cluster
-        oldest = min(members, key=lambda member: member.release)
-        return replace(
-            cluster, nodes=nodes, engine=oldest.engine, version=oldest.version, image_id=self._resolve_image_id(oldest)
-        )
-
-    @needs_permission(Permission.SEE)
     def has_credentials(self, cluster: Cluster) -> bool:
         """Return whether Shardlift sends a password, a key or a certificate to the cluster."""
         if cluster.access is None:
@@ -375,16 +330,6 @@ class Adoption:
             return access
         return replace(access, compose=replace(requested, variables=known.variables))
 
-    def _update_node_image(self, cluster: Cluster, node: Node, member: ObservedNode | None) -> Node:
-        if member is None:
-            return node
-        try:
-            known = self._backend.get_target_image(cluster, node.image_id)
-        except (NotFoundError, UsageError):
-            return replace(node, image_id=self._resolve_image_id(member))
-        same = (known.engine, known.version) == (member.engine, member.version)
-        return node if same else replace(node, image_id=self._resolve_image_id(member))
-
     def _get_unused_spare_hosts(self, before: Cluster, cluster: Cluster) -> Mapping[str, str]:
         """Return the spare hosts that do not run a node.
 
@@ -406,7 +351,7 @@ class Adoption:
         present = {node.name for node in cluster.nodes}
         used_endpoints = {(node.address, node.http_port) for node in cluster.nodes}
         _, newest = await self._store.list_tasks(before.id, limit=1)
-        planned = {node.name for task in newest if _is_retryable(task) for node in task.plan.nodes}
+        planned = {node.name for task in newest if is_retryable(task) for node in task.plan.nodes}
         if before.kept is not None:
             planned |= {*(await self._store.load_task(before.kept.task_id)).total}
         missing = [node for node in before.nodes if node.name in planned - present]
@@ -497,14 +442,6 @@ class Adoption:
             )
         return known
 
-    def _resolve_image_id(self, member: ObservedNode) -> str:
-        """Return the image ID for a node's release, or `engine:version` if the release is not in the catalog."""
-        reference = f"{member.engine}:{member.version}"
-        try:
-            return self._backend.get_image(reference).id
-        except NotFoundError:
-            return reference
-
 
 def _assign_ids(cluster: Cluster, urls: Mapping[str, str], before: Cluster | None) -> Cluster:
     """Return the cluster with its IDs and node URLs filled in.
@@ -520,10 +457,6 @@ def _assign_ids(cluster: Cluster, urls: Mapping[str, str], before: Cluster | Non
         address, port = _parse_host_and_port(url)
         nodes.append(replace(node, id=node_id, cluster_id=known.id, address=address, http_port=port, rest_url=url))
     return replace(cluster, id=known.id, created_at=known.created_at, nodes=tuple(nodes))
-
-
-def _is_retryable(task: Task) -> bool:
-    return task.status is TaskStatus.FAILED and not task.aborting
 
 
 def _parse_host_and_port(url: str) -> tuple[str, int]:

@@ -31,7 +31,7 @@ from shardlift.model.job import Job, JobKind
 from shardlift.model.values import normalize_keyword
 from shardlift.model.values.names import format_name_suggestion
 from shardlift.planning.paths.versions import find_upgrade_problem
-from shardlift.service.clusters.adoption import Adoption
+from shardlift.service.clusters.node_versions import NodeVersionTracker
 from shardlift.store.cluster_status import require_idle, require_not_busy
 from shardlift.store.jobs import JobStore, make_job_conflict_error
 from shardlift.store.store import Store
@@ -77,7 +77,7 @@ class Comparisons:
     _store: Store
     _backend: ClusterBackend
     _clock: Clock
-    _adoption: Adoption
+    _node_versions: NodeVersionTracker
     _worker: str
     private: SensitiveValueCache = field(default_factory=SensitiveValueCache)
 
@@ -120,7 +120,7 @@ class Comparisons:
         )
         job = await self._find_identical_job(cluster, comparison, request.on)
         if job is None:
-            cluster = await self._adoption.refresh_versions(cluster)
+            cluster = await self._node_versions.refresh_versions(cluster)
             job = self._build_job(cluster, image, await self._assign_host(cluster, image, comparison, request))
             self.private.register_job(job.id, file.queries, wanted=request.values)  # Before a runner sees the job.
             await JobStore(self._store.database).add(job)

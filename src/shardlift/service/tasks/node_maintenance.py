@@ -21,7 +21,7 @@ from shardlift.hosts.protocol import Driver, MachineDriver, Provisioner
 from shardlift.hosts.ssh.scripts import load_script
 from shardlift.model import Cluster, Finding, Image, Task
 from shardlift.model.requests import Intent, MigrateRequest, Move
-from shardlift.service.clusters.adoption import Adoption
+from shardlift.service.clusters.node_versions import NodeVersionTracker
 from shardlift.service.clusters.spare_hosts import SpareHosts
 from shardlift.service.tasks import moves
 from shardlift.service.tasks.upgrade_types import validate_host_options
@@ -40,13 +40,13 @@ class NodeMaintenance:
     _backend: ClusterBackend
     _settings: Settings
     _clock: Clock
-    _adoption: Adoption
+    _node_versions: NodeVersionTracker
     _spare: SpareHosts
     _admission: Admission
 
     async def start(self, cluster: Cluster, request: Move, deadline: RequestDeadline | None) -> Task:
         set_audit_action(moves.ACTIONS[type(request)], project_id=cluster.project_id, cluster_id=cluster.id)
-        cluster = await self._adoption.refresh_versions(cluster)
+        cluster = await self._node_versions.refresh_versions(cluster)
         if isinstance(request, MigrateRequest):
             for new in await self._check_zones(cluster, request):
                 _log.warning("new_zone", cluster=cluster.name, zone=new.subject, reason=new.reason, remedy=new.remedy)
@@ -63,7 +63,7 @@ class NodeMaintenance:
         return task
 
     async def check(self, cluster: Cluster, request: Move) -> CheckReport:
-        cluster = await self._adoption.refresh_versions(cluster, keep=False)
+        cluster = await self._node_versions.refresh_versions(cluster, keep=False)
         new_zones = await self._check_zones(cluster, request) if isinstance(request, MigrateRequest) else ()
         if not isinstance(self._backend.get_cluster_driver(cluster), Driver) and not request.policy.is_operator_managed:
             # As with upgrades, only a start request must specify who performs the host steps.

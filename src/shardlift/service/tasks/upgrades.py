@@ -25,7 +25,7 @@ from shardlift.model.job import Job, JobKind
 from shardlift.model.requests import UpgradeKind, UpgradeRequest, build_upgrade_intent
 from shardlift.planning.advice.runbook import RunbookAction
 from shardlift.planning.full_restart_options import validate_full_restart_options
-from shardlift.service.clusters.adoption import Adoption
+from shardlift.service.clusters.node_versions import NodeVersionTracker
 from shardlift.service.permissions import authorize_check, authorize_policy
 from shardlift.service.tasks.groups import GroupMemberCheck, list_warnings, make_group_error
 from shardlift.service.tasks.target_state import TargetState, read_target_state
@@ -58,7 +58,7 @@ class Upgrades:
     """The service that checks and starts upgrades."""
 
     _admission: Admission
-    _adoption: Adoption
+    _node_versions: NodeVersionTracker
     _checker: UpgradeChecker
     _jobs: JobStore
     _audit: AuditLog
@@ -77,7 +77,7 @@ class Upgrades:
         authorize_policy(request.policy)
         validate_full_restart_options(request.policy, request.strategy, request.batch_size)
         return resolve_images(
-            self._admission.backend, await self._adoption.refresh_versions(cluster, keep=store), request
+            self._admission.backend, await self._node_versions.refresh_versions(cluster, keep=store), request
         )
 
     @needs_permission(Permission.READ)
