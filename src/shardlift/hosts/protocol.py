@@ -297,7 +297,8 @@ class Driver(Hosts):
     async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> EngineProcess:
         """Start the engine unless it is running, without waiting for HTTP. Never starts it twice, even after a crash.
 
-        `bootstrap`: the names of the initial master nodes, only for a cluster's first start.
+        `bootstrap`: the names of the initial master nodes, only for a cluster's first election. Drivers for adopted
+        nodes ignore it.
         """
 
     async def leave_note(self, node: Node, lines: Sequence[str], *, key: str) -> None:

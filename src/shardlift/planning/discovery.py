@@ -11,7 +11,7 @@ from collections.abc import Collection, Sequence
 from enum import IntEnum
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
-from shardlift.model import EngineKind, ObservedNode, Version
+from shardlift.model import Cluster, EngineKind, Image, ObservedNode, Version
 from shardlift.model.discovery import (
     BOOTSTRAP,
     DISCOVERY_TYPE,
@@ -36,10 +36,22 @@ class Reachability(IntEnum):
     LIKELY = 2
 
 
+def needs_first_election(source: Cluster | ObservedNode, target: Image) -> bool:
+    """Return whether an upgrade with a full-cluster restart must bootstrap the cluster again.
+
+    Elasticsearch 6 stores no voting configuration, and only a rolling upgrade creates one automatically.
+    """
+    return _uses_zen_1(source.engine, source.version) and not _uses_zen_1(target.engine, target.version)
+
+
+def _uses_zen_1(engine: EngineKind, version: Version) -> bool:
+    return engine is EngineKind.ELASTICSEARCH and version < _FIRST_ZEN_2
+
+
 def fails_bootstrap_check(config: DiscoveryConfig, node: ObservedNode, engine: EngineKind, version: Version) -> bool:
     """Return whether the given release refuses to start, because the node has no discovery setting."""
     is_elasticsearch = engine is EngineKind.ELASTICSEARCH
-    if (is_elasticsearch and version < _FIRST_ZEN_2) or (SEED_SETTINGS | BOOTSTRAP) & config.settings.keys():
+    if _uses_zen_1(engine, version) or (SEED_SETTINGS | BOOTSTRAP) & config.settings.keys():
         return False
     default_type = "multi-node" if is_elasticsearch and version >= _FIRST_MULTI_NODE else "zen"
     if config.settings.get(DISCOVERY_TYPE, default_type) != default_type:

@@ -229,3 +229,38 @@ def find_blockers_for_8(config, **more):
 def test_remedy_does_not_disable_security_that_a_paid_license_enables(observed, value):
     (finding,) = find_blockers_for_8(DiscoveryConfig({}), **observed)
     assert finding.remedy.split("`")[1] == f"xpack.security.enabled: {value}"
+
+
+LEGACY_SEEDS = {"discovery.zen.ping.unicast.hosts": ADDRESSES[0]}
+
+
+def check_upgrade_from_6(settings, count=1, source="6.8.23", **more):
+    rule_input = make_input(settings, running=settings, addresses=ADDRESSES[:count])
+    nodes = tuple(replace(node, engine=ES, version=Version.parse(source)) for node in rule_input.seen.nodes)
+    image = replace(NEW, engine=ES, version=Version(7, 17, 28))
+    observation = replace(rule_input.seen, nodes=nodes, elected=NAMES[0])
+    return find(replace(rule_input, seen=observation, image=image, **{"downtime": True} | more), "cluster_can_form")
+
+
+@pytest.mark.parametrize(
+    ("settings", "more", "severities"),
+    [
+        (LEGACY_SEEDS, {}, ["block"]),
+        (PUBLIC, {}, ["block"]),
+        (LEGACY_SEEDS, {"discovery": {}}, ["warn"]),
+        ({}, {"discovery": {}}, ["warn"]),
+        (LEGACY_SEEDS | BOOTSTRAP, {}, ["warn"]),
+        (LEGACY_SEEDS | {"discovery.type": "single-node"}, {}, []),
+        ({"network.host": "127.0.0.1"}, {}, []),
+        (LEGACY_SEEDS, {"source": "7.10.2"}, []),
+        (LEGACY_SEEDS, {"count": 3, "downtime": False}, []),
+    ],
+)
+def test_full_restart_from_elasticsearch_6_needs_a_first_election(settings, more, severities) -> None:
+    assert [finding.severity for finding in check_upgrade_from_6(settings, **more)] == severities
+
+
+@pytest.mark.parametrize("count", [1, 2, 3])
+def test_remedy_for_first_election_depends_on_cluster_size(count: int, wording) -> None:
+    (finding,) = check_upgrade_from_6(LEGACY_SEEDS, count)
+    assert str(finding.remedy) == wording

@@ -11,6 +11,8 @@ from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
 from shardlift.model import Node, Version
 from shardlift.model.installed_version import advise_reinstall_or_upgrade
+from shardlift.planning.discovery import needs_first_election
+from shardlift.planning.roles import is_master_eligible
 
 
 class WrongRollbackVersionError(DriverError):
@@ -58,6 +60,9 @@ async def start_planned_version(ctx: StepContext, node: Node, versions: Collecti
             remedy=f"install {ctx.image.engine} {planned} on its host without starting it, then try again",
         )
     ctx.check_lease()
+    if ctx.policy.downtime and ctx.image.version in versions and needs_first_election(ctx.cluster, ctx.image):
+        masters = tuple(other.name for other in ctx.cluster.nodes if is_master_eligible(other, None))
+        return await ctx.driver.start(node, bootstrap=masters)
     return await ctx.driver.start(node)
 
 

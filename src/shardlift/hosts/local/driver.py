@@ -20,6 +20,7 @@ from shardlift.hosts.agent.last_start import explain_local_failure
 from shardlift.hosts.agent.node import UnitState
 from shardlift.hosts.agent.rollback_driver import AgentRollbackDriver
 from shardlift.hosts.configuration.translation import translate_local_settings
+from shardlift.hosts.configuration.yaml_settings import SettingsFile
 from shardlift.hosts.local import addresses, initial_config, jvm, untrusted_dirs
 from shardlift.hosts.local.default_config import MARKER, parse_marker, plan_default_updates, read_file_tree
 from shardlift.hosts.local.initial_config import get_settings_filename
@@ -29,6 +30,7 @@ from shardlift.hosts.local.users import UNPRIVILEGED_USER, NodeUser, SystemUsers
 from shardlift.hosts.protocol import Backup, ConfigRestoreResult, EngineProcess, Provisioner
 from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind, Image, NewHost, Node, ObservedPlugin, Version
+from shardlift.model.discovery import DISCOVERY_TYPE
 
 T = TypeVar("T")
 
@@ -114,6 +116,9 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
             await self._run_with_node_lock(node, create_files)
 
     async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> EngineProcess:
+        if bootstrap == (node.name,) and await self._has_single_node_discovery(node):
+            bootstrap = ()  # the engine rejects the combination
+
         def build_command(paths: NodePaths) -> list[str]:
             image_id = _read_image_id(paths)
             if image_id is None:
@@ -150,6 +155,13 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
             )
         ).parse_process()
         return EngineProcess(status.pid, status.started_at_s or 0)
+
+    async def _has_single_node_discovery(self, node: Node) -> bool:
+        for name in _SETTINGS_FILES:
+            if content := await self.read_config_file(node, name):
+                setting = SettingsFile(content, name).settings.get(DISCOVERY_TYPE)
+                return setting is not None and setting.words == ("single-node",)
+        return False
 
     async def explain_exit(self, node: Node) -> str:
         return explain_local_failure(await self.get_agent(node).run_verb("last-start", self.get_unit(node)))

@@ -18,12 +18,14 @@ from shardlift.planning.discovery import (
     describe_seeds,
     fails_bootstrap_check,
     format_address,
+    needs_first_election,
     predict_reachability,
 )
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RuleStage, rule
 
 _NOT_RECOVERIES = frozenset(TaskKind) - {TaskKind.ROLLING_BACK, TaskKind.REJECTING}
+_INITIAL_MASTERS = "cluster.initial_master_nodes"
 _RUNNING = "these are the running node's settings, and its files may have changed since"
 
 
@@ -92,6 +94,51 @@ def bootstrap_over(rule_input: RuleInput) -> Iterator[Finding]:
             evidence="a node that loses its data directory would form a separate cluster",
             remedy=remedy,
         )
+
+
+def check_first_election(rule_input: RuleInput, *, can_roll: bool) -> Iterator[Finding]:
+    """Yield a finding if an adopted cluster would elect no master after a full-cluster restart from Elasticsearch 6."""
+    master = rule_input.seen.find_node(rule_input.seen.elected or "")
+    target = rule_input.image
+    is_upgrade = rule_input.kind is TaskKind.UPGRADING
+    if not (is_upgrade and _is_checked(rule_input) and master and needs_first_election(master, target)):
+        return
+    config = _DiscoveryCheck(rule_input).configs.get(master.name)
+    if config is None:
+        config = DiscoveryConfig({}, f"{master.engine}.yml", uncertainty="the node's settings are unknown")
+    elif config.settings.get(DISCOVERY_TYPE) == "single-node":
+        return
+    elif config.get_list(_INITIAL_MASTERS):
+        yield warns(
+            reason=f"a rollback would fail, because Elasticsearch 6 does not start with {_INITIAL_MASTERS}",
+            evidence=f"it is set for {master.name}",
+            remedy=advise("remove it, and {}", _advise_first_election(rule_input, config, can_roll=can_roll)),
+        )
+        return
+    elif SEED_SETTINGS.isdisjoint(config.settings) and not fails_bootstrap_check(
+        config, master, target.engine, target.version
+    ):
+        return  # nodes on loopback without any discovery setting bootstrap automatically
+    evidence = f"the new version needs {_INITIAL_MASTERS} for its first election, but Elasticsearch 6 rejects it"
+    report = warns if config.uncertainty else blocks
+    yield report(
+        reason="the cluster would not elect a master after the upgrade",
+        evidence="; ".join(filter(None, (evidence, config.uncertainty))),
+        remedy=_advise_first_election(rule_input, config, can_roll=can_roll),
+    )
+
+
+def _advise_first_election(rule_input: RuleInput, config: DiscoveryConfig, *, can_roll: bool) -> str:
+    nodes = rule_input.seen.nodes
+    if len(nodes) == 1:
+        return advise_setting(config, DISCOVERY_TYPE, "single-node")
+    masters = ",".join(node.name for node in nodes if node.is_master_eligible)
+    return advise(
+        "{}upgrade with --by-hand, and edit each master-eligible node when prompted to upgrade it: {}. "
+        "Remove the line after the upgrade",
+        "omit --downtime; or " if can_roll else "",
+        advise_setting(DiscoveryConfig({}, config.location), _INITIAL_MASTERS, json.dumps(masters)),
+    )
 
 
 class _DiscoveryCheck:

@@ -14,6 +14,7 @@ from shardlift.planning.advice.blocked_copies import RULE
 from shardlift.planning.estimates.downtime import format_downtime_estimate
 from shardlift.planning.roles import get_expected_data_nodes, get_expected_masters
 from shardlift.planning.rules.availability import report_unresponsive_member
+from shardlift.planning.rules.discovery import check_first_election
 from shardlift.planning.rules.leftovers import READ_ONLY
 from shardlift.planning.rules.rule_input import RuleInput, blocks, format_cluster_setting_request, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, has_readiness_data, rule
@@ -129,13 +130,18 @@ def no_transient_settings(rule_input: RuleInput) -> Iterator[Finding]:
 
 @rule(RuleStage.PLAN, mode=RestartMode.FULL_CLUSTER, verified_if=has_readiness_data)
 def cluster_can_form(rule_input: RuleInput) -> Iterator[Finding]:
-    """With `--downtime`: the `gateway.*` settings of the master-eligible nodes allow the cluster to recover.
+    """With `--downtime`: the settings of the master-eligible nodes allow the cluster to elect a master and recover.
 
-    These settings only apply after a full-cluster restart, so an outdated value goes unnoticed. The rule blocks if
+    `gateway.*` only applies after a full-cluster restart, so an outdated value goes unnoticed. The rule blocks if
     `gateway.recover_after_data_nodes` or a related setting requires more nodes than the cluster has, because no shard
     would ever start. It warns if the master would wait for `gateway.recover_after_time`, which defaults to five
     minutes.
+
+    After Elasticsearch 6.8, the first election needs `cluster.initial_master_nodes`, which 6.8 rejects. The rule
+    therefore blocks that upgrade of an adopted cluster, unless `discovery.type` is `single-node` or the nodes use
+    loopback without discovery settings. It only warns if you manage the hosts yourself, or have added the setting.
     """
+    yield from check_first_election(rule_input, can_roll=not needs_full_restart(rule_input))
     ready = rule_input.seen.readiness
     masters = get_expected_masters(rule_input)
     counts = {
