@@ -1,4 +1,4 @@
-"""The command-line interface, with `main` as its entry point. Each command calls the service and prints the result."""
+"""The command-line interface."""
 
 import os
 import sys
