@@ -8,6 +8,7 @@ from functools import cache
 from pathlib import Path
 
 from shardlift.errors import NotFoundError
+from shardlift.messages.remedy import advise
 
 _PACKAGE = Path(__file__).parent
 _DIRECTORY = _PACKAGE / "docs" if (_PACKAGE / "docs").is_dir() else _PACKAGE.parents[1] / "docs"  # in a checkout
@@ -59,7 +60,9 @@ def get_manual_text(known: dict[str, str], page: str) -> str:
     name, section = resolve_page(page)
     text = known.get(name)
     if text is None:
-        raise NotFoundError(f"page {name} not found", field="page", value=page, remedy="`shardlift docs` lists them")
+        raise NotFoundError(
+            f"page {name} not found", field="page", value=page, remedy=advise("list the pages with `shardlift docs`")
+        )
     if not section:
         return text.rstrip()
     headings = parse_headings(text)

@@ -8,7 +8,7 @@ import pytest
 
 from shardlift.cli.display.findings import add_findings
 from shardlift.cli.display.layout import OutputBuffer
-from shardlift.cli.display.output import make_stdout_console
+from shardlift.cli.display.output import make_stdout_console, print_warnings
 from shardlift.model import Finding
 from shardlift.server.web.rendering import get_template_environment
 from shardlift.summary.check_summary import build_check_verdict, list_other_warnings
@@ -111,3 +111,10 @@ def test_web_ui_lists_details_as_text() -> None:
     finding = Finding.from_dict(make_finding("a", "n1") | {"details": ["<b>`x`"]})
     page = get_template_environment().from_string('{% import "parts.html" as parts %}{{ parts.evidence(finding) }}')
     assert "<li>&lt;b&gt;`x`</li>" in page.render(finding=finding.as_dict())
+
+
+def test_merged_warnings_are_counted_once(capsys) -> None:
+    findings = [make_finding("target_starts", node) | {"severity": "warn", "evidence": node} for node in ("n1", "n2")]
+    print_warnings({"findings": findings}, "books")
+    output = capsys.readouterr().err
+    assert (output.splitlines()[0], output.count("[target_starts]")) == ("Starting with 1 warning:", 1)

@@ -17,7 +17,7 @@ from rich.text import Text
 from shardlift.cli.display.findings import add_findings
 from shardlift.cli.display.layout import PIPE_WIDTH, OutputBuffer
 from shardlift.errors import RefusedError, ShardliftError
-from shardlift.messages.formatting import pluralize
+from shardlift.messages.formatting import collapse_findings, merge_repeated_findings, pluralize
 from shardlift.messages.remedy import Remedy, get_commands
 
 if TYPE_CHECKING:
@@ -45,7 +45,8 @@ def _make_console(*, for_errors: bool) -> Console:
 def print_warnings(started: Mapping[str, Any], cluster: str) -> None:
     """Print the warnings that a task or group started with. Older servers send none."""
     if findings := started.get("findings"):
-        sheet = OutputBuffer(make_stderr_console()).text(f"Starting with {pluralize(len(findings), 'warning')}:")
+        count = len(merge_repeated_findings(collapse_findings(findings)))  # as they are displayed
+        sheet = OutputBuffer(make_stderr_console()).text(f"Starting with {pluralize(count, 'warning')}:")
         add_findings(sheet, findings, cluster=cluster).print()
 
 

@@ -19,7 +19,7 @@ def suggest_command(arguments: Sequence[str]) -> str:
     first = positional[:1]
     rest = positional[1:]
     if first == ["help"]:
-        return advise("`shardlift --help` lists the commands, and `shardlift docs` lists the pages of the manual")
+        return advise("list the commands with `shardlift --help`, or the manual's pages with `shardlift docs`")
     if first in (["logs"], ["log"]):
         return advise(
             "`shardlift task show {} --verbose` shows the sub-steps, and `shardlift audit list` shows all requests",
