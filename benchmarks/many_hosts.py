@@ -18,7 +18,7 @@ import asyncssh
 
 from shardlift.hosts.agent.systemd import HostAgent, compute_agent_digest
 from shardlift.hosts.ssh.commands import SshHosts
-from shardlift.hosts.ssh.driver import RemoteHosts
+from shardlift.hosts.ssh.driver import SystemdMachineDriver
 from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
 from shardlift.model import InstanceType, Node, SshAccess
@@ -89,7 +89,7 @@ async def measure_preparation(count: int, directory: Path, config: Path) -> None
     connections = SshHosts(SshAccess("ops"), config=str(config))
     agents = {node.address: HostAgent(connections.get_host(node.address)) for node in nodes}
     units = {node.name: _UNIT for node in nodes}
-    hosts = RemoteHosts(nodes, units, agents.__getitem__, catalog, ImageStore(directory))
+    hosts = SystemdMachineDriver(nodes, units, agents.__getitem__, catalog, ImageStore(directory))
     before = resource.getrusage(resource.RUSAGE_SELF)
     start_s = time.monotonic()
     await hosts.prepare_image(image)

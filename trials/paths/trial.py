@@ -249,7 +249,9 @@ class PathTrial(TriggeredFaultTrial):
     async def _rebuild_indices(self, service: Service, image: Image) -> None:
         """Request an index rebuild and wait for it to finish."""
         cluster = await service.load_cluster(self.cluster.id)
-        operation = await self._send_request("rebuild indices", lambda service: service.rebuilder.start(cluster, image))
+        operation = await self._send_request(
+            "rebuild indices", lambda service: service.reindexing.start(cluster, image)
+        )
         if operation is None:
             return
         self._operation = operation.id

@@ -99,7 +99,7 @@ class Admission:
         image: Image,
         intent: Intent,
         *,
-        keep: SaveTask | None = None,
+        save_task: SaveTask | None = None,
         lease: Lease | None = None,
         deadline: RequestDeadline | None = None,
         initial_check: InitialCheck | None = None,
@@ -107,15 +107,15 @@ class Admission:
     ) -> Task:
         """Check a request, then store and return a RUNNING task. Raises RefusedError or BusyError.
 
-        `keep`: a callback that stores the task together with its job.
+        `save_task`: a callback that stores the task together with its job.
         `lease`: the cluster lease, if the caller already holds it.
         `initial_check`: a wider check to run before the preparation, in place of `check_cluster_only`.
         `on_check`: receives the complete check on which the task is based.
         """
         require_not_busy(cluster)
-        intent = replace(intent, rehearse=intent.should_install_image and intent.rehearse is not False)
+        intent = replace(intent, rehearse=intent.installs_image and intent.rehearse is not False)
         intent = await add_node_duration_estimate(self.store, cluster, intent)
-        cluster = await self.verify_backups(cluster, intent)
+        cluster = await self.verify_snapshot_repositories(cluster, intent)
         hosts = self.backend.get_cluster_driver(cluster)
         claim = self.create_claim(cluster)
         can_compare = intent.kind is TaskKind.UPGRADING and hosts.inspects
@@ -124,7 +124,7 @@ class Admission:
         with self.activities.record(cluster.id):
             checked = await initial_check(cluster, intent) if initial_check else None
             if not intent.policy.is_operator_managed and (
-                hosts.inspects or (intent.should_install_image and not hosts.prepares_at_once)
+                hosts.inspects or (intent.installs_image and not hosts.prepares_at_once)
             ):
                 report, rule_input = checked or await check_cluster_only(
                     self.backend, self.clock, cluster, image, intent
@@ -147,7 +147,7 @@ class Admission:
                     if held_lease is not None:
                         held_lease.check()
                         held_lease.over |= lease is None  # a restarted request would conflict with its own task
-                    await (keep or self.store.add_task)(task)
+                    await (save_task or self.store.add_task)(task)
                 return task
 
             task = await (retry_on_late_renewal(try_admit_task) if lease is None else try_admit_task())
@@ -158,7 +158,7 @@ class Admission:
         return ClusterClaim(self.store, self.backend, self.settings, self.clock, cluster)
 
     @needs_permission(Permission.RUN_TASKS)
-    async def verify_backups(self, cluster: Cluster, intent: Intent) -> Cluster:
+    async def verify_snapshot_repositories(self, cluster: Cluster, intent: Intent) -> Cluster:
         """Verify the repositories if the task relies on a snapshot, and return the cluster with the results.
 
         An upgrade with a full-cluster restart relies on one unless its hosts can save rollback data, which is not known

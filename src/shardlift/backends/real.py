@@ -94,12 +94,12 @@ class RealBackend(ClusterBackend):
 
             return ComposeRollbackDriver(self._get_compose_connection(access).services, cluster.nodes, self.catalog)
         from shardlift.hosts.ssh.agents import HostAgents
-        from shardlift.hosts.ssh.driver import RemoteHosts
+        from shardlift.hosts.ssh.driver import SystemdMachineDriver
 
         key = ssh.user, ssh.sudo_password, ssh.machine
         if key not in self._host_agents:  # clusters with the same SSH credentials share connections
             self._host_agents[key] = HostAgents(ssh, self._settings)
-        return RemoteHosts(
+        return SystemdMachineDriver(
             cluster.nodes, ssh.units, self._host_agents[key].get_agent, self.catalog, self._images, access=access
         )
 

@@ -56,7 +56,7 @@ async def build_loops(service: Service, runner: Runner, wanted: Loops) -> dict[s
     if Loops.SNAPSHOTS in wanted:
         site_loops.append(service.snapshots.run)
     if Loops.SCAN in wanted:
-        site_loops.append(service.rebuilder.resume_orphaned_rebuilds)
+        site_loops.append(service.reindexing.resume_orphaned_rebuilds)
         if service.store.database.shared:
             loops["earlier paths"] = partial(_import_legacy_upgrade_paths, service)
     if Loops.RECORDS in wanted:

@@ -19,7 +19,7 @@ from shardlift.diagnosis.compose_nodes import ContainerEvidence
 from shardlift.diagnosis.decisions import RecoveryDecision, WayOut
 from shardlift.diagnosis.edit_commands import build_edit_commands
 from shardlift.diagnosis.progress import list_unrestored_keystores
-from shardlift.diagnosis.steps import RecoveryStep, StepKind
+from shardlift.diagnosis.steps import DiagnosisStep, StepKind
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.file_edit import FileEdit
 from shardlift.hosts.compose.services import Services
@@ -46,8 +46,8 @@ class ComposeRunbook:
         self._stamp = stamp
         self._backups: dict[str, BackupPlan] = {}
 
-    async def list_steps(self, decisions: Sequence[tuple[ContainerEvidence, RecoveryDecision]]) -> list[RecoveryStep]:
-        recovery_steps: list[RecoveryStep] = []
+    async def list_steps(self, decisions: Sequence[tuple[ContainerEvidence, RecoveryDecision]]) -> list[DiagnosisStep]:
+        recovery_steps: list[DiagnosisStep] = []
         recreated = []
         for node, decision in decisions:
             # The project directory is no place for a backup, because it may be a Git checkout or a build context.
@@ -64,22 +64,22 @@ class ComposeRunbook:
                 recreated.append((node, target))
         return recovery_steps + (await self._list_recreation_steps(recreated) if recreated else [])
 
-    def _iter_preparation_steps(self, node: ContainerEvidence, decision: RecoveryDecision) -> Iterator[RecoveryStep]:
+    def _iter_preparation_steps(self, node: ContainerEvidence, decision: RecoveryDecision) -> Iterator[DiagnosisStep]:
         stop = self._format_docker_command("stop", node.container.name)
-        yield RecoveryStep(
+        yield DiagnosisStep(
             StepKind.STOP, node.host, f"Stop {node.service}, so that Docker does not restart it", (stop,)
         )
         if (backup := self._backups[node.container.name]).is_possible:
             script = build_script(self._iter_backup_commands(node, decision))
-            yield RecoveryStep(StepKind.BACKUP, node.host, backup.describe(), (script,))
+            yield DiagnosisStep(StepKind.BACKUP, node.host, backup.describe(), (script,))
         for name in node.unreadable_files:
             text = f"Let the engine's user read {node.config}/{name} in {node.service}"
-            yield RecoveryStep(StepKind.CONFIGURE, node.host, text)
+            yield DiagnosisStep(StepKind.CONFIGURE, node.host, text)
         for path in node.data_paths:
             if path.foreign_owners and (mount := node.container.find_mount(path.path)):
                 user = node.user_options[0].partition("=")[2]
                 text = f"If {mount.source} has the data of {node.service}, make the user {user} its owner"
-                yield RecoveryStep(StepKind.CONFIGURE, node.host, text)
+                yield DiagnosisStep(StepKind.CONFIGURE, node.host, text)
 
     def _iter_backup_commands(self, node: ContainerEvidence, decision: RecoveryDecision) -> Iterator[str]:
         def copy(path: str) -> str:
@@ -97,7 +97,7 @@ class ComposeRunbook:
         }
         yield from backup.iter_commands({backup.config_archive: copy(node.config)}, data)
 
-    def _iter_keystore_steps(self, node: ContainerEvidence, target: EngineRelease) -> Iterator[RecoveryStep]:
+    def _iter_keystore_steps(self, node: ContainerEvidence, target: EngineRelease) -> Iterator[DiagnosisStep]:
         keystore = f"{node.config}/{target.engine}.keystore"
         if has_unreadable_keystore(node, target) and node.container.find_mount(keystore):
             listing = command(
@@ -111,29 +111,29 @@ class ComposeRunbook:
         for old in list_unrestored_keystores(node, target):
             yield steps.make_manual_secrets_step(node, target, old.stamp)
 
-    def _iter_repair_steps(self, node: ContainerEvidence, target: EngineRelease) -> Iterator[RecoveryStep]:
+    def _iter_repair_steps(self, node: ContainerEvidence, target: EngineRelease) -> Iterator[DiagnosisStep]:
         yield from self._iter_keystore_steps(node, target)
         for path in node.data_paths if needs_legacy_layout(node, target) else ():
             line = self._format_volume_script(node, steps.iter_layout_commands(path))
             text = f"Move the data of {node.service} back to nodes/0, where {target} expects it"
-            yield RecoveryStep(StepKind.LAYOUT, node.host, text, (line,), steps.LAYOUT_WARNING)
+            yield DiagnosisStep(StepKind.LAYOUT, node.host, text, (line,), steps.LAYOUT_WARNING)
         for plugin in list_plugins_to_replace(node, target):
             yield steps.make_manual_plugin_step(node, plugin.name, target)
         if needs_other_jvm_options(node, target) and node.container.find_mount(f"{node.config}/jvm.options"):
             text = f"Base the mounted jvm.options of {node.service} on the one in the image of {target}"
-            yield RecoveryStep(StepKind.CONFIGURE, node.host, text)
+            yield DiagnosisStep(StepKind.CONFIGURE, node.host, text)
         yield from steps.iter_manual_fixes(node, target)
 
-    def _make_restart_step(self, node: ContainerEvidence, decision: RecoveryDecision) -> RecoveryStep:
+    def _make_restart_step(self, node: ContainerEvidence, decision: RecoveryDecision) -> DiagnosisStep:
         """Return a step that starts the existing container without recreating it, so its version is unchanged."""
         text = f"Start {node.service}"
         if not steps.needs_only_restart(node, decision):
             text += ". If you have changed its definition, recreate it with the same image instead"
-        return RecoveryStep(
+        return DiagnosisStep(
             StepKind.START, node.host, text, (self._format_docker_command("start", node.container.name),)
         )
 
-    async def _list_recreation_steps(self, targets: Targets) -> list[RecoveryStep]:
+    async def _list_recreation_steps(self, targets: Targets) -> list[DiagnosisStep]:
         host = self._project.host
         goal = "; ".join(_describe_goal(node, target) for node, target in targets)
         is_downgrade = any(node.installed and target < node.installed for node, target in targets)
@@ -143,19 +143,21 @@ class ComposeRunbook:
             commands = [line for edit in plan.edits for line in self._iter_edit_commands(edit, targets)]
         except DriverError as error:
             text = f"Edit the project yourself: {goal}. Shardlift cannot plan that, because {error.message}"
-            edit = RecoveryStep(StepKind.INSTALL, host, text, warning=warning)
+            edit = DiagnosisStep(StepKind.INSTALL, host, text, warning=warning)
             return [edit, self._make_recreation_step(targets, ProjectEdits())]
         recovery_steps = []
         if commands:
             script = build_script((*self._list_backup_checks(targets), *commands))
-            recovery_steps.append(RecoveryStep(StepKind.INSTALL, host, f"Edit the project: {goal}", (script,), warning))
+            recovery_steps.append(
+                DiagnosisStep(StepKind.INSTALL, host, f"Edit the project: {goal}", (script,), warning)
+            )
         for image in plan.images:
             if await self._services.docker.find_image(image) is None:
                 pull = self._format_docker_command("pull", image)
-                recovery_steps.append(RecoveryStep(StepKind.DOWNLOAD, host, f"Pull {image}", (pull,)))
+                recovery_steps.append(DiagnosisStep(StepKind.DOWNLOAD, host, f"Pull {image}", (pull,)))
         return [*recovery_steps, self._make_recreation_step(targets, plan)]
 
-    def _make_recreation_step(self, targets: Targets, plan: ProjectEdits) -> RecoveryStep:
+    def _make_recreation_step(self, targets: Targets, plan: ProjectEdits) -> DiagnosisStep:
         """Return a step that recreates and starts the containers.
 
         The step verifies each container's engine version and data before starting it.
@@ -177,7 +179,7 @@ class ComposeRunbook:
             text += f". First export {', '.join(self._project.variables)}"
         risks = dict.fromkeys(steps.describe_start_risk(node, target) for node, target in targets)
         warning = " ".join(filter(None, (*risks, _RECREATION_WARNING)))
-        return RecoveryStep(StepKind.START, self._project.host, text, (build_script(commands),), warning)
+        return DiagnosisStep(StepKind.START, self._project.host, text, (build_script(commands),), warning)
 
     def _iter_edit_commands(self, edit: FileEdit, targets: Targets) -> Iterator[str]:
         for node, _ in targets:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from shardlift.diagnosis import steps
 from shardlift.diagnosis.compatibility import has_unreadable_keystore
 from shardlift.diagnosis.progress import list_unrestored_keystores
-from shardlift.diagnosis.steps import RecoveryStep, StepKind
+from shardlift.diagnosis.steps import DiagnosisStep, StepKind
 from shardlift.diagnosis.systemd_nodes import UnitEvidence
 from shardlift.messages.quoting import command
 from shardlift.messages.scripts import comment
@@ -29,7 +29,7 @@ class KeystoreTransfer:
         self._keystore = command("keystore={}", f"{node.config}/{target.engine}.keystore")
         self._tool = f"{node.home}/bin/{target.engine}-keystore"
 
-    def iter_steps(self) -> Iterator[RecoveryStep]:
+    def iter_steps(self) -> Iterator[DiagnosisStep]:
         node, target = self._node, self._target
         if has_unreadable_keystore(node, target):
             yield from self._iter_set_aside_steps()
@@ -51,7 +51,7 @@ class KeystoreTransfer:
         can_engine_replace_tool = node.reports_progress and node.may_engine_own_home
         return is_standard and not can_engine_replace_tool and not (node.keystore and node.keystore.has_password)
 
-    def _iter_set_aside_steps(self) -> Iterator[RecoveryStep]:
+    def _iter_set_aside_steps(self) -> Iterator[DiagnosisStep]:
         """Yield steps that precede the installation, because an older package's scripts fail on a newer keystore."""
         node, target = self._node, self._target
         move = f'mv -nT "$keystore" "$keystore.{self._stamp}"'
@@ -81,7 +81,7 @@ class KeystoreTransfer:
         )
         yield self._make_import_step(self._stamp)
 
-    def _make_import_step(self, stamp: str) -> RecoveryStep:
+    def _make_import_step(self, stamp: str) -> DiagnosisStep:
         return self._make_step(
             StepKind.CONFIGURE,
             "Add the secure settings to the new keystore",
@@ -103,6 +103,6 @@ class KeystoreTransfer:
     def _get_secrets_dir(self, stamp: str) -> str:
         return f"{self._node.backup_prefix}-{stamp}/secrets"
 
-    def _make_step(self, kind: StepKind, text: str, *commands: str, warning: str = "") -> RecoveryStep:
+    def _make_step(self, kind: StepKind, text: str, *commands: str, warning: str = "") -> DiagnosisStep:
         script = self._node.engine_service.build_script((self._backup_check, self._keystore, *commands))
-        return RecoveryStep(kind, self._node.host, text, (script,), warning)
+        return DiagnosisStep(kind, self._node.host, text, (script,), warning)

@@ -15,7 +15,7 @@ from shardlift.diagnosis.decisions import (
 )
 from shardlift.diagnosis.evidence import NodeEvidence, ServiceState
 from shardlift.diagnosis.membership import has_unexamined_members, list_cluster_members
-from shardlift.diagnosis.steps import RecoveryStep, StepKind, sort_steps
+from shardlift.diagnosis.steps import DiagnosisStep, StepKind, sort_steps
 from shardlift.diagnosis.upgrade_steps import DiagnosisScope, iter_upgrade_steps, make_node_count_step
 from shardlift.messages.diagnose_hints import format_diagnose_command
 from shardlift.messages.formatting import format_names
@@ -54,7 +54,7 @@ class NodeDiagnosis:
 @dataclass(frozen=True, slots=True)
 class Diagnosis:
     nodes: tuple[NodeDiagnosis, ...]
-    steps: tuple[RecoveryStep, ...]
+    steps: tuple[DiagnosisStep, ...]
     notes: tuple[str, ...]
 
     @property
@@ -70,7 +70,10 @@ def decide_recovery_for_all_nodes(nodes: Sequence[NodeEvidence], scope: Diagnosi
 
 
 def build_diagnosis(
-    scope: DiagnosisScope, results: Sequence[NodeDiagnosis], host_steps: Sequence[RecoveryStep], images: Sequence[Image]
+    scope: DiagnosisScope,
+    results: Sequence[NodeDiagnosis],
+    host_steps: Sequence[DiagnosisStep],
+    images: Sequence[Image],
 ) -> Diagnosis:
     """Build the diagnosis from the per-node results and the recovery steps for the hosts.
 
@@ -78,15 +81,15 @@ def build_diagnosis(
     """
     steps = sort_steps(_order_by_target(host_steps, results))
     if any(result.decision.way_out is WayOut.SNAPSHOT for result in results):
-        steps.append(RecoveryStep(StepKind.RESTORE, "", _RESTORE, ("shardlift docs restore",)))
+        steps.append(DiagnosisStep(StepKind.RESTORE, "", _RESTORE, ("shardlift docs restore",)))
     elif steps:
         text = "Repeat the diagnosis until every node is running. One cause can hide another"
-        steps.append(RecoveryStep(StepKind.VERIFY, "", text, (format_diagnose_command(scope.arguments),)))
+        steps.append(DiagnosisStep(StepKind.VERIFY, "", text, (format_diagnose_command(scope.arguments),)))
         steps += _iter_final_steps(scope, results, images)
     return Diagnosis(tuple(results), tuple(steps), tuple(dict.fromkeys(_iter_notes(scope, results))))
 
 
-def _order_by_target(steps: Sequence[RecoveryStep], results: Sequence[NodeDiagnosis]) -> list[RecoveryStep]:
+def _order_by_target(steps: Sequence[DiagnosisStep], results: Sequence[NodeDiagnosis]) -> list[DiagnosisStep]:
     """Put the hosts with older releases first. If the newer nodes formed a cluster alone, it would refuse them."""
     targets = [(result.node.host, result.decision.target) for result in results if result.decision.target]
     newest = max((target for _, target in targets), default=None)
@@ -100,7 +103,7 @@ def _list_members(node: NodeEvidence, nodes: Sequence[NodeEvidence], scope: Diag
 
 def _iter_final_steps(
     scope: DiagnosisScope, results: Sequence[NodeDiagnosis], images: Sequence[Image]
-) -> Iterator[RecoveryStep]:
+) -> Iterator[DiagnosisStep]:
     """Yield the upgrade commands, if all nodes belong to one cluster and will be running after recovery."""
     nodes = [result.node for result in results]
     running = [

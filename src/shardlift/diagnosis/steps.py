@@ -59,7 +59,7 @@ class StepKind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class RecoveryStep:
+class DiagnosisStep:
     """A recovery step for the operator to perform.
 
     `commands` is empty if Shardlift cannot suggest any. `host` is the host to run them on, or an empty string for the
@@ -74,7 +74,7 @@ class RecoveryStep:
     warning: str = ""
 
 
-def sort_steps(steps: Sequence[RecoveryStep]) -> list[RecoveryStep]:
+def sort_steps(steps: Sequence[DiagnosisStep]) -> list[DiagnosisStep]:
     return sorted(steps, key=lambda step: list(StepKind).index(step.kind))
 
 
@@ -102,24 +102,24 @@ def iter_layout_commands(path: DataPath) -> Iterator[str]:
     yield 'as_engine mv -T "$new" "$data/nodes"'
 
 
-def iter_keystore_steps(node: NodeEvidence, target: EngineRelease, listing: str, move: str) -> Iterator[RecoveryStep]:
+def iter_keystore_steps(node: NodeEvidence, target: EngineRelease, listing: str, move: str) -> Iterator[DiagnosisStep]:
     """Yield the steps that set aside a keystore that a newer release has converted. Only that release can read it."""
     if node.installed is not None and not has_unreadable_keystore(node, node.installed):
-        yield RecoveryStep(StepKind.KEYSTORE, node.host, f"List the secure settings of {node.service}", (listing,))
+        yield DiagnosisStep(StepKind.KEYSTORE, node.host, f"List the secure settings of {node.service}", (listing,))
         text = "Note each value except keystore.seed: repeat that command with `show NAME` instead of `list`"
-        yield RecoveryStep(StepKind.KEYSTORE, node.host, text)
+        yield DiagnosisStep(StepKind.KEYSTORE, node.host, text)
     password = ", and the keystore's password" if node.keystore and node.keystore.has_password else ""
     warning = f"The node loses its secure settings, such as TLS passwords and repository credentials{password}."
     text = f"Set the keystore of {node.service} aside, because {target} cannot read it"
-    yield RecoveryStep(StepKind.KEYSTORE, node.host, text, (move,), warning)
+    yield DiagnosisStep(StepKind.KEYSTORE, node.host, text, (move,), warning)
 
 
-def make_manual_secrets_step(node: NodeEvidence, target: EngineRelease, stamp: str) -> RecoveryStep:
+def make_manual_secrets_step(node: NodeEvidence, target: EngineRelease, stamp: str) -> DiagnosisStep:
     text = (
         f"Add the secure settings of {node.service} again, with the {target.engine}-keystore of {target}, and set "
         f"the password if it had one. Then append .restored to the name of {target.engine}.keystore.{stamp}"
     )
-    return RecoveryStep(StepKind.CONFIGURE, node.host, text)
+    return DiagnosisStep(StepKind.CONFIGURE, node.host, text)
 
 
 def iter_metadata_files(node: NodeEvidence, target: EngineRelease) -> Iterator[str]:
@@ -141,7 +141,7 @@ def get_source_and_target_releases(node: NodeEvidence, target: EngineRelease) ->
     return source, replace(target, secured=node.has_x_pack)
 
 
-def iter_manual_fixes(node: NodeEvidence, target: EngineRelease) -> Iterator[RecoveryStep]:
+def iter_manual_fixes(node: NodeEvidence, target: EngineRelease) -> Iterator[DiagnosisStep]:
     """Yield a manual step for each startup problem that Shardlift has no command to fix.
 
     If the recovery installs a different release, this includes only the problems that would remain.
@@ -155,18 +155,18 @@ def iter_manual_fixes(node: NodeEvidence, target: EngineRelease) -> Iterator[Rec
             fix = _MANUAL_FIXES.get(cause.kind, "Fix the logged error")
             if cause.description == UNCONVERTED_KEYSTORE:
                 fix = f"Run {target.engine}-keystore {'upgrade' if node.keystore else 'create'} as root"
-            yield RecoveryStep(StepKind.CONFIGURE, node.host, f"{fix} ({node.service})")
+            yield DiagnosisStep(StepKind.CONFIGURE, node.host, f"{fix} ({node.service})")
     for plugin in () if is_replaced else node.plugins:
         if plugin.is_bundled and plugin.built_for != target.version:
             yield make_manual_plugin_step(node, plugin.name, target)
 
 
-def make_manual_plugin_step(node: NodeEvidence, plugin: str, target: EngineRelease) -> RecoveryStep:
+def make_manual_plugin_step(node: NodeEvidence, plugin: str, target: EngineRelease) -> DiagnosisStep:
     text = f"Replace the plugin {plugin} of {node.service} with its build for {target}"
-    return RecoveryStep(StepKind.PLUGINS, node.host, text)
+    return DiagnosisStep(StepKind.PLUGINS, node.host, text)
 
 
-def _iter_role_steps(node: NodeEvidence) -> Iterator[RecoveryStep]:
+def _iter_role_steps(node: NodeEvidence) -> Iterator[DiagnosisStep]:
     """Yield the step that restores the data role, unless the settings already have it."""
     if not node.lacks_data_role and "$" not in "".join(node.roles):
         return
@@ -175,6 +175,6 @@ def _iter_role_steps(node: NodeEvidence) -> Iterator[RecoveryStep]:
     if node.settings.get("node.data") == "false":
         fix = "Remove `node.data: false`"
     warning = "Do not run the repurpose tool that the log suggests. It deletes all shards of this node."
-    yield RecoveryStep(
+    yield DiagnosisStep(
         StepKind.CONFIGURE, node.host, f"Restore the data role of {node.service}. {fix}", warning=warning
     )

@@ -16,7 +16,7 @@ from shardlift.diagnosis.decisions import RecoveryDecision, WayOut
 from shardlift.diagnosis.edit_commands import build_edit_commands
 from shardlift.diagnosis.keystore_steps import KeystoreTransfer
 from shardlift.diagnosis.progress import find_interrupted_installation, has_unfinished_installation, list_lost_plugins
-from shardlift.diagnosis.steps import RecoveryStep, StepKind
+from shardlift.diagnosis.steps import DiagnosisStep, StepKind
 from shardlift.diagnosis.systemd_nodes import UnitEvidence
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.settings_edits import parse_settings
@@ -47,16 +47,16 @@ class UnitRunbook:
         self._stamp = stamp
         self._backup = BackupPlan(node, decision, command("{}", node.backup_prefix), stamp)
 
-    def iter_steps(self) -> Iterator[RecoveryStep]:
+    def iter_steps(self) -> Iterator[DiagnosisStep]:
         node = self._node
         target = self._decision.target
         if target is not None and not node.reports_progress:
-            yield RecoveryStep(StepKind.STOP, node.host, _PROGRESS_CHECK.format(node.backup_prefix))
+            yield DiagnosisStep(StepKind.STOP, node.host, _PROGRESS_CHECK.format(node.backup_prefix))
         if target is not None and steps.needs_only_restart(node, self._decision):
             yield self._make_start_step(target)
             return
         stop = command("sudo systemctl stop {}", node.service)
-        yield RecoveryStep(
+        yield DiagnosisStep(
             StepKind.STOP, node.host, f"Stop {node.service}, so that systemd does not restart it", (stop,)
         )
         if self._backup.is_possible:
@@ -79,10 +79,12 @@ class UnitRunbook:
         yield from steps.iter_manual_fixes(node, target)
         yield self._make_start_step(target)
 
-    def _make_step(self, kind: StepKind, text: str, commands: Iterable[str], warning: str = "") -> RecoveryStep:
-        return RecoveryStep(kind, self._node.host, text, (self._node.engine_service.build_script(commands),), warning)
+    def _make_step(self, kind: StepKind, text: str, commands: Iterable[str], warning: str = "") -> DiagnosisStep:
+        return DiagnosisStep(kind, self._node.host, text, (self._node.engine_service.build_script(commands),), warning)
 
-    def _make_guarded_step(self, kind: StepKind, text: str, commands: Iterable[str], warning: str = "") -> RecoveryStep:
+    def _make_guarded_step(
+        self, kind: StepKind, text: str, commands: Iterable[str], warning: str = ""
+    ) -> DiagnosisStep:
         """Return a step that runs only if the backup is complete."""
         return self._make_step(kind, text, (self._backup.build_check(), *commands), warning)
 
@@ -120,18 +122,18 @@ class UnitRunbook:
         }
         yield from self._backup.iter_commands(archives, data)
 
-    def _iter_permission_steps(self) -> Iterator[RecoveryStep]:
+    def _iter_permission_steps(self) -> Iterator[DiagnosisStep]:
         node = self._node
         for name in node.unreadable_files:
             path = f"{node.config}/{name}"
             text = f"Let the user {node.user} read {path}"
             if node.config_writer != "root":  # that user could replace the file with a link
-                yield RecoveryStep(StepKind.CONFIGURE, node.host, text)
+                yield DiagnosisStep(StepKind.CONFIGURE, node.host, text)
                 continue
             commands = (command("chgrp $(id -g {}) {}", node.user, path), command("chmod g+r {}", path))
             yield self._make_step(StepKind.CONFIGURE, text, commands)
 
-    def _iter_access_steps(self) -> Iterator[RecoveryStep]:
+    def _iter_access_steps(self) -> Iterator[DiagnosisStep]:
         """Yield steps for investigating data paths that are locked or have the wrong owner.
 
         The commands are read-only, because the data may belong to a different node.
@@ -148,28 +150,28 @@ class UnitRunbook:
                 fix = "Stop that process with SIGTERM"
             else:
                 continue
-            yield RecoveryStep(StepKind.CONFIGURE, node.host, text, (listing,))
-            yield RecoveryStep(StepKind.CONFIGURE, node.host, fix)
+            yield DiagnosisStep(StepKind.CONFIGURE, node.host, text, (listing,))
+            yield DiagnosisStep(StepKind.CONFIGURE, node.host, fix)
 
-    def _iter_install_steps(self, target: EngineRelease) -> Iterator[RecoveryStep]:
+    def _iter_install_steps(self, target: EngineRelease) -> Iterator[DiagnosisStep]:
         node = self._node
         warning = steps.DOWNGRADE_WARNING if node.installed and target < node.installed else ""
         if node.kind == "archive":
             yield self._make_archive_step(target, warning)
         elif not node.is_vendor_package:
             text = f"Install the release of {node.package} that contains exactly {target}, without starting it"
-            yield RecoveryStep(StepKind.INSTALL, node.host, text, warning=warning)
+            yield DiagnosisStep(StepKind.INSTALL, node.host, text, warning=warning)
         else:
             installation = self._plan_installation(target)
             text = f"Download {target}. The host needs the vendor's {target.version.major}.x package repository"
             yield self._make_step(StepKind.DOWNLOAD, text, installation.iter_download())
             yield self._make_guarded_step(StepKind.INSTALL, f"Install {target}", installation.iter_install(), warning)
 
-    def _make_archive_step(self, target: EngineRelease, warning: str) -> RecoveryStep:
+    def _make_archive_step(self, target: EngineRelease, warning: str) -> DiagnosisStep:
         node = self._node
         if not node.linked_home:
             text = f"Replace bin, jdk, lib and modules in {node.home} with those of {target}. Keep all other files"
-            return RecoveryStep(StepKind.INSTALL, node.host, text, warning=warning)
+            return DiagnosisStep(StepKind.INSTALL, node.host, text, warning=warning)
         other = self._find_other_home(target)
         text = f"Point the link {node.home} to {other or 'a new directory'}, with {target}"
         paths = (node.config, *(path.path for path in node.data_paths))
@@ -179,7 +181,7 @@ class UnitRunbook:
             return self._make_guarded_step(
                 StepKind.INSTALL, text, [command("ln -sfnT {} {}", other, node.home)], warning
             )
-        return RecoveryStep(StepKind.INSTALL, node.host, text, warning=warning)
+        return DiagnosisStep(StepKind.INSTALL, node.host, text, warning=warning)
 
     def _find_other_home(self, target: EngineRelease) -> str:
         """Return the directory beside a linked archive that has the target release, if there is exactly one."""
@@ -194,7 +196,7 @@ class UnitRunbook:
         outdated = [plugin.name for plugin in list_plugins_to_replace(self._node, target)]
         return outdated + list_lost_plugins(self._node, target)
 
-    def _iter_plugin_steps(self, target: EngineRelease) -> Iterator[RecoveryStep]:
+    def _iter_plugin_steps(self, target: EngineRelease) -> Iterator[DiagnosisStep]:
         node = self._node
         names = self._list_outdated_plugins(target)
         if not node.is_vendor_package or not names:
@@ -208,12 +210,12 @@ class UnitRunbook:
             if is_official_plugin(name):
                 yield self._make_step(StepKind.DOWNLOAD, text, [installation.build_plugin_download(name)])
             else:
-                yield RecoveryStep(StepKind.DOWNLOAD, node.host, text)
+                yield DiagnosisStep(StepKind.DOWNLOAD, node.host, text)
             checks.append(command('test -e {} || fail "download the plugin first"', file))
         commands = (*checks, *installation.iter_plugin_replacement(names))
         yield self._make_guarded_step(StepKind.PLUGINS, f"Replace these plugins: {format_names(names)}", commands)
 
-    def _iter_settings_steps(self, target: EngineRelease) -> Iterator[RecoveryStep]:
+    def _iter_settings_steps(self, target: EngineRelease) -> Iterator[DiagnosisStep]:
         node = self._node
         path = f"{node.config}/{target.engine}.yml"
         removed = list_removed_settings(node, target)
@@ -222,22 +224,22 @@ class UnitRunbook:
             before, after = decode_config(node.settings_file), decode_config(change.content)
             commands = build_edit_commands(path, before, after, "as_editor ")
         except DriverError as error:
-            yield RecoveryStep(StepKind.CONFIGURE, node.host, f"Edit {path}: {error.explanation}")
+            yield DiagnosisStep(StepKind.CONFIGURE, node.host, f"Edit {path}: {error.explanation}")
         else:
             if change.content != node.settings_file:
                 text = f"Remove or rename {format_names(removed)} in {path}"
                 yield self._make_guarded_step(StepKind.CONFIGURE, text, commands)
         if in_unit := [name for name in removed if name not in parse_settings(node.settings_file, path)]:
             text = f"Remove {format_names(in_unit)} from ExecStart= of {node.service}"
-            yield RecoveryStep(StepKind.CONFIGURE, node.host, text)
+            yield DiagnosisStep(StepKind.CONFIGURE, node.host, text)
         if "opensearch-security" in node.plugin_names and not any(name.startswith(_SECURITY) for name in node.settings):
             text = (
                 "The security plugin is installed, but opensearch.yml has no settings for it. Restore them, "
                 "or add `plugins.security.disabled: true` if the node ran without security"
             )
-            yield RecoveryStep(StepKind.CONFIGURE, node.host, text)
+            yield DiagnosisStep(StepKind.CONFIGURE, node.host, text)
 
-    def _make_start_step(self, target: EngineRelease) -> RecoveryStep:
+    def _make_start_step(self, target: EngineRelease) -> DiagnosisStep:
         """Return the step that starts the unit, after it has verified the results of the earlier steps."""
         node = self._node
         plugins = self._plan_installation(target).list_downloaded_plugins(self._list_outdated_plugins(target))

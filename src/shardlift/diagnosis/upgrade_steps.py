@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from shardlift.diagnosis.evidence import NodeEvidence
 from shardlift.diagnosis.membership import has_unexamined_members
-from shardlift.diagnosis.steps import RecoveryStep, StepKind
+from shardlift.diagnosis.steps import DiagnosisStep, StepKind
 from shardlift.messages.formatting import format_names, format_release
 from shardlift.messages.quoting import command
 from shardlift.messages.remedy import quote_shell_argument
@@ -52,7 +52,7 @@ def iter_upgrade_steps(
     start: EngineRelease,
     goal: EngineRelease,
     images: Sequence[Image],
-) -> Iterator[RecoveryStep]:
+) -> Iterator[DiagnosisStep]:
     """Yield the steps that upgrade a cluster from `start` to `goal`.
 
     `start` is the oldest release in the cluster, and `goal` is the release that the operator intended to install.
@@ -64,7 +64,7 @@ def iter_upgrade_steps(
     path = find_upgrade_path((start.engine, start.version), goal.image, images)
     if not path:
         text = f"There is no supported upgrade from {start} to {goal}. Find a different target"
-        yield RecoveryStep(StepKind.UPGRADE, "", text, (command("shardlift check {}", name),))
+        yield DiagnosisStep(StepKind.UPGRADE, "", text, (command("shardlift check {}", name),))
         return
     extra = {
         plugin.name
@@ -76,37 +76,37 @@ def iter_upgrade_steps(
     if plugins := sorted(plugin for plugin in extra if not is_official_plugin(plugin)):
         versions = " and ".join(str(image.version) for image in path)
         text = f"Download {format_names(plugins)} for {versions}, and add each file with `shardlift image add FILE`"
-        yield RecoveryStep(StepKind.UPGRADE, "", text)
+        yield DiagnosisStep(StepKind.UPGRADE, "", text)
     needs_downtime = max(len(members), *(len(node.seed_hosts) for node in members)) < _ROLLING_NODES_MIN
     indices = (index for node in members for index in node.indices)
     for number, hop in enumerate(plan_hops((start.engine, start.version), path, indices)):
         if number and needs_downtime:
             finalize = command("shardlift task finalize {}", name)
             warning = "This deletes the rollback data."
-            yield RecoveryStep(StepKind.UPGRADE, "", "Test your application, then finalize", (finalize,), warning)
+            yield DiagnosisStep(StepKind.UPGRADE, "", "Test your application, then finalize", (finalize,), warning)
         if _enables_security(hop, members):
             text = f"Set {SECURITY} on every node, because Elasticsearch 8 enables security unless it is false"
-            yield RecoveryStep(StepKind.UPGRADE, "", text)
+            yield DiagnosisStep(StepKind.UPGRADE, "", text)
         if hop.rebuild:
             yield _make_reindex_step(name, hop)
         upgrade = command("shardlift upgrade {} --to {}", name, hop.image.version) + " --downtime" * needs_downtime
         text = f"Upgrade to {format_release(hop.image.reference)}. Shardlift first checks and rehearses the upgrade"
-        yield RecoveryStep(StepKind.UPGRADE, "", text, (f"{upgrade} --watch",))
+        yield DiagnosisStep(StepKind.UPGRADE, "", text, (f"{upgrade} --watch",))
 
 
-def make_node_count_step(members: Sequence[NodeEvidence]) -> RecoveryStep:
+def make_node_count_step(members: Sequence[NodeEvidence]) -> DiagnosisStep:
     """Return a step that verifies the node count, because an adoption sees only the nodes that have joined."""
     node = members[0]
     is_complete = not has_unexamined_members(members)
     expected = f"all {len(members)} nodes" if is_complete and len(members) > 1 else "all nodes"
     if not is_complete or node.kind == "compose" or _may_need_credentials(node):
-        return RecoveryStep(StepKind.ADOPT, "", f"Check that GET _cat/nodes lists {expected} before you continue")
+        return DiagnosisStep(StepKind.ADOPT, "", f"Check that GET _cat/nodes lists {expected} before you continue")
     commands = (
         command("url={}", _build_url(node)),
         f'query="wait_for_nodes=ge({len(members)})&timeout=2m&pretty"',
         'curl -fsS "$url/_cluster/health?$query" || fail "a node may be missing: run shardlift diagnose again"',
     )
-    return RecoveryStep(StepKind.ADOPT, "", f"Verify that {expected} have joined", (build_script(commands),))
+    return DiagnosisStep(StepKind.ADOPT, "", f"Verify that {expected} have joined", (build_script(commands),))
 
 
 def _may_need_credentials(node: NodeEvidence) -> bool:
@@ -121,19 +121,19 @@ def _enables_security(hop: PlannedHop, members: Sequence[NodeEvidence]) -> bool:
     return is_unset and hop.version.major < _FIRST_SECURED_MAJOR <= hop.image.version.major
 
 
-def _make_adoption_step(scope: DiagnosisScope, node: NodeEvidence, name: str) -> RecoveryStep:
+def _make_adoption_step(scope: DiagnosisScope, node: NodeEvidence, name: str) -> DiagnosisStep:
     url = () if node.kind == "compose" else (_build_url(node),)
     adopt = " ".join(map(quote_shell_argument, ("shardlift", "cluster", "adopt", name, *url, *scope.adoption_options)))
-    return RecoveryStep(StepKind.ADOPT, "", "Adopt the cluster. If it is secured, add --user and --ca", (adopt,))
+    return DiagnosisStep(StepKind.ADOPT, "", "Adopt the cluster. If it is secured, add --user and --ca", (adopt,))
 
 
-def _make_reindex_step(name: str, hop: PlannedHop) -> RecoveryStep:
+def _make_reindex_step(name: str, hop: PlannedHop) -> DiagnosisStep:
     text = f"Rebuild {format_names(hop.rebuild)}"
     reindex = command("shardlift reindex {} --for {}", name, hop.image.version)
     if hop.image.engine is EngineKind.OPENSEARCH and any(map(is_plugin_index_name, hop.rebuild)):
         text += ". System indices require a snapshot, and adoption with the admin certificate (--client-cert)"
         reindex += " --system-indices"
-    return RecoveryStep(StepKind.UPGRADE, "", text, (reindex,), "Writes to an index fail while it is being rebuilt.")
+    return DiagnosisStep(StepKind.UPGRADE, "", text, (reindex,), "Writes to an index fail while it is being rebuilt.")
 
 
 def _build_url(node: NodeEvidence) -> str:

@@ -10,7 +10,7 @@ from shardlift.engine.access import create_tls_context, fetch_cluster_name
 from shardlift.engine.logins import LoginThrottle
 from shardlift.engine.relay import Relay
 from shardlift.engine.rest import RestEngine
-from shardlift.engine.state_recovery import RecoveryGuard
+from shardlift.engine.state_recovery import ClusterStateGuard
 from shardlift.engine.transport import Transport
 from shardlift.errors import ConnectionProblem
 from shardlift.model import (
@@ -23,7 +23,7 @@ _ADOPTED_TIMEOUT_S = 10.0
 _TIMEOUT_S = 60.0  # per request to an existing cluster, which may be large and remote
 
 
-class _GuardedEngine(RecoveryGuard, RestEngine):
+class _GuardedEngine(ClusterStateGuard, RestEngine):
     """The client for real clusters."""
 
 

@@ -21,10 +21,10 @@ from shardlift.model import (
     ObservedIndex,
     ObservedNode,
     ObservedPlugin,
-    Recovery,
     ReindexTask,
     RetentionLease,
     ShardCopy,
+    ShardRecovery,
     Version,
     VotingConfig,
 )
@@ -529,7 +529,7 @@ def _parse_retention_lease(
     )
 
 
-def parse_recoveries(body: Json) -> tuple[Recovery, ...]:
+def parse_recoveries(body: Json) -> tuple[ShardRecovery, ...]:
     """Parse the peer recoveries in a recovery API response. Reused bytes were not copied, so they are excluded."""
     recoveries = [
         _parse_recovery(index, entry)
@@ -540,8 +540,8 @@ def parse_recoveries(body: Json) -> tuple[Recovery, ...]:
     return tuple(sorted(recoveries, key=lambda recovery: recovery.key))
 
 
-def _parse_recovery(index: str, entry: Json) -> Recovery:
-    return Recovery(
+def _parse_recovery(index: str, entry: Json) -> ShardRecovery:
+    return ShardRecovery(
         index=index,
         shard=int(entry["id"]),
         source=entry["source"]["name"],

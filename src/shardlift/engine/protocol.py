@@ -20,10 +20,10 @@ from shardlift.model import (
     ObservedNode,
     ObservedRepository,
     ObservedSnapshot,
-    Recovery,
     ReindexTask,
     RetentionLease,
     ShardCopy,
+    ShardRecovery,
     VotingConfig,
 )
 from shardlift.model.abandoned_history import AbandonedHistory
@@ -385,7 +385,7 @@ class Engine(Protocol):
     async def count_in_flight_requests(self, node: str) -> int | None:
         """Return the number of in-flight data and search requests on the node, or None if unknown."""
 
-    async def fetch_recoveries(self) -> tuple[Recovery, ...]:
+    async def fetch_recoveries(self) -> tuple[ShardRecovery, ...]:
         """Return the peer recoveries of existing shard copies, with the bytes transferred by each."""
 
     async def add_repository(self, name: str, settings: Mapping[str, str]) -> None:

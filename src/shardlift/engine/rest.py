@@ -36,9 +36,9 @@ from shardlift.model import (
     ObservedHealth,
     ObservedNode,
     Readiness,
-    Recovery,
     RetentionLease,
     ShardCopy,
+    ShardRecovery,
     Version,
     VotingConfig,
 )
@@ -346,7 +346,7 @@ class RestEngine(RestSnapshots, Engine):
         except EngineError:
             return None
 
-    async def fetch_recoveries(self) -> tuple[Recovery, ...]:
+    async def fetch_recoveries(self) -> tuple[ShardRecovery, ...]:
         recoveries = await self._fetch(
             calls.build_recoveries_call(hidden_and_closed=await self._supports_closed_indices()),
             parsers.parse_recoveries,

@@ -18,7 +18,7 @@ NOT_RECOVERED = "the cluster state is not recovered yet"
 GATEWAY_REMEDY = "start all nodes, or wait for gateway.recover_after_time to pass, then try again"
 
 
-class RecoveryGuard:
+class ClusterStateGuard:
     """An `Engine` mixin that raises EngineError if the cluster state has not been recovered yet.
 
     Such a cluster returns empty results, so an empty result triggers a health check. If that check passes, the original

@@ -33,7 +33,7 @@ T = TypeVar("T")
 
 async def prepare_hosts(hosts: Hosts, cluster: Cluster, image: Image, intent: Intent) -> Mapping[str, HostReport]:
     """Stage the image on the hosts, and return their inspection reports."""
-    if intent.should_install_image:
+    if intent.installs_image:
         await hosts.prepare_image(image)
     return await fetch_host_reports(hosts, cluster, image, intent)
 
@@ -98,7 +98,7 @@ async def prepare_task(context: ClusterContext, task: Task) -> None:
         image_plugins=await hosts.list_image_plugins(image),
         kind=task.kind,
         chosen=chosen,
-        operated=not isinstance(hosts, Provisioner),
+        has_operator_installation=not isinstance(hosts, Provisioner),
         hosts=reports,
         reboots=task.policy.reboot,
         downtime=task.policy.downtime,

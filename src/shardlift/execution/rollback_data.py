@@ -8,11 +8,11 @@ from shardlift.errors import DriverError
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.protocol import Hosts, RollbackDriver, require_capability
 from shardlift.model import Cluster, Node
-from shardlift.store.recovery_journal import RecoveryJournal
+from shardlift.store.recovery_journal import RollbackJournal
 from shardlift.store.scheduling import ROLLBACK_DATA
 
 
-async def delete_obsolete_rollback_data(journal: RecoveryJournal, hosts: Hosts, cluster: Cluster) -> tuple[str, ...]:
+async def delete_obsolete_rollback_data(journal: RollbackJournal, hosts: Hosts, cluster: Cluster) -> tuple[str, ...]:
     """Delete obsolete rollback data, and return a message for each host where that fails.
 
     After a failure, the undo log entry stays open for the next attempt.

@@ -21,7 +21,7 @@ from shardlift.execution.rejection.transition import start_canary_rejection
 from shardlift.execution.task_run import StopRun
 from shardlift.model import SubStep, TaskKind, TaskStatus, WaitKind, describe_partial_progress, is_window_open
 from shardlift.model.task import describe_failure
-from shardlift.store.recovery_journal import RecoveryJournal
+from shardlift.store.recovery_journal import RollbackJournal
 
 
 class TaskFinisher:
@@ -78,7 +78,7 @@ class TaskFinisher:
             version = str(context.image.version)
             at = context.clock.now()
             rollback = create_rollback_task(self._task, context.cluster, version, at, automatic=True)
-            await RecoveryJournal.from_journal(context.journal).start_recovery(
+            await RollbackJournal.from_journal(context.journal).start_recovery(
                 rollback, "; ".join((message, *recovery.notes))
             )
             return TaskStatus.FAILED

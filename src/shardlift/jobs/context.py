@@ -40,7 +40,7 @@ class JobContext:
         remaining = job.images[len(job.task_ids) :]
         return self.admission.backend.get_target_image(self.cluster, remaining[0]) if remaining else None
 
-    def make_blocked_status(self, image: Image, reason: str, again_s: float, **evidence: object) -> Wait:
+    def make_blocked_hop_wait(self, image: Image, reason: str, again_s: float, **evidence: object) -> Wait:
         """Build the wait status of a hop that is blocked until an operator acts."""
         names = {"cluster": self.cluster.name, "image": image.reference}
         evidence |= {"commands": list(commands)} if (commands := get_commands(reason)) else {}

@@ -32,7 +32,7 @@ class _OutdatedSnapshotError(Exception):
     """Raised instead of storing a hop, with the name of the snapshot to take first."""
 
 
-def make_queued_status(previous: Cluster) -> Wait:
+def make_queue_wait(previous: Cluster) -> Wait:
     """Build the wait status of an upgrade path that is queued behind another cluster's upgrade."""
     return Wait(WaitKind.QUEUE, f"the upgrade of {previous.name} to succeed", {"before": previous.name})
 
@@ -51,7 +51,7 @@ async def wait_for_previous_job(ctx: JobContext, job: Job) -> Wait | None:
             raise AbortedError("the previous upgrade in its group was aborted")
         if previous.status is JobStatus.RUNNING and not previous.aborting:
             await ctx.journal.set_job_predecessor(job.id, after)
-            return make_queued_status(await ctx.admission.store.load_cluster(previous.cluster_id))
+            return make_queue_wait(await ctx.admission.store.load_cluster(previous.cluster_id))
         after = previous.after
     if job.after is not None:
         await ctx.journal.set_job_predecessor(job.id, None)
@@ -80,7 +80,7 @@ async def start_next_hop(ctx: JobContext, job: Job) -> Wait | None:
     if (image := ctx.find_next_image(job)) is None:
         return None
     if job.task_ids and ctx.cluster.kept is not None:
-        return ctx.make_blocked_status(
+        return ctx.make_blocked_hop_wait(
             image,
             advise("an operator to finalize hop {}: `shardlift task finalize {}`", len(job.task_ids), ctx.cluster.name),
             RETRY_DELAY_S,
@@ -96,9 +96,9 @@ async def start_next_hop(ctx: JobContext, job: Job) -> Wait | None:
             reported = waits
 
     intent = build_upgrade_intent(ctx.cluster, job.request)
-    keep = partial(_store_hop, ctx, job, await choose_fresh_snapshot_name(ctx, job))
+    save_task = partial(_store_hop, ctx, job, await choose_fresh_snapshot_name(ctx, job))
     try:
-        admitting = ctx.admission.admit_task(ctx.cluster, image, intent, keep=keep, lease=ctx.journal.lease)
+        admitting = ctx.admission.admit_task(ctx.cluster, image, intent, save_task=save_task, lease=ctx.journal.lease)
         task = await run_supervised(admitting, update_progress)
     except _OutdatedSnapshotError as outdated:
         await ctx.admission.clean_up_hosts(ctx.cluster, ctx.journal.lease)
@@ -138,7 +138,7 @@ def _handle_refused_hop(ctx: JobContext, job: Job, image: Image, error: Shardlif
     retry_s = (
         LONG_RETRY_DELAY_S if prepared else _HOST_RETRY_DELAY_S if isinstance(error, DriverError) else RETRY_DELAY_S
     )
-    return ctx.make_blocked_status(image, reason, retry_s, **evidence)
+    return ctx.make_blocked_hop_wait(image, reason, retry_s, **evidence)
 
 
 def _describe_findings(blocking: Sequence[Finding]) -> Remedy:

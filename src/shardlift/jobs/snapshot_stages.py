@@ -128,13 +128,13 @@ async def _ensure_snapshot(ctx: JobContext, name: str, image: Image) -> Wait | N
     except BusyError as error:
         return Wait(WaitKind.OTHER, f"its snapshot, which cannot start yet: {error.message}", until=soon)
     except ShardliftError as error:
-        return ctx.make_blocked_status(
+        return ctx.make_blocked_hop_wait(
             image, "its snapshot cannot start: " + format_error_with_remedy(error), RETRY_DELAY_S
         )
     if snapshot.seen.state is SnapshotState.RUNNING:
         return replace(_make_snapshot_wait(ctx, name), until=soon)
     if snapshot.seen.unsafe:
-        return ctx.make_blocked_status(
+        return ctx.make_blocked_hop_wait(
             image,
             advise(
                 "its snapshot {} may reuse files from a rolled-back upgrade; remedy: run "
@@ -154,4 +154,4 @@ async def _ensure_snapshot(ctx: JobContext, name: str, image: Image) -> Wait | N
         ctx.cluster.name,
         name,
     )
-    return ctx.make_blocked_status(image, reason, RETRY_DELAY_S)
+    return ctx.make_blocked_hop_wait(image, reason, RETRY_DELAY_S)

@@ -40,9 +40,9 @@ from shardlift.model.observation import (
     ObservedIndex,
     ObservedNode,
     ObservedPlugin,
-    Recovery,
     RetentionLease,
     ShardCopy,
+    ShardRecovery,
     VotingConfig,
 )
 from shardlift.model.plan import (

@@ -29,7 +29,7 @@ class Strategy(Choice):
         return self in {Strategy.DRAIN, Strategy.SURGE}
 
     @property
-    def should_keep_data(self) -> bool:
+    def keeps_data(self) -> bool:
         """Whether a node restarts with its existing data directory."""
         return not self.needs_evacuation
 

@@ -513,7 +513,7 @@ class RetentionLease:
 
 
 @dataclass(frozen=True, slots=True)
-class Recovery:
+class ShardRecovery:
     """A running or finished peer recovery, from the engine's recovery API.
 
     `bytes` were transferred over the network in `took_ms`, which is 0 if unknown.

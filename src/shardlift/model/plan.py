@@ -141,7 +141,7 @@ class NodePlan:
         return self.spare_zone is not None
 
     @property
-    def should_create_spare(self) -> bool:
+    def creates_spare(self) -> bool:
         """Whether the spare node must be created and started, because this node is the first to use it."""
         return self.spare is not None and self.fills == self.spare
 

@@ -222,7 +222,7 @@ class Intent(TaskOptions):
     skipped: tuple[Finding, ...] = ()
 
     @property
-    def should_install_image(self) -> bool:
+    def installs_image(self) -> bool:
         """Whether Shardlift installs the image on the hosts. False for restarts and operator-managed hosts."""
         return self.kind is not TaskKind.REBOOTING and not self.policy.is_operator_managed
 

@@ -46,14 +46,14 @@ class ClusterMembership:
 class _CacheEntry:
     """The cached membership of one cluster.
 
-    The entry expires at the time `until_s`, or earlier if the cluster's task moves on from the recorded `stage`.
+    The entry expires at the time `until_s`, or earlier if the cluster's task moves on from the recorded `task_stage`.
     """
 
-    presence: ClusterMembership = field(default_factory=ClusterMembership)
-    stage: object = None
+    membership: ClusterMembership = field(default_factory=ClusterMembership)
+    task_stage: object = None
     until_s: float = 0.0
     disks_until_s: float = 0.0
-    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
 class MembershipCache:
@@ -76,16 +76,16 @@ class MembershipCache:
         if entry is None:
             self._cache.put(cluster.id, entry := _CacheEntry())
         stage = _get_cache_key(task)
-        async with entry.turn:
+        async with entry.lock:
             started_s = self._clock.elapsed_s()
-            if entry.stage != stage or started_s >= entry.until_s or not get_cluster_type(cluster.driver).real:
-                entry.presence = await self._read_cluster(cluster, entry)
+            if entry.task_stage != stage or started_s >= entry.until_s or not get_cluster_type(cluster.driver).real:
+                entry.membership = await self._read_cluster(cluster, entry)
                 now_s = self._clock.elapsed_s()
-                entry.stage, entry.until_s = (
+                entry.task_stage, entry.until_s = (
                     stage,
                     now_s + min(max(_BACKOFF_FACTOR * (now_s - started_s), _FRESH_S), _MAX_BACKOFF_S),
                 )
-            return entry.presence
+            return entry.membership
 
     async def _read_cluster(self, cluster: Cluster, entry: _CacheEntry) -> ClusterMembership:
         try:
@@ -99,11 +99,14 @@ class MembershipCache:
             except (EngineError, TimeoutError) as error:
                 problem = error.message if isinstance(error, EngineError) else f"no response within {_TIMEOUT_S:.0f} s"
                 return replace(
-                    entry.presence, up_nodes=await _find_responding_nodes(engine, cluster), members=(), problem=problem
+                    entry.membership,
+                    up_nodes=await _find_responding_nodes(engine, cluster),
+                    members=(),
+                    problem=problem,
                 )
             names = frozenset(member.name for member in members)
-            disks = dict(entry.presence.disk_bytes)
-            arrived = names - {member.name for member in entry.presence.members}
+            disks = dict(entry.membership.disk_bytes)
+            arrived = names - {member.name for member in entry.membership.members}
             if arrived or self._clock.elapsed_s() >= entry.disks_until_s:
                 disks |= _get_disk_sizes(members) or await _fetch_disk_sizes(
                     engine

@@ -34,7 +34,7 @@ from shardlift.planning.reindex.plan import (
 )
 from shardlift.planning.reindex.roles import check_role_coverage
 from shardlift.reindex.copy_checks import find_copy_obstacles
-from shardlift.reindex.rebuilder import ProgressCallback, Reindexer
+from shardlift.reindex.rebuilder import IndexRebuilder, ProgressCallback
 from shardlift.reindex.system_indices.checks import SystemIndexChecker, can_read_protected_indices
 from shardlift.reindex.system_indices.job_steps import clean_up_hosts_after_rebuild, create_system_index_rebuilder
 from shardlift.store.database import StoreError
@@ -129,7 +129,7 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
         plan = ReindexPlan(job.rebuilds) if job.rebuilds else await _plan_required_rebuilds(ctx, job, image)
     except (RefusedError, EngineError) as error:
         reason = f"Shardlift could not plan the rebuilds for {image.reference}: " + format_error_with_remedy(error)
-        return ctx.make_blocked_status(image, reason, RETRY_DELAY_S)
+        return ctx.make_blocked_hop_wait(image, reason, RETRY_DELAY_S)
     rebuilds = plan.rebuilds
     if not rebuilds:
         return await _explain_refusal(ctx, job, image, plan)
@@ -147,7 +147,7 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
         raise
     except ShardliftError as error:
         reason = f"Shardlift could not rebuild indices for {image.reference}: " + format_error_with_remedy(error)
-        waits = ctx.make_blocked_status(image, reason, LONG_RETRY_DELAY_S)
+        waits = ctx.make_blocked_hop_wait(image, reason, LONG_RETRY_DELAY_S)
         await cancel_rebuilds(ctx, job)
     if not await ctx.journal.record_job_rebuilds(job.id, ()):
         raise AbortedError("an operator aborted the job")
@@ -160,19 +160,21 @@ async def cancel_rebuilds(ctx: JobContext, job: Job) -> None:
     if current is None or not current.rebuilds:
         return
     async with ctx.admission.backend.open_engine(ctx.cluster) as engine:
-        reindexer = _create_reindexer(ctx, engine, _ignore_progress)
+        index_rebuilder = _create_rebuilder(ctx, engine, _ignore_progress)
         for rebuild in sorted(current.rebuilds, key=lambda rebuild: rebuild.in_place):
             rebuilder = (
-                await create_system_index_rebuilder(ctx, engine, _ignore_progress) if rebuild.in_place else reindexer
+                await create_system_index_rebuilder(ctx, engine, _ignore_progress)
+                if rebuild.in_place
+                else index_rebuilder
             )
             await rebuilder.cancel_rebuild(rebuild)
         if any(entry.in_place for entry in current.rebuilds):
             await clean_up_hosts_after_rebuild(ctx, engine)
 
 
-def _create_reindexer(ctx: JobContext, engine: Engine, report: ProgressCallback) -> Reindexer:
+def _create_rebuilder(ctx: JobContext, engine: Engine, report: ProgressCallback) -> IndexRebuilder:
     clock = ctx.admission.backend.get_clock(ctx.cluster, ctx.admission.clock)
-    return Reindexer(engine, clock, ctx.journal.lease.check, report)
+    return IndexRebuilder(engine, clock, ctx.journal.lease.check, report)
 
 
 def _ignore_progress(_done: int, _total: int) -> None:
@@ -191,7 +193,7 @@ async def _explain_refusal(ctx: JobContext, job: Job, image: Image, plan: Reinde
     delay_s = _RECHECK_DELAY_S if job.request.system_indices else RETRY_DELAY_S
     first = plan.findings[0]
     reason = Remedy(f"{first.subject}: {first.reason} ({first.evidence}). Remedy: {first.remedy}", first.commands)
-    return ctx.make_blocked_status(image, reason, delay_s, findings=[finding.as_dict() for finding in plan.findings])
+    return ctx.make_blocked_hop_wait(image, reason, delay_s, findings=[finding.as_dict() for finding in plan.findings])
 
 
 async def _plan_required_rebuilds(ctx: JobContext, job: Job, image: Image) -> ReindexPlan:
@@ -229,7 +231,7 @@ async def _run_rebuilds(
 
     async def rebuild_all() -> None:
         async with backend.open_engine(ctx.cluster) as engine:
-            reindexer = _create_reindexer(ctx, engine, record_counts)
+            index_rebuilder = _create_rebuilder(ctx, engine, record_counts)
             for number, rebuild in enumerate(rebuilds, 1):
                 stage = f"rebuilding {rebuild.index}, {number} of {len(rebuilds)}"
                 progress.update(stage=stage, done_documents=None, total_documents=None)
@@ -237,7 +239,7 @@ async def _run_rebuilds(
                     rebuilder = (
                         await create_system_index_rebuilder(ctx, engine, record_counts)
                         if rebuild.in_place
-                        else reindexer
+                        else index_rebuilder
                     )
                     await rebuilder.rebuild_index(rebuild)
                     rebuilt.append(rebuild.index)

@@ -65,7 +65,7 @@ _REPLICA_TIMEOUT_S = 1800.0
 _SNAPSHOT_TIMEOUT_S = 7200.0
 
 
-class Reindexer:
+class IndexRebuilder:
     """Rebuilds an index by reindexing it into a new one, which then takes its name.
 
     `check` raises FencedError once this process has lost the cluster lease. `report` receives the copied and total

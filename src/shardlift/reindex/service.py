@@ -30,7 +30,7 @@ _log = structlog.get_logger(__name__)
 
 
 @deny_by_default
-class IndexRebuilder:
+class ReindexService:
     """The service that creates index rebuild jobs, which clients track as operations."""
 
     def __init__(self, admission: Admission) -> None:

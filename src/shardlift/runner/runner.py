@@ -32,7 +32,7 @@ from shardlift.store.encryption import Encryption, EncryptionError
 from shardlift.store.hooks import HookStore
 from shardlift.store.journal import Journal
 from shardlift.store.leases import LateRenewalError, Lease, Leases, PendingWork
-from shardlift.store.recovery_journal import RecoveryJournal
+from shardlift.store.recovery_journal import RollbackJournal
 from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 
@@ -282,7 +282,7 @@ class Runner:
                 *await (await self._open_load_balancer(cluster, journal, engine, "")).restore_all_nodes(),
             )
             errors = await delete_obsolete_rollback_data(
-                RecoveryJournal.from_journal(journal), self.backend.get_cluster_driver(cluster), cluster
+                RollbackJournal.from_journal(journal), self.backend.get_cluster_driver(cluster), cluster
             )
             await self._clean_up_hosts(cluster, journal, engine)
             if leftovers:

@@ -121,7 +121,7 @@ class Service(Subsystems):
         self, cluster_id: str, upgrade_type: str, project_id: str | None = None
     ) -> tuple[Image, ...]:
         """Return the valid target images for an upgrade type, most recommended first."""
-        cluster = await self.node_versions.refresh_versions(await self.load_cluster(cluster_id, project_id), keep=False)
+        cluster = await self.node_versions.refresh_versions(await self.load_cluster(cluster_id, project_id), save=False)
         return filter_upgrade_targets(cluster, upgrade_type, self.backend.list_images())
 
     # Clusters
@@ -348,7 +348,9 @@ class Service(Subsystems):
 
         `timeout_s` is capped at 60 seconds. Raises SignedOutError if `token` (see `TaskChangeFeed`) is no longer valid.
         """
-        changed = await self.follower.wait_for_task_change(task_id, after_revision, min(timeout_s, _WAIT_MAX_S), token)
+        changed = await self.task_changes.wait_for_task_change(
+            task_id, after_revision, min(timeout_s, _WAIT_MAX_S), token
+        )
         return changed or await self.load_task(task_id)
 
     @needs_permission(Permission.RUN_TASKS)

@@ -42,7 +42,7 @@ from shardlift.timing.clock import Clock
 
 if TYPE_CHECKING:
     from shardlift.admission.admission import Admission
-    from shardlift.reindex.service import IndexRebuilder
+    from shardlift.reindex.service import ReindexService
     from shardlift.restores.service import RestoreService
     from shardlift.service.clusters.creation import ClusterLifecycle
     from shardlift.service.clusters.diagnoses import DiagnosisService
@@ -98,11 +98,11 @@ class Subsystems:
         self._control = TaskControl(
             self.store, clock, settings.project_clusters_max, backend.get_image, self._create_claim
         )
-        self.follower = TaskChangeFeed(database, self.store, clock, self._add_queue_position)
+        self.task_changes = TaskChangeFeed(database, self.store, clock, self._add_queue_position)
         self.sessions = SessionService(SessionStore(database), clock)
         self.monitor = Monitor(backend, clock)
-        self.presences = MembershipCache(backend, clock)
-        self.attendance = RunnerDetector()
+        self.memberships = MembershipCache(backend, clock)
+        self.runner_detector = RunnerDetector()
         self.node_versions = NodeVersionTracker(self.store, backend, self._encryption)
         self.adoption = Adoption(self.store, backend, self._encryption, clock, settings, held=self.leases.hold)
         self._objects = SnapshotObjectStore(database, self._encryption)
@@ -152,10 +152,10 @@ class Subsystems:
         return Admission(self.store, self.leases, self.backend, self.settings, self.clock, self.activities)
 
     @cached_property
-    def rebuilder(self) -> IndexRebuilder:
-        from shardlift.reindex.service import IndexRebuilder
+    def reindexing(self) -> ReindexService:
+        from shardlift.reindex.service import ReindexService
 
-        return IndexRebuilder(self.admission)
+        return ReindexService(self.admission)
 
     @cached_property
     def snapshots(self) -> SnapshotService:

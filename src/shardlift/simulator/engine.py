@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 
 from shardlift.engine.logins import LoginThrottle
 from shardlift.engine.protocol import Engine
-from shardlift.engine.state_recovery import RecoveryGuard
+from shardlift.engine.state_recovery import ClusterStateGuard
 from shardlift.errors import ConnectionProblem, EngineError, UnresponsiveMemberError
 from shardlift.model import (
     ClusterSettings,
@@ -21,9 +21,9 @@ from shardlift.model import (
     ObservedRepository,
     ObservedSnapshot,
     Readiness,
-    Recovery,
     RetentionLease,
     ShardCopy,
+    ShardRecovery,
     VotingConfig,
 )
 from shardlift.model.abandoned_history import AbandonedHistory
@@ -270,10 +270,10 @@ class _BaseSimEngine(Engine):
         self._world.advance()
         return self._world.requests.get(node, 0) if self._world.nodes[node].is_active_member else None
 
-    async def fetch_recoveries(self) -> tuple[Recovery, ...]:
+    async def fetch_recoveries(self) -> tuple[ShardRecovery, ...]:
         async with self._simulate_call("recoveries") as world:
             return tuple(
-                Recovery(
+                ShardRecovery(
                     index=move.copy.index,
                     shard=move.copy.shard,
                     source=move.source,
@@ -364,7 +364,7 @@ class _BaseSimEngine(Engine):
         return world
 
 
-class SimEngine(RecoveryGuard, _BaseSimEngine):
+class SimEngine(ClusterStateGuard, _BaseSimEngine):
     """The client for simulated clusters."""
 
 

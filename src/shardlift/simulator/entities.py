@@ -329,7 +329,7 @@ class SimReindexTask:
 
 
 @dataclass(slots=True, eq=False)
-class SimRecovery:
+class SimShardRecovery:
     """A shard recovery in progress, from the primary's node (`source`) to `target`.
 
     `replay`: the target already has the data, and receives only the missing operations.
@@ -356,7 +356,7 @@ class TransferRates:
     """
 
     since_s: float
-    rates: dict[SimRecovery, float]
+    rates: dict[SimShardRecovery, float]
 
 
 @dataclass(frozen=True, slots=True)

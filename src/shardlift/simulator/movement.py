@@ -23,7 +23,15 @@ from shardlift.simulator.deciders import (
     is_node_blocked,
     iter_nodes_to_evacuate,
 )
-from shardlift.simulator.entities import ShardData, ShardId, SimIndex, SimNode, SimRecovery, SimShardCopy, TransferRates
+from shardlift.simulator.entities import (
+    ShardData,
+    ShardId,
+    SimIndex,
+    SimNode,
+    SimShardCopy,
+    SimShardRecovery,
+    TransferRates,
+)
 from shardlift.simulator.settings import get_index_filters
 from shardlift.simulator.state import SimClusterState
 
@@ -213,7 +221,7 @@ def _start_recovery(cluster: SimClusterState, copy: SimShardCopy, target: SimNod
         copy.documents = 0 if data is None else data.documents
         target.disk.pop(copy.group, None)
     cluster.moves.append(
-        SimRecovery(
+        SimShardRecovery(
             copy=copy,
             source=primary.node or "",
             target=target.name,
@@ -232,7 +240,7 @@ def _compute_transfer_start_s(cluster: SimClusterState, source: str | None, targ
     return cluster.now_s + _ASSIGNMENT_DELAY_S + (_MASTER_APPLY_DELAY_S if late else 0.0)
 
 
-def get_received_bytes(cluster: SimClusterState, move: SimRecovery) -> int:
+def get_received_bytes(cluster: SimClusterState, move: SimShardRecovery) -> int:
     """Return the number of bytes that a recovery has transferred so far."""
     if move.done:
         return move.total_bytes
@@ -281,7 +289,7 @@ def _handle_transfer_event(cluster: SimClusterState, number: int) -> str:
     return "; ".join(lines)
 
 
-def _finish_recovery(cluster: SimClusterState, move: SimRecovery) -> str:
+def _finish_recovery(cluster: SimClusterState, move: SimShardRecovery) -> str:
     copy = move.copy
     cluster.moves.remove(move)
     move.done = True
@@ -310,7 +318,7 @@ def _finish_recovery(cluster: SimClusterState, move: SimRecovery) -> str:
     return f"{copy.label} started on {move.target}"
 
 
-def _cancel_recovery(cluster: SimClusterState, move: SimRecovery) -> None:
+def _cancel_recovery(cluster: SimClusterState, move: SimShardRecovery) -> None:
     cluster.moves.remove(move)
     copy = move.copy
     if copy.state is CopyState.RELOCATING:

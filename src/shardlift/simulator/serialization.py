@@ -20,10 +20,10 @@ from shardlift.simulator.entities import (
     SimIndex,
     SimIndexRestore,
     SimNode,
-    SimRecovery,
     SimReindexTask,
     SimRollbackData,
     SimShardCopy,
+    SimShardRecovery,
     SimSnapshotIndex,
     TransferRates,
 )
@@ -194,7 +194,7 @@ def _load_document(world: SimWorld, document: Mapping[str, Any]) -> None:
     heapq.heapify(world.due)
 
 
-def _serialize_fields(part: SimNode | SimIndex | SimShardCopy | SimRecovery) -> Document:
+def _serialize_fields(part: SimNode | SimIndex | SimShardCopy | SimShardRecovery) -> Document:
     """Return a dataclass's fields as a dict, converting sets to sorted lists."""
     values = {attribute.name: getattr(part, attribute.name) for attribute in fields(part) if attribute.init}
     return {name: sorted(value) if isinstance(value, (set, frozenset)) else value for name, value in values.items()}
@@ -206,7 +206,7 @@ def _serialize_rates(world: SimWorld) -> Document | None:
     return {"since_s": world.flow.since_s, "rates": [world.flow.rates.get(move) for move in world.moves]}
 
 
-def _deserialize_rates(document: Document, moves: list[SimRecovery]) -> TransferRates:
+def _deserialize_rates(document: Document, moves: list[SimShardRecovery]) -> TransferRates:
     """Rebuild the transfer rates. A stored rate of None means that the recovery had not sent any data yet."""
     rates = zip(moves, document["rates"], strict=True)
     return TransferRates(document["since_s"], {move: rate for move, rate in rates if rate is not None})
@@ -263,8 +263,8 @@ def _deserialize_index(document: Document) -> SimIndex:
     return SimIndex(**{**document, "created_by": engine, "created_on": release})
 
 
-def _deserialize_recovery(document: Document, copy: SimShardCopy) -> SimRecovery:
-    return SimRecovery(**{**document, "copy": copy})
+def _deserialize_recovery(document: Document, copy: SimShardCopy) -> SimShardRecovery:
+    return SimShardRecovery(**{**document, "copy": copy})
 
 
 def _make_placeholder_copy(index: str, shard: int) -> SimShardCopy:

@@ -18,9 +18,9 @@ from shardlift.simulator.entities import (
     SimIndex,
     SimIndexRestore,
     SimNode,
-    SimRecovery,
     SimReindexTask,
     SimShardCopy,
+    SimShardRecovery,
     SimSnapshotIndex,
     TransferRates,
 )
@@ -65,8 +65,8 @@ class SimClusterState:
         self.without_clients: set[str] = set()
         self.requests: dict[str, int] = {}
         self.effects: list[tuple[str, str]] = []
-        self.moves: list[SimRecovery] = []
-        self.recovered: list[SimRecovery] = []
+        self.moves: list[SimShardRecovery] = []
+        self.recovered: list[SimShardRecovery] = []
         self.flow: TransferRates | None = None
         self.flow_number = 0
         self.snapshotting: frozenset[ShardId] = frozenset()

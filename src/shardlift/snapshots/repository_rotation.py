@@ -15,7 +15,7 @@ from shardlift.execution.undo_log import REPOSITORY, UndoLog
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name
 from shardlift.model.abandoned_history import Definition, get_repository_location
-from shardlift.store.recovery_journal import RecoveryJournal
+from shardlift.store.recovery_journal import RollbackJournal
 
 _PATH_SETTING = {"fs": "location", "hdfs": "path", "s3": "base_path", "gcs": "base_path", "azure": "base_path"}
 
@@ -32,7 +32,7 @@ class Rotation:
     archive: str
 
 
-async def rotate_repositories(engine: Engine, journal: RecoveryJournal) -> tuple[Rotation, ...]:
+async def rotate_repositories(engine: Engine, journal: RollbackJournal) -> tuple[Rotation, ...]:
     """Point each repository affected by a rollback at an empty location. Safe to repeat.
 
     If one cannot be rotated, RefusedError is raised after the others are done.
@@ -43,7 +43,7 @@ async def rotate_repositories(engine: Engine, journal: RecoveryJournal) -> tuple
 
 
 async def _rotate_affected_repositories(
-    engine: Engine, journal: RecoveryJournal, done: list[str]
+    engine: Engine, journal: RollbackJournal, done: list[str]
 ) -> tuple[Rotation, ...]:
     if not (histories := await journal.load_abandoned_history()):
         return ()

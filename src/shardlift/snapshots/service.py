@@ -63,7 +63,7 @@ from shardlift.snapshots.validation import (
 from shardlift.store.cluster_status import require_not_busy
 from shardlift.store.encryption import EncryptionError
 from shardlift.store.leases import Lease, LeaseAcquirer
-from shardlift.store.recovery_journal import RecoveryJournal
+from shardlift.store.recovery_journal import RollbackJournal
 from shardlift.store.snapshot_objects import SnapshotObjectStore
 from shardlift.store.snapshots import AutomaticSnapshots, SnapshotNote, SnapshotStore
 from shardlift.store.store import Store
@@ -430,8 +430,8 @@ class SnapshotService:
                 done.append(f"the snapshot {snapshot.seen.name} was deleted")
                 await self._objects.delete(cluster.project_id, snapshot.seen.uuid)
 
-    def _create_journal(self, lease: Lease) -> RecoveryJournal:
-        return RecoveryJournal(self._store.database, lease)
+    def _create_journal(self, lease: Lease) -> RollbackJournal:
+        return RollbackJournal(self._store.database, lease)
 
     async def _check_snapshot_limit(self, cluster: Cluster, names: Collection[str], name: str | None = None) -> None:
         """Raise UsageError if the cluster has reached the snapshot limit.

@@ -24,7 +24,7 @@ from shardlift.store.store import insert_task
 from shardlift.store.tables import cluster, job, setting_change, task
 
 
-class RecoveryJournal(Journal):
+class RollbackJournal(Journal):
     """A journal that also records rollbacks and rejections. Every write requires the cluster lease."""
 
     @classmethod

@@ -7,7 +7,7 @@ from sqlalchemy import ColumnElement, select, update
 from shardlift.model import StepStatus, SubStep, Task, TaskStatus
 from shardlift.store.database import Database, write_rows
 from shardlift.store.interruptions import add_failure, record_wait_interruption
-from shardlift.store.recovery_journal import RecoveryJournal, insert_recovery_task
+from shardlift.store.recovery_journal import RollbackJournal, insert_recovery_task
 from shardlift.store.tables import node, setting_change, step, task
 
 
@@ -27,7 +27,7 @@ async def request_rejection(database: Database, task_id: str) -> bool:
     return await write_rows(database, rejected) == 1
 
 
-class RejectionJournal(RecoveryJournal):
+class RejectionJournal(RollbackJournal):
     """A task journal that also records the rejection of a canary."""
 
     async def reject(self, rejection: Task, message: str) -> bool:

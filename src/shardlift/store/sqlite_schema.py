@@ -53,7 +53,7 @@ def migrate(path: Path) -> None:
 
     Raises StoreError if the schema is from a newer version, or if the file system does not support locks.
     """
-    _migrate_under_lock(path, keep=False, exclusive=False)
+    _migrate_under_lock(path, back_up=False, exclusive=False)
 
 
 def migrate_with_backup(path: Path, *, is_server: bool = False) -> None:
@@ -62,10 +62,10 @@ def migrate_with_backup(path: Path, *, is_server: bool = False) -> None:
     Set `is_server` if this process is the state directory's server. If it is not set and another process is using the
     database, BusyError is raised. The errors of `migrate` also apply.
     """
-    _migrate_under_lock(path, keep=True, exclusive=not is_server)
+    _migrate_under_lock(path, back_up=True, exclusive=not is_server)
 
 
-def _migrate_under_lock(path: Path, *, keep: bool, exclusive: bool) -> None:
+def _migrate_under_lock(path: Path, *, back_up: bool, exclusive: bool) -> None:
     with suppress(sqlite3.OperationalError):  # Locked, probably by a concurrent migration.
         if _is_current(path):
             return
@@ -73,7 +73,9 @@ def _migrate_under_lock(path: Path, *, keep: bool, exclusive: bool) -> None:
         with create_file_lock(path.with_suffix(".migrate.lock")).acquire(timeout=_MIGRATION_TIMEOUT_S):
             if _is_current(path):  # Another process migrated it in the meantime.
                 return
-            backup = _create_migration_backup(path, exclusive=exclusive) if keep and has_outdated_schema(path) else None
+            backup = (
+                _create_migration_backup(path, exclusive=exclusive) if back_up and has_outdated_schema(path) else None
+            )
             if not path.exists():
                 path.touch(mode=PRIVATE_FILE_MODE)  # SQLite would create it readable by other users.
             old_revision = "" if is_empty(path) else _read_schema_state(path)[0]

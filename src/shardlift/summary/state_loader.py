@@ -84,7 +84,7 @@ async def load_cluster_states(
 
 
 async def _mark_if_unattended(service: Service, cluster_state: ClusterState) -> ClusterState:
-    if not cluster_state.needs_runner or await service.attendance.has_runner(cluster_state.cluster):
+    if not cluster_state.needs_runner or await service.runner_detector.has_runner(cluster_state.cluster):
         return cluster_state
     if cluster_state.is_in_downtime:  # the journal is out of date if the nodes have started since the process ended
         seen = await service.monitor.read(cluster_state.cluster, fresh_s=0)

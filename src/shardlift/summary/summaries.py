@@ -158,6 +158,6 @@ async def plan_old_index_rebuild(service: Service, cluster_state: ClusterState) 
     image_id = path.hops[path.begun].image_id
 
     async def fetch_plan(_last: ReindexPlan | None) -> ReindexPlan:
-        return await service.rebuilder.plan(cluster, service.backend.get_target_image(cluster, image_id))
+        return await service.reindexing.plan(cluster, service.backend.get_target_image(cluster, image_id))
 
     return await service.monitor.fetch_cached(("old indices", cluster.id, image_id), fetch_plan, STALE_S / 2)

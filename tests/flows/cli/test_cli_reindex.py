@@ -66,7 +66,7 @@ async def crash_during_rebuild(lab: SimulationLab) -> str:
 
     backdate_indices(lab)
     lab.fault = crash
-    operation = await lab.service.rebuilder.start(lab.cluster, ES_9)
+    operation = await lab.service.reindexing.start(lab.cluster, ES_9)
     with pytest.raises(Crash):
         await lab.advance_jobs()
     assert not lab.world.indices["index-0"].is_writable
@@ -77,8 +77,8 @@ async def crash_during_rebuild(lab: SimulationLab) -> str:
 @pytest.mark.lab(images=(ES_8, ES_9), runs=ES_8)
 async def test_crashed_rebuild_resumes_before_new_task_starts(lab: SimulationLab) -> None:
     operation_id = await crash_during_rebuild(lab)
-    await lab.service.rebuilder.resume_orphaned_rebuilds()
-    assert (await lab.service.rebuilder.start(lab.cluster, ES_9)).id == operation_id
+    await lab.service.reindexing.resume_orphaned_rebuilds()
+    assert (await lab.service.reindexing.start(lab.cluster, ES_9)).id == operation_id
     await lab.clock.sleep(600)
     task = await lab.service.start_move(RestartRequest(lab.cluster.id))
     assert await wait_for_operation(lab, operation_id) is OperationStatus.SUCCESS
@@ -112,23 +112,23 @@ async def test_backup_restore_resumes_rebuild_only_for_write_blocked_index(lab: 
     await lab.advance_jobs()
     assert (await lab.service.operations.show(operation_id)).status is OperationStatus.FAILED
     assert "index-0" in lab.world.indices
-    await lab.service.rebuilder.resume_orphaned_rebuilds()
+    await lab.service.reindexing.resume_orphaned_rebuilds()
     await lab.advance_jobs()
     assert {*lab.world.indices} == {"rebuilt-8-index-0", "index-1"}
     assert all(index.is_writable for index in lab.world.indices.values())
     assert (
-        await wait_for_operation(lab, (await lab.service.rebuilder.start(lab.cluster, ES_9)).id)
+        await wait_for_operation(lab, (await lab.service.reindexing.start(lab.cluster, ES_9)).id)
         is OperationStatus.SUCCESS
     )
     with pytest.raises(RefusedError) as refused:
-        await lab.service.rebuilder.start(lab.cluster, ES_9)
+        await lab.service.reindexing.start(lab.cluster, ES_9)
     assert refused.value.message == wording
 
 
 @pytest.mark.lab(images=(ES_8, ES_9), runs=ES_8)
 async def test_aborted_rebuild_leaves_all_indices_writable(lab: SimulationLab, wording) -> None:
     backdate_indices(lab)
-    operation = await lab.service.rebuilder.start(lab.cluster, ES_9)
+    operation = await lab.service.reindexing.start(lab.cluster, ES_9)
     async with lab.run_background_worker():
         while lab.world.indices["index-0"].is_writable:
             await lab.clock.sleep(0.1)
@@ -143,13 +143,13 @@ async def test_rebuild_is_rejected_while_task_is_running(lab: SimulationLab) -> 
     await lab.service.start_move(RestartRequest(lab.cluster.id))
     backdate_indices(lab)
     with pytest.raises(BusyError):
-        await lab.service.rebuilder.start(await lab.service.load_cluster(lab.cluster.id), ES_9)
+        await lab.service.reindexing.start(await lab.service.load_cluster(lab.cluster.id), ES_9)
 
 
 @pytest.mark.lab(images=(ES_7, ES_8, ES_9), runs=ES_7)
 async def test_rebuild_for_distant_version_requires_intermediate_upgrade(lab: SimulationLab, wording) -> None:
     with pytest.raises(RefusedError) as refused:
-        await lab.service.rebuilder.start(lab.cluster, ES_9)
+        await lab.service.reindexing.start(lab.cluster, ES_9)
     assert [refused.value.message, refused.value.remedy] == wording
 
 
@@ -170,7 +170,7 @@ async def test_scan_for_interrupted_rebuilds_retries_only_transient_errors(
     lab.service.backend.open_engine = raise_engine_error  # type: ignore[assignment, method-assign]
     with suppress(TimeoutError):
         async with asyncio.timeout(3600):
-            await lab.service.rebuilder.resume_orphaned_rebuilds()
+            await lab.service.reindexing.resume_orphaned_rebuilds()
     assert calls
     assert (len(calls) > 1) is again
 

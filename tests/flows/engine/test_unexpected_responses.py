@@ -52,6 +52,6 @@ async def test_overdue_snapshot_is_logged_once(lab: SimulationLab, wording) -> N
 async def test_scan_for_interrupted_rebuilds_logs_unexpected_error(lab: SimulationLab, wording) -> None:
     lab.service.backend.open_engine = raise_unexpected_error  # type: ignore[assignment, method-assign]
     with capture_logs() as logs:
-        await lab.service.rebuilder.resume_orphaned_rebuilds()
+        await lab.service.reindexing.resume_orphaned_rebuilds()
     assert [(entry["log_level"], entry["cluster"]) for entry in logs] == [("error", lab.cluster.id)]
     assert logs[0]["event"] == wording

@@ -70,7 +70,7 @@ async def test_temporary_master_runs_from_first_to_last_move(lab: SimulationLab)
     first, last = task.plan.nodes
     assert {first.name, last.name} < {*list_dedicated_masters(lab)}, "one master can stay"
     assert [(node.spare, node.spare_zone) for node in task.plan.nodes] == [(SPARE_NAME, first.to_zone)] * 2
-    assert [node.should_create_spare for node in task.plan.nodes] == [True, False]
+    assert [node.creates_spare for node in task.plan.nodes] == [True, False]
     assert [node.empties_spare for node in task.plan.nodes] == [False, True]
     counts: Counter[int] = Counter()
     zones: set[str] = set()
@@ -106,7 +106,7 @@ async def test_data_nodes_move_first_without_temporary_master(lab: SimulationLab
     """All nodes change zones, and the elected master moves last."""
     task = await lab.service.start_move(MigrateRequest(lab.cluster.id, A, D))
     assert [node.spare for node in task.plan.nodes] == [None] * 3 + [SPARE_NAME] * 3
-    assert [node.should_create_spare for node in task.plan.nodes] == [False] * 3 + [True, False, False]
+    assert [node.creates_spare for node in task.plan.nodes] == [False] * 3 + [True, False, False]
     lab.fault = make_quorum_checker(lab)
     await lab.run_tasks()
     await assert_temporary_master_removed(lab, task)
@@ -295,7 +295,7 @@ async def test_temporary_master_is_planned_only_when_master_moves(lab: Simulatio
         report = await lab.service.check_move(MigrateRequest(lab.cluster.id, A, D, kind))
         assert report.plan is not None, report.blocking
         planned = [
-            (node_plan.spare, node_plan.should_create_spare, node_plan.empties_spare, node_plan.spare_zone)
+            (node_plan.spare, node_plan.creates_spare, node_plan.empties_spare, node_plan.spare_zone)
             for node_plan in report.plan.nodes
         ]
         assert planned == spares[: len(planned)]

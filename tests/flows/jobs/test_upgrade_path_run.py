@@ -281,7 +281,7 @@ async def test_runner_continues_upgrade_path_only_if_it_handles_upgrade_jobs(lab
 async def test_operator_can_rebuild_indices_while_upgrade_path_waits(lab: SimulationLab) -> None:
     await start_upgrade_path(lab, image=OS_2.reference)
     assert (await run_until_idle(lab)).waits.kind is WaitKind.HOP_BLOCKED
-    await lab.service.rebuilder.start(await load_cluster(lab), OS_2)
+    await lab.service.reindexing.start(await load_cluster(lab), OS_2)
     await lab.service.upgrade_paths.resume(await load_cluster(lab))
     assert (await run_until_idle(lab)).status is UpgradePathStatus.SUCCESS
 

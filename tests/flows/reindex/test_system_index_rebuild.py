@@ -52,7 +52,7 @@ class Site:
         return JobStore(self.lab.service.store.database)
 
     async def start(self) -> None:
-        self.job_id = (await self.lab.service.rebuilder.start(self.lab.cluster, NEW, system_indices=True)).id
+        self.job_id = (await self.lab.service.reindexing.start(self.lab.cluster, NEW, system_indices=True)).id
 
     def inject(self, point: tuple[str, str], action: Callable[[], object]) -> None:
         def act_once(*current: str) -> None:
@@ -258,7 +258,7 @@ async def test_interrupted_rebuild_blocks_other_work_and_survives_key_rotation(l
     with pytest.raises(BusyError):
         await lab.submit_upgrade()
     with pytest.raises(RefusedError) as refusal:
-        await lab.service.rebuilder.plan(lab.cluster, NEW)
+        await lab.service.reindexing.plan(lab.cluster, NEW)
     assert "--system-indices" in refusal.value.remedy
     (row,) = await fetch_rows(lab.service.store.database, select(tables.job))
     assert "index" not in row.rebuilds[0], "a worker of an earlier release must not run this job"
@@ -277,7 +277,7 @@ async def test_rebuild_resumes_even_if_another_outdated_index_appears(lab: Simul
     site = await create_site(lab)
     await site.crash_at(DELETED)
     await site.indices.add_index(IndexBody("books"), SOURCES, FIRST.version)
-    plan = await lab.service.rebuilder.plan(lab.cluster, NEW, system_indices=True)
+    plan = await lab.service.reindexing.plan(lab.cluster, NEW, system_indices=True)
     assert [finding.subject for finding in plan.findings] == ["books"]
     await site.start()
     assert await site.run() is JobStatus.SUCCESS
@@ -285,7 +285,7 @@ async def test_rebuild_resumes_even_if_another_outdated_index_appears(lab: Simul
 
 async def test_rebuild_plan_suggests_system_indices_option_if_omitted(lab: SimulationLab) -> None:
     await create_site(lab, SECURITY)
-    plan = await lab.service.rebuilder.plan(lab.cluster, NEW)
+    plan = await lab.service.reindexing.plan(lab.cluster, NEW)
     assert (plan.rebuilds, ["--system-indices" in finding.remedy for finding in plan.findings]) == ((), [True])
     with pytest.raises(UsageError) as error:
         await lab.submit_upgrade(system_indices=True)

@@ -200,8 +200,8 @@ async def test_deleting_cluster_closes_its_streams(api: StreamingApi) -> None:
 
 async def test_unrelated_changes_do_not_wake_waiting_client(api: StreamingApi) -> None:
     task = await api.lab.submit_upgrade()
-    follower = api.lab.service.follower
-    waiting = asyncio.create_task(follower.wait_for_task_change(task.id, task.revision, 1000))
+    task_changes = api.lab.service.task_changes
+    waiting = asyncio.create_task(task_changes.wait_for_task_change(task.id, task.revision, 1000))
     await api.lab.service.create_project("noise")
     await api.lab.clock.sleep(5)
     assert not waiting.done()
@@ -209,4 +209,4 @@ async def test_unrelated_changes_do_not_wake_waiting_client(api: StreamingApi) -
     changed = await waiting
     assert changed is not None
     assert (changed.paused, changed.steps) == (True, task.steps)
-    assert await follower.wait_for_task_change(task.id, changed.revision, 1) is None
+    assert await task_changes.wait_for_task_change(task.id, changed.revision, 1) is None

@@ -218,7 +218,7 @@ async def test_interrupted_index_rebuild_completes(commit: str, fast_home: Path)
             while await _has_index(service, "half-built", "index-1"):
                 await service.clock.sleep(0.05)
         assert await _fetch_index_states(service, "half-built") == [(False, DOCUMENTS)]
-        plan = await service.rebuilder.plan(await service.load_cluster("half-built"), service.backend.get_image(OS_3))
+        plan = await service.reindexing.plan(await service.load_cluster("half-built"), service.backend.get_image(OS_3))
         assert (plan.rebuilds, plan.findings) == ((), ())
 
 

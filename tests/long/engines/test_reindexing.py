@@ -15,7 +15,7 @@ from shardlift.demo.client import ClientRequest, ClusterClient
 from shardlift.engine.clients import open_engine
 from shardlift.errors import RefusedError, ShardliftError
 from shardlift.model import Rebuild
-from shardlift.reindex.rebuilder import Reindexer
+from shardlift.reindex.rebuilder import IndexRebuilder
 from shardlift.timing.clock import SystemClock
 from tests.support.engine.cluster import LocalEngineCluster, get_shared_images_dir, run_real_cluster
 from tests.support.engine.managed_cluster import extract_remedy_request
@@ -74,7 +74,7 @@ async def test_rebuild_preserves_documents_mappings_settings_and_aliases(
         rebuild = Rebuild("books", "rebuilt-7-books")
         await interrupt_rebuild(real, client, rebuild)
         counts: list[tuple[int, int]] = []
-        await Reindexer(real.engine, SystemClock(), lambda: None, lambda *now: counts.append(now)).rebuild_index(
+        await IndexRebuilder(real.engine, SystemClock(), lambda: None, lambda *now: counts.append(now)).rebuild_index(
             rebuild
         )
         copied_here = bool(real.engine.indices._reindexers)
@@ -103,7 +103,9 @@ async def test_remedies_fix_name_conflict_and_leftover_write_block(wording) -> N
     ):
         await create_books_index(client)
         rebuild, started = Rebuild("books", "rebuilt-7-books"), asyncio.Event()
-        work = Reindexer(real.engine, SystemClock(), lambda: None, lambda _, total: started.set() if total else None)
+        work = IndexRebuilder(
+            real.engine, SystemClock(), lambda: None, lambda _, total: started.set() if total else None
+        )
         await send_request(client, "PUT", f"/{rebuild.new}")
         with pytest.raises(RefusedError) as name_conflict:
             await work.rebuild_index(rebuild)
@@ -123,7 +125,7 @@ async def test_remedies_fix_name_conflict_and_leftover_write_block(wording) -> N
         await send_request(client, *extract_remedy_request(leftover_block.value.remedy))
         await send_request(client, "PUT", "/books/_doc/new", {"title": "written after the remedy"})
 
-        await Reindexer(real.engine, SystemClock(), lambda: None, lambda *_: None).rebuild_index(rebuild)
+        await IndexRebuilder(real.engine, SystemClock(), lambda: None, lambda *_: None).rebuild_index(rebuild)
         assert (await send_request(client, "GET", f"/{rebuild.new}/_count"))["count"] == DOCUMENTS + 1
 
 
@@ -142,7 +144,7 @@ async def interrupt_rebuild(real: LocalEngineCluster, client: ClusterClient, reb
     """Start a throttled rebuild, cancel it, and assert that the index is unchanged."""
     engine = open_engine(real.nodes)
     started = asyncio.Event()
-    work = Reindexer(engine, SystemClock(), lambda: None, lambda done, total: started.set() if total else None)
+    work = IndexRebuilder(engine, SystemClock(), lambda: None, lambda done, total: started.set() if total else None)
     work._rate = 50
     working = asyncio.create_task(work.rebuild_index(rebuild))
     await asyncio.wait({working, asyncio.create_task(started.wait())}, return_when=asyncio.FIRST_COMPLETED)

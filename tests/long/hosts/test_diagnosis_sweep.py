@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from shardlift.diagnosis.steps import RecoveryStep
+from shardlift.diagnosis.steps import DiagnosisStep
 from tests.support.diagnosis import broken_nodes
 from tests.support.diagnosis.replay_node import (
     HOST,
@@ -145,7 +145,7 @@ def earlier_release(rack, tmp_path, monkeypatch):
 
 def list_earlier_steps(release):
     steps = json.loads(release.run("diagnose", "--ssh", f"ops@{HOST}", "--json", code=3))["steps"]
-    return [RecoveryStep(step["kind"], step["host"], step["text"], step["commands"]) for step in steps]
+    return [DiagnosisStep(step["kind"], step["host"], step["text"], step["commands"]) for step in steps]
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from shardlift.jobs import hop_stages
 from shardlift.jobs.context import JobContext
 from shardlift.model import Task
 from shardlift.model.job import Job
-from shardlift.reindex.rebuilder import Reindexer
+from shardlift.reindex.rebuilder import IndexRebuilder
 from shardlift.runner import job_processor
 from shardlift.store import sqlite
 from shardlift.store.jobs import JobJournal
@@ -76,10 +76,10 @@ def drop_upgrade_option() -> Any:
 def skip_reindex_wait() -> Any:
     """Replace the old index with the new one while reindexing is still in progress."""
 
-    async def start_reindex_only(self: Reindexer, old: str, new: str) -> None:
+    async def start_reindex_only(self: IndexRebuilder, old: str, new: str) -> None:
         await self._write_api.start_reindex(old, new, self._rate)
 
-    return patch.multiple(Reindexer, _copy_documents=start_reindex_only, _verify_copy=do_nothing)
+    return patch.multiple(IndexRebuilder, _copy_documents=start_reindex_only, _verify_copy=do_nothing)
 
 
 PATH_MUTATIONS: Mapping[str, MutationFactory] = {

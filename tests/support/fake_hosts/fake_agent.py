@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from shardlift.hosts.agent.systemd import InstallationOutcome
-from shardlift.hosts.ssh.driver import RemoteHosts
+from shardlift.hosts.ssh.driver import SystemdMachineDriver
 from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
 from shardlift.model.home_files import HomeChanges
@@ -46,8 +46,10 @@ class FakeAgent:
         return sum(arguments[0] == verb for arguments in self.calls)
 
 
-def make_remote_hosts(directory: Path, **responses: list[object]) -> tuple[FakeAgent, RemoteHosts]:
+def make_remote_hosts(directory: Path, **responses: list[object]) -> tuple[FakeAgent, SystemdMachineDriver]:
     """Return a fake agent with the given responses, and the hosts of `CLUSTER`, which all use that agent."""
     nodes = tuple(replace(node, image_id="opensearch:2.19.4") for node in CLUSTER.nodes)
     agent, units = FakeAgent(**responses), {node.name: "opensearch.service" for node in nodes}
-    return agent, RemoteHosts(nodes, units, lambda _address: agent, ImageCatalog(directory), ImageStore(directory))  # type: ignore[arg-type,return-value]
+    return agent, SystemdMachineDriver(
+        nodes, units, lambda _address: agent, ImageCatalog(directory), ImageStore(directory)
+    )  # type: ignore[arg-type,return-value]

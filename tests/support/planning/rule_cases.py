@@ -73,7 +73,8 @@ BLOCKS: dict[str, RuleInput] = {
         hosts={NAMES[0]: replace(HOST, keystore="password", password=replace(HOST.password, certain=True))}
     ),
     "node_finds_cluster": make_rule_input(
-        operated=True, discovery={NAMES[0]: DiscoveryConfig({"network.host": "0.0.0.0"}, "opensearch.yml")}
+        has_operator_installation=True,
+        discovery={NAMES[0]: DiscoveryConfig({"network.host": "0.0.0.0"}, "opensearch.yml")},
     ),
     "target_starts": make_rule_input(
         hosts={NAMES[0]: replace(HOST, rehearsal=Rehearsal(starts=False, cause="unknown setting [path.dta]"))}
@@ -164,7 +165,7 @@ BLOCKS: dict[str, RuleInput] = {
     ),
     "way_back_exists": make_full_restart_input(keep_problems=None),
     "data_outlives_container": make_rule_input(
-        operated=True,
+        has_operator_installation=True,
         readiness=Readiness(containers=frozenset(NAMES), data_mounts={NAMES[0]: (DataMount("/data", "/", "overlay"),)}),
     ),
 }
@@ -186,7 +187,7 @@ WARNS: dict[str, RuleInput] = {
     ),
     "bootstrap_over": keep_old_defaults(
         make_rule_input(
-            operated=True,
+            has_operator_installation=True,
             readiness=Readiness(
                 hosts=(ObservedHost("a", {"cluster.initial_master_nodes": "a"}, java=21, own_java=False),)
             ),
@@ -196,11 +197,14 @@ WARNS: dict[str, RuleInput] = {
         indices=(make_observed_index(), make_observed_index("cold", settings={"index.store.type": "snapshot"}))
     ),
     "own_java_fits": keep_old_defaults(
-        make_rule_input(operated=True, readiness=Readiness(hosts=(ObservedHost("a", {}, java=8, own_java=True),)))
+        make_rule_input(
+            has_operator_installation=True, readiness=Readiness(hosts=(ObservedHost("a", {}, java=8, own_java=True),))
+        )
     ),
     "jvm_options_fit": keep_old_defaults(
         make_rule_input(
-            operated=True, readiness=Readiness(hosts=(ObservedHost(NAMES[0], {}, java=21, own_java=False),))
+            has_operator_installation=True,
+            readiness=Readiness(hosts=(ObservedHost(NAMES[0], {}, java=21, own_java=False),)),
         )
     ),
     "defaults_unchanged": make_rule_input(readiness=Readiness(hosts=(ObservedHost("a", {}, java=21, own_java=False),))),
@@ -214,7 +218,7 @@ WARNS: dict[str, RuleInput] = {
             for name in ("books", ".ent-search-actastic-engines_v26")
         )
     ),
-    "latest_patch_first": make_elasticsearch_9_input(operated=True),
+    "latest_patch_first": make_elasticsearch_9_input(has_operator_installation=True),
     "wazuh_supported": make_rule_input(
         nodes=tuple(make_observed_node(name, home="/usr/share/wazuh-indexer") for name in NAMES)
     ),

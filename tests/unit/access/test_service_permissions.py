@@ -45,7 +45,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 # The service's dependencies, and the components that read clusters on behalf of all authorized users. All other
 # attributes of the service handle requests.
 INTERNAL_ATTRIBUTES = {"settings", "store", "backend", "clock", "sites", "leases"}
-INTERNAL_ATTRIBUTES |= {"activities", "follower", "monitor", "presences", "attendance"}
+INTERNAL_ATTRIBUTES |= {"activities", "task_changes", "monitor", "memberships", "runner_detector"}
 
 
 def collect_service_methods(service: Service) -> dict[str, Callable[..., object]]:

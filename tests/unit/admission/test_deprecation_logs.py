@@ -73,7 +73,9 @@ async def test_old_agents_are_reported_once(wording):
     assert str(finding) == wording
 
 
-@pytest.mark.parametrize("fields", [{"image": _PATCH}, {"kind": TaskKind.REBOOTING}, {"operated": True}])
+@pytest.mark.parametrize(
+    "fields", [{"image": _PATCH}, {"kind": TaskKind.REBOOTING}, {"has_operator_installation": True}]
+)
 async def test_log_is_read_only_before_major_upgrade_with_host_access(fields):
     assert await check(lambda _: pytest.fail("the log was read"), **fields) == ([], False)
 

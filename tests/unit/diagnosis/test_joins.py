@@ -11,7 +11,7 @@ from shardlift.diagnosis.evidence import DataPath, NodeEvidence, ServiceState
 from shardlift.diagnosis.joins import add_join_refusals, find_join_refusal
 from shardlift.diagnosis.membership import find_required_release
 from shardlift.diagnosis.report import NodeDiagnosis, build_diagnosis
-from shardlift.diagnosis.steps import RecoveryStep, StepKind
+from shardlift.diagnosis.steps import DiagnosisStep, StepKind
 from shardlift.diagnosis.upgrade_steps import DiagnosisScope
 from shardlift.model import EngineKind, Version
 from shardlift.releases.engine_release import EngineRelease
@@ -93,6 +93,6 @@ def test_only_recent_elasticsearch_refuses_older_minor_version(engine, old, new,
 def test_old_node_starts_before_upgraded_nodes_can_form_cluster_without_it():
     nodes = [replace(make_node(*pair), state=ServiceState.STOPPED) for pair in (("h1", "3.4.0"), ("h2", "2.19.4"))]
     results = [NodeDiagnosis(node, RecoveryDecision(WayOut.REPAIR, target=node.installed)) for node in nodes]
-    starts = [RecoveryStep(StepKind.START, node.host, "Start") for node in nodes]
+    starts = [DiagnosisStep(StepKind.START, node.host, "Start") for node in nodes]
     steps = build_diagnosis(DiagnosisScope(["books"], name="books"), results, starts, []).steps
     assert [step.host for step in steps[:2]] == ["h2", "h1"]

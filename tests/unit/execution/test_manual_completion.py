@@ -117,7 +117,7 @@ async def test_resumed_task_stops_node_again_only_if_its_work_is_unfinished(
         for step in SubStep
     }
     cluster = replace(CLUSTER, nodes=(NODE,))
-    state = ResumeState("task", cluster, hosts, case, case, rows, image, operated=False)  # type: ignore[arg-type]
+    state = ResumeState("task", cluster, hosts, case, case, rows, image, is_operator_managed=False)  # type: ignore[arg-type]
     await state.split_batch((NodePlan(NODE.id, NODE.name, "2.19.4", **{"fresh_data": False, **case.plan}),))
     skips = await state.find_result_if_step_skippable(NODE.name, SubStep.NODE_REPLACEMENT) is not None
     assert (skips, case.reopened) == (finished, not finished)

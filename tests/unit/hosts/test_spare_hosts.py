@@ -22,7 +22,7 @@ from shardlift.hosts.agent.moves import (
     PathStatus,
     SpareHostReport,
 )
-from shardlift.hosts.ssh.driver import RemoteHosts
+from shardlift.hosts.ssh.driver import SystemdMachineDriver
 from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
 from shardlift.model import Access, ForcedZones, InstalledPackage, NewHost, Rehearsal
@@ -54,7 +54,7 @@ INSTALLED = InstalledPackage("deb", "opensearch", "2.19.4", "installed")
 
 def make_remote_hosts(
     directory: Path, settings: str, access: Access = BY_ADDRESS, **responses
-) -> tuple[FakeAgent, RemoteHosts]:
+) -> tuple[FakeAgent, SystemdMachineDriver]:
     def read_config_file(_unit: str, name: str) -> bytes | None:
         return settings.encode() if name == "opensearch.yml" else None
 
@@ -67,12 +67,12 @@ def make_remote_hosts(
     }
     agent = FakeAgent(**{verb: [response] for verb, response in (defaults | responses).items()})
     units = dict.fromkeys((node.name for node in NODES), "opensearch.service")
-    return agent, RemoteHosts(
+    return agent, SystemdMachineDriver(
         NODES, units, lambda _: agent, ImageCatalog(directory), ImageStore(directory), access=access
     )
 
 
-async def list_move_findings(hosts: RemoteHosts) -> list[tuple[str, str]]:
+async def list_move_findings(hosts: SystemdMachineDriver) -> list[tuple[str, str]]:
     findings = (await hosts.preview_moves({"n1": HOSTS["n1"]}, {}, None)).findings
     assert {finding.subject for finding in findings} <= {"h4"}
     return [(finding.severity, finding.reason) for finding in findings]

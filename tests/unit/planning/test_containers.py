@@ -48,7 +48,7 @@ def test_data_on_ephemeral_container_storage_is_reported(
 ) -> None:
     ready = Readiness(containers=frozenset(NAMES[:1]), data_mounts=dict.fromkeys(NAMES, (mount,)))
     nodes = tuple(make_observed_node(name, installed_as=installed_as) for name in NAMES)
-    findings = check_plan(make_rule_input(operated=True, readiness=ready, nodes=nodes, kind=kind))
+    findings = check_plan(make_rule_input(has_operator_installation=True, readiness=ready, nodes=nodes, kind=kind))
     reported = [
         (finding.subject, finding.severity) for finding in findings if finding.rule == "data_outlives_container"
     ]
@@ -59,12 +59,14 @@ def test_data_on_ephemeral_container_storage_is_reported(
 
 def test_java_checks_are_skipped_for_containers() -> None:
     hosts = (ObservedHost(NAMES[0], {}, java=8, own_java=True),)
-    on_host = keep_old_defaults(make_rule_input(operated=True, readiness=Readiness(hosts=hosts)))
+    on_host = keep_old_defaults(make_rule_input(has_operator_installation=True, readiness=Readiness(hosts=hosts)))
     assert {finding.rule for finding in check_plan(on_host)} == {"jvm_options_fit", "own_java_fits"}
     assert (
         check_plan(
             keep_old_defaults(
-                make_rule_input(operated=True, readiness=Readiness(hosts=hosts, containers=frozenset(NAMES)))
+                make_rule_input(
+                    has_operator_installation=True, readiness=Readiness(hosts=hosts, containers=frozenset(NAMES))
+                )
             )
         )
         == ()

@@ -10,7 +10,7 @@ import pytest
 from shardlift.engine.protocol import Engine
 from shardlift.execution.cluster_settings import restore_cluster_settings
 from shardlift.execution.undo_log import UndoLog
-from shardlift.model import ClusterSettings, FinalBalancing, ObservedHealth, Recovery
+from shardlift.model import ClusterSettings, FinalBalancing, ObservedHealth, ShardRecovery
 from tests.support.clusters.observations import make_observation
 from trials.virtual_time import VirtualClock
 
@@ -46,7 +46,7 @@ class RebalancingEngine:
     async def fetch_settings(self) -> ClusterSettings:
         return make_observation().settings
 
-    async def fetch_recoveries(self) -> tuple[Recovery, ...]:
+    async def fetch_recoveries(self) -> tuple[ShardRecovery, ...]:
         return ()
 
 

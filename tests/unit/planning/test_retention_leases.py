@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from shardlift.engine import calls, parsers
-from shardlift.model import ClusterSettings, Recovery, RetentionLease
+from shardlift.model import ClusterSettings, RetentionLease, ShardRecovery
 from shardlift.planning.estimates.lease_wait import choose_lease_wait_s, estimate_copy_rate, estimate_next_renewal_s
 from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT
 from shardlift.simulator.entities import MIB
@@ -83,7 +83,7 @@ def test_wait_for_retention_lease_renewal_is_limited_by_shard_size(copies, wait_
 )
 def test_measured_copy_rate_is_capped_by_recovery_limit(limit, copied, mib_per_s) -> None:
     settings = ClusterSettings(defaults={RECOVERY_LIMIT: limit} if limit else {})
-    seen = [Recovery("index", 0, "a", "b", 1, size, done=True, took_ms=took_ms) for size, took_ms in copied]
+    seen = [ShardRecovery("index", 0, "a", "b", 1, size, done=True, took_ms=took_ms) for size, took_ms in copied]
     assert estimate_copy_rate(settings, seen) == mib_per_s * MIB
 
 

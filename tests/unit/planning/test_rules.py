@@ -507,7 +507,9 @@ def test_search_role_is_checked_before_upgrade_to_opensearch_3() -> None:
     assert get_severities("data", "search") == ["block"], "the node would not start"
     assert get_severities("search") == []
     assert get_severities("search", **mounted) == ["block"], "no node could open the index"
-    assert get_severities("search", **mounted, operated=True) == ["warn"], "the operator can assign the warm role"
+    assert get_severities("search", **mounted, has_operator_installation=True) == ["warn"], (
+        "the operator can assign the warm role"
+    )
     assert get_severities("data", "search", image=replace(NEW, version=Version(2, 19, 5))) == []
 
 

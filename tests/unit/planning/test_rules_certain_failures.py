@@ -88,7 +88,7 @@ def make_default_installation(size: int, **more: object) -> RuleInput:
         shards=tuple(copies),
         settings=ClusterSettings(bundled_plugins.CLUSTER_SETTINGS),
         readiness=readiness,
-        operated=True,
+        has_operator_installation=True,
         hosts=dict.fromkeys(names, host),
         **more,
     )
@@ -242,7 +242,7 @@ def test_upgrades_that_break_log_shippers_are_reported(source: str, target: str,
     inputs = make_rule_input(
         nodes=tuple(make_observed_node(name, version, engine=EngineKind(engine)) for name in NAMES),
         image=replace(NEW, engine=EngineKind(new_engine), version=Version.parse(new_version)),
-        operated=True,
+        has_operator_installation=True,
     )
     reasons = [finding.reason for finding in check_plan(inputs) if finding.rule == "write_clients_supported"]
     assert [words in reason for reason in reasons] == ([True] if words else [])

@@ -35,7 +35,7 @@ def make_input(first, *, others=ENROLLED, running=FIRST, addresses=ADDRESSES, ma
         "readiness": Readiness(hosts=tuple(hosts)),
         "discovery": {node.name: DiscoveryConfig(others) for node in nodes} | {NAMES[0]: config},
     }
-    return make_rule_input(operated=True, **defaults | more)
+    return make_rule_input(has_operator_installation=True, **defaults | more)
 
 
 def find(rule_input, rule=RULE):

@@ -75,7 +75,7 @@ def test_deprecation_level_determines_finding_severity(wording) -> None:
     assert remedy == wording
     assert cluster == ("warn", 'PUT _cluster/settings {"transient": {"b.c": null}}')
     assert check_plan(inputs)[0].subject == "books, films"
-    manual = check_plan(replace(inputs, operated=True))
+    manual = check_plan(replace(inputs, has_operator_installation=True))
     assert [finding.reason for finding in manual if finding.severity is Severity.BLOCK] == ["gone", "in a file"]
 
 
@@ -168,7 +168,7 @@ def test_version_override_in_config_blocks_upgrade_unless_cluster_setting_disabl
     key = "compatibility.override_main_response_version"
     ready = Readiness(hosts=(ObservedHost("a", {key: "true"}, 21, own_java=False),))
     settings = ClusterSettings({} if stored is None else {key: stored})
-    findings = check_plan(make_rule_input(readiness=ready, settings=settings, operated=operated))
+    findings = check_plan(make_rule_input(readiness=ready, settings=settings, has_operator_installation=operated))
     remedies = [
         finding.remedy
         for finding in findings
@@ -194,7 +194,7 @@ def test_config_and_java_are_checked_only_on_operator_managed_hosts(wording) -> 
     settings = {"gateway.expected_nodes": "3", "client.type": "node", "node.name": "a"}
     ready = Readiness(hosts=(ObservedHost("a", settings, 8, own_java=True), ObservedHost("b", {}, 8, own_java=False)))
     assert check_plan(keep_old_defaults(make_rule_input(readiness=ready))) == ()
-    file, java = check_plan(keep_old_defaults(make_rule_input(readiness=ready, operated=True)))
+    file, java = check_plan(keep_old_defaults(make_rule_input(readiness=ready, has_operator_installation=True)))
     assert (file.subject, "gateway.expected_nodes" in file.evidence) == ("a", True)
     assert file.evidence == wording
     assert "opensearch.yml" in file.remedy
@@ -218,7 +218,9 @@ def test_cms_collector_warns_only_if_java_version_changes(running: str, java: in
         ObservedHost(name, {}, java, own_java=java == 11, collectors=frozenset({collector}))
         for name, collector in zip(NAMES, ("ConcurrentMarkSweep", "G1 Young Generation"), strict=False)
     )
-    inputs = make_rule_input(nodes=nodes, image=image, operated=True, readiness=Readiness(deprecations=(), hosts=hosts))
+    inputs = make_rule_input(
+        nodes=nodes, image=image, has_operator_installation=True, readiness=Readiness(deprecations=(), hosts=hosts)
+    )
     subjects = [finding.subject for finding in check_plan(inputs) if finding.rule == "jvm_options_fit"]
     assert subjects == ([NAMES[0]] if warns else [])
 

@@ -79,7 +79,7 @@ def test_surge_plan_has_spare_node_and_temporary_master() -> None:
     spares = [node.spare for node in plan.nodes]
     assert spares == ["lab-1-spare-4"] * 3 + [SPARE_NAME] * 3
     assert [node.has_temporary_master for node in plan.nodes] == [False] * 3 + [True] * 3
-    assert [node.should_create_spare for node in plan.nodes] == [True, False, False] * 2
+    assert [node.creates_spare for node in plan.nodes] == [True, False, False] * 2
     assert [node.empties_spare for node in plan.nodes] == [False, False, True] * 2
 
 

@@ -60,7 +60,7 @@ STORED = (
     model.ObservedSnapshot,
     entities.SimIndexRestore,
     entities.SimNode,
-    entities.SimRecovery,
+    entities.SimShardRecovery,
     entities.SimReindexTask,
     entities.SimSnapshotIndex,
 )

@@ -15,7 +15,7 @@ from shardlift.errors import RefusedError, ShardliftError
 from shardlift.model import IndexBody, Rebuild
 from shardlift.model.read_filters import FilterKind, ReadFilter, ReadFilters
 from shardlift.planning.reindex.copy_evidence import find_filter_obstacle
-from shardlift.reindex.rebuilder import Reindexer
+from shardlift.reindex.rebuilder import IndexRebuilder
 from shardlift.simulator.reindexing import count_documents
 from tests.support.clusters.worlds import Crash, SimulationLab
 
@@ -48,7 +48,7 @@ class RestrictedIndices:
 
 def make_restricted_rebuilder(
     lab: SimulationLab, filters: ReadFilters, hidden: int = 0
-) -> tuple[Reindexer, RestrictedIndices]:
+) -> tuple[IndexRebuilder, RestrictedIndices]:
     lab.world.write()
     engine = lab.service.backend.open_engine(lab.cluster)
     indices = RestrictedIndices(engine.indices, filters, hidden)
@@ -58,7 +58,7 @@ def make_restricted_rebuilder(
         fetch_shards=engine.fetch_shards,
         fetch_nodes_with_load=engine.fetch_nodes_with_load,
     )
-    return Reindexer(restricted, lab.clock, lambda: None, lambda _copied, _total: None), indices
+    return IndexRebuilder(restricted, lab.clock, lambda: None, lambda _copied, _total: None), indices
 
 
 def assert_indices_unchanged(lab: SimulationLab) -> None:

@@ -10,7 +10,7 @@ import pytest
 from shardlift.errors import EngineError, FencedError, RefusedError, ShardliftError
 from shardlift.model import EngineKind, IndexBody, ReindexPlan, Version
 from shardlift.planning.reindex.plan import list_incompatible_indices, plan_rebuilds
-from shardlift.reindex.rebuilder import Reindexer
+from shardlift.reindex.rebuilder import IndexRebuilder
 from shardlift.simulator.builder import make_sim_image
 from shardlift.simulator.reindexing import count_documents
 from tests.support.clusters.worlds import Crash, SimulationLab
@@ -40,7 +40,7 @@ async def build_plan(lab: SimulationLab) -> ReindexPlan:
 
 async def rebuild_indices(lab: SimulationLab, check: Callable[[], None] = lambda: None) -> None:
     engine = lab.service.backend.open_engine(lab.cluster)
-    rebuilder = Reindexer(engine, lab.clock, check, lambda _copied, _total: None)
+    rebuilder = IndexRebuilder(engine, lab.clock, check, lambda _copied, _total: None)
     for rebuild in (await build_plan(lab)).rebuilds:
         await rebuilder.rebuild_index(rebuild)
 

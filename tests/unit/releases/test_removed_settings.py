@@ -68,7 +68,7 @@ def test_settings_added_by_engine_are_not_reported(old: str) -> None:
     added = dict.fromkeys((*IMPLICIT_SETTINGS[old], *({"pidfile", "node.pidfile"} & get_known_settings(old))), "x")
     for new in IMPLICIT_SETTINGS:
         if parse_release(new)[0] is parse_release(old)[0] and parse_release(new) > parse_release(old):
-            assert check_removed_settings(old, new, added, operated=True) == [], new
+            assert check_removed_settings(old, new, added, has_operator_installation=True) == [], new
 
 
 def translate_text(text: str, old: str = ES_7, new: str = ES_8) -> str:
@@ -82,7 +82,9 @@ def test_renamed_settings_are_translated_and_obsolete_ones_dropped(wording) -> N
         "xpack.monitoring.enabled: true\ndiscovery.zen.no_master_block: all\ntransport.profiles.a.reuse_address: on\n"
     )
     assert translate_text(text) == "cluster.no_master_block: all\ntransport.profiles.a.tcp.reuse_address: on\n"
-    (finding,) = check_removed_settings(ES_7, ES_8, {"discovery.zen.no_master_block": "all"}, operated=True)
+    (finding,) = check_removed_settings(
+        ES_7, ES_8, {"discovery.zen.no_master_block": "all"}, has_operator_installation=True
+    )
     assert all(name in finding.remedy for name in ("cluster.no_master_block", "elasticsearch.yml"))
     assert finding.remedy == wording
 
@@ -107,7 +109,7 @@ def test_security_settings_are_not_removed_automatically(name: str, value: str, 
         translate_text(f"{name}: {value}\n", old, new)
     assert name in refused.value.message
     assert refused.value.message == wording
-    variants = ({}, {"operated": True, "hosts": {NAMES[0]: HOST}}, {"operated": True})
+    variants = ({}, {"has_operator_installation": True, "hosts": {NAMES[0]: HOST}}, {"has_operator_installation": True})
     findings = [
         finding for variant in variants for finding in check_removed_settings(old, new, {name: value}, **variant)
     ]

@@ -89,9 +89,12 @@ OPTIONS = {name: make_flag(name) for name in RULE_FLAGS} | {
         ("--downtime",), {"policy": {"downtime": True}}, {"downtime": "yes", "planned_downtime": "yes"},
         lambda _, rules: rules.downtime,
     ),
-    "by_hand": Option(("--by-hand",), {"policy": {"by_hand": True}}, None, lambda _, rules: rules.operated),
+    "by_hand": Option(
+        ("--by-hand",), {"policy": {"by_hand": True}}, None, lambda _, rules: rules.has_operator_installation
+    ),
     "host_command": Option(
-        ("--host-command", "/none"), {"policy": {"host_command": ["/none"]}}, None, lambda _, rules: rules.operated
+        ("--host-command", "/none"), {"policy": {"host_command": ["/none"]}}, None,
+        lambda _, rules: rules.has_operator_installation
     ),
 }  # fmt: skip
 

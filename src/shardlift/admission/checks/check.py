@@ -221,7 +221,7 @@ async def build_rule_input(
         to_zones=intent.to_zones,
         unsaved=intent.unsaved,
         spreads=intent.zones is not None and intent.zones.is_multi_zone,
-        operated=intent.policy.is_operator_managed or not isinstance(hosts, Provisioner),
+        has_operator_installation=intent.policy.is_operator_managed or not isinstance(hosts, Provisioner),
         reboots=intent.policy.reboot,
         downtime=intent.policy.downtime,
         snapshot_first=intent.snapshot_first,

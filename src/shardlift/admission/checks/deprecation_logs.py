@@ -20,7 +20,7 @@ async def add_deprecation_logs(hosts: Hosts | None, rule_input: RuleInput, targe
 
     Hosts that the check has not inspected are not contacted, unless Shardlift created their nodes.
     """
-    has_access = bool(rule_input.hosts) or not rule_input.operated
+    has_access = bool(rule_input.hosts) or not rule_input.has_operator_installation
     if hosts is None or not has_access or rule_input.kind is not TaskKind.UPGRADING or rule_input.deprecation_logs:
         return rule_input
     members = {node.name: node for node in rule_input.seen.nodes if is_new_major_version(node, target)}

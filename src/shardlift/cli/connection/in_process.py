@@ -44,13 +44,15 @@ class InProcessConnection:
         configure_logs()
         configure_cli_logs()  # the command itself reports everything else
         self._runner = asyncio.Runner()
-        self._open = AsyncExitStack()
-        self._work: _ClusterRunner | None = None
+        self._exit_stack = AsyncExitStack()
+        self._cluster_runner: _ClusterRunner | None = None
         try:
-            self._service = self._run_until_complete(self._open.enter_async_context(open_home_service(load_settings())))
+            self._service = self._run_until_complete(
+                self._exit_stack.enter_async_context(open_home_service(load_settings()))
+            )
             self._app = _LazyApp(self._service)
-            self._service.attendance = self._attendance = LockFileRunnerDetector(self._service)
-            self._open.callback(self._attendance.close)
+            self._service.runner_detector = self._runner_detector = LockFileRunnerDetector(self._service)
+            self._exit_stack.callback(self._runner_detector.close)
         except BaseException:
             self.close()
             raise
@@ -97,30 +99,30 @@ class InProcessConnection:
 
     def start_runner(self, cluster_id: str, kinds: Collection[JobKind]) -> None:
         """Start an in-process runner for the cluster's tasks. `kinds` selects the jobs that it also runs."""
-        self._attendance.register_runner(cluster_id)
-        self._work = _ClusterRunner(self._service, cluster_id, kinds)
-        self._run_until_complete(self._work.start())
+        self._runner_detector.register_runner(cluster_id)
+        self._cluster_runner = _ClusterRunner(self._service, cluster_id, kinds)
+        self._run_until_complete(self._cluster_runner.start())
 
     def stop_jobs(self) -> None:
-        if self._work is not None:
-            self._work.stop_jobs()
+        if self._cluster_runner is not None:
+            self._cluster_runner.stop_jobs()
 
     def finish_runner(self) -> None:
         """Wait for the runner to clean up after finished tasks, which restores the settings that they changed."""
-        if self._work is not None:
-            self._run_until_complete(self._work.finish())
+        if self._cluster_runner is not None:
+            self._run_until_complete(self._cluster_runner.finish())
 
     def stop_runner(self) -> None:
         """Stop the runner immediately. A RUNNING task is left unchanged for the next process to resume."""
-        if self._work is not None:
-            self._run_until_complete(self._work.stop())
-            self._work = None
-            self._attendance.unregister_runner()
+        if self._cluster_runner is not None:
+            self._run_until_complete(self._cluster_runner.stop())
+            self._cluster_runner = None
+            self._runner_detector.unregister_runner()
 
     def close(self) -> None:
         with suppress(KeyboardInterrupt):  # a second Ctrl-C skips the remaining cleanup
             self.stop_runner()
-            self._run_until_complete(self._open.aclose())
+            self._run_until_complete(self._exit_stack.aclose())
         self._runner.close()
 
 

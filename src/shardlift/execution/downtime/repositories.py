@@ -14,13 +14,13 @@ from shardlift.messages.quoting import quote_name
 from shardlift.model import ObservedSnapshot
 from shardlift.model.abandoned_history import find_unsafe_period_start, get_repository_location, list_snapshots_since
 from shardlift.planning.rules.backups import advise_repository_rotation
-from shardlift.store.recovery_journal import RecoveryJournal
+from shardlift.store.recovery_journal import RollbackJournal
 from shardlift.timing.deadlines import active_timeout
 
 _INSPECTION_TIMEOUT_S = 15.0
 
 
-async def record_repositories_used_by_new_version(ctx: StepContext, journal: RecoveryJournal, upgrade_id: str) -> None:
+async def record_repositories_used_by_new_version(ctx: StepContext, journal: RollbackJournal, upgrade_id: str) -> None:
     """Record the snapshot repositories that the new version uses, if the cluster responds.
 
     This must happen before the rollback, which discards any repository registration made since the upgrade.
@@ -41,7 +41,7 @@ async def record_repositories_used_by_new_version(ctx: StepContext, journal: Rec
     await journal.record_repositories(ctx.task_id, exposed, frozenset())
 
 
-async def repair_repositories(ctx: StepContext, journal: RecoveryJournal) -> tuple[str, ...]:
+async def repair_repositories(ctx: StepContext, journal: RollbackJournal) -> tuple[str, ...]:
     """Re-register the snapshot repositories that the new version changed.
 
     Returns notes about the remaining steps for the operator.
@@ -71,7 +71,7 @@ async def repair_repositories(ctx: StepContext, journal: RecoveryJournal) -> tup
     return *notes, *_describe_affected_repositories(ctx.cluster.name, affected)
 
 
-async def verify_repositories(engine: Engine, journal: RecoveryJournal, only: str = "") -> dict[str, Sequence[str]]:
+async def verify_repositories(engine: Engine, journal: RollbackJournal, only: str = "") -> dict[str, Sequence[str]]:
     """Check the writable repositories for snapshots that a rollback has made unsafe.
 
     Unaffected repositories are recorded in the journal. Returns the names of the unsafe snapshots in each affected
@@ -104,7 +104,7 @@ async def fetch_writable_locations(engine: Engine) -> dict[str, str]:
 
 
 async def _record_repository_state(
-    journal: RecoveryJournal, location: str, snapshots: Sequence[ObservedSnapshot]
+    journal: RollbackJournal, location: str, snapshots: Sequence[ObservedSnapshot]
 ) -> None:
     for history in await journal.load_abandoned_history():
         exposed = history.exposed

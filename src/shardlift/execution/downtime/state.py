@@ -11,7 +11,7 @@ from shardlift.execution.context import ClusterContext
 from shardlift.execution.last_step import Rows
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.model import Node, StepStatus, SubStep, Task, TaskKind
-from shardlift.store.recovery_journal import RecoveryJournal
+from shardlift.store.recovery_journal import RollbackJournal
 
 UNREPAIRED = "unrepaired"
 
@@ -29,8 +29,8 @@ class FullRestartState:
     rows: Rows
 
     @property
-    def journal(self) -> RecoveryJournal:
-        return RecoveryJournal.from_journal(self.context.journal)
+    def journal(self) -> RollbackJournal:
+        return RollbackJournal.from_journal(self.context.journal)
 
     @property
     def nodes(self) -> tuple[Node, ...]:

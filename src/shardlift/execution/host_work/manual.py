@@ -193,7 +193,7 @@ class _StopMonitor:
         if held is self._held:
             return
         self._held = held
-        if held and self._ctx.strategy.should_keep_data:
+        if held and self._ctx.strategy.keeps_data:
             await self._ctx.undo_log.set_value(ALLOCATION_ENABLE, "primaries")
         elif not held:
             await self._ctx.undo_log.revert_changes(key=ALLOCATION_ENABLE)

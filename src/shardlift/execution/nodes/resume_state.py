@@ -43,8 +43,8 @@ def extract_node_identity(evidence: Mapping[str, object]) -> dict[str, object]:
 class ResumeState:
     """Reconciles the recorded sub-steps with the actual state of the nodes.
 
-    Sub-steps that have to run again are reset both in memory and in the journal. `finished` contains the nodes that an
-    operator finished manually, as detected by `split_batch`.
+    Sub-steps that have to run again are reset both in memory and in the journal. `manually_finished` contains the nodes
+    that an operator finished manually, as detected by `split_batch`.
     """
 
     task_id: str
@@ -54,8 +54,8 @@ class ResumeState:
     journal: Journal
     rows: Rows
     image: Image
-    operated: bool
-    finished: set[str] = field(default_factory=set)
+    is_operator_managed: bool
+    manually_finished: set[str] = field(default_factory=set)
 
     def has_replacement_started(self, name: str) -> bool:
         """Return whether Shardlift has started changing the node. If so, an abort waits until the node is done."""
@@ -71,10 +71,10 @@ class ResumeState:
 
     async def is_stopped_externally(self, name: str) -> bool:
         """Return whether an operator has already stopped the node, possibly while Shardlift was not running."""
-        if name in self.finished:
+        if name in self.manually_finished:
             return True
         known = self.rows[name, SubStep.SAFETY_CHECK].evidence.get("ephemeral_id")
-        if not self.operated or known is None:
+        if not self.is_operator_managed or known is None:
             return False
         return not (await self.engine.fetch_members()).has_process(known)
 
@@ -86,7 +86,7 @@ class ResumeState:
         """
         if self.is_batch_unstarted(batch):
             return (batch,)
-        self.finished.update([plan.name for plan in batch if await self._is_completed_manually(plan)])
+        self.manually_finished.update([plan.name for plan in batch if await self._is_completed_manually(plan)])
         await self._reset_steps_of_restarted_nodes(batch)
         if len(batch) == 1:
             return (batch,)
@@ -106,7 +106,7 @@ class ResumeState:
         The sub-steps that make a stop safe are skipped for a half-upgraded node that is down or not in the cluster.
         The shutdown sub-step always repeats its own checks. Raises EngineError.
         """
-        if name in self.finished and step in {SubStep.NODE_SHUTDOWN, SubStep.NODE_REPLACEMENT}:
+        if name in self.manually_finished and step in {SubStep.NODE_SHUTDOWN, SubStep.NODE_REPLACEMENT}:
             return StepResult(
                 "Not needed: the node was started outside Shardlift, and is in the cluster with the planned version."
             )
@@ -141,7 +141,7 @@ class ResumeState:
         name = plan.name
         hosts = self.hosts
         stopped = self.rows[name, SubStep.NODE_SHUTDOWN].status in {StepStatus.RUNNING, StepStatus.SUCCESS}
-        if self.operated or not isinstance(hosts, Driver) or not stopped:
+        if self.is_operator_managed or not isinstance(hosts, Driver) or not stopped:
             return False
         if self._is_step_done(name, SubStep.PLUGIN_INSTALLATION) or not await self.is_node_running(name):
             return False
@@ -194,7 +194,7 @@ class ResumeState:
         unfinished = [
             plan.name
             for plan in batch
-            if plan.name not in self.finished
+            if plan.name not in self.manually_finished
             and not all(self._is_step_done(plan.name, step) for step in range(SubStep.NODE_START))
         ]
         started = [
@@ -202,7 +202,7 @@ class ResumeState:
             for name in unfinished
             if self._is_step_done(name, SubStep.NODE_SHUTDOWN) and await self.is_node_running(name)
         ]
-        if started and self.operated:  # the host work is complete, unless the old version is running again
+        if started and self.is_operator_managed:  # the host work is complete, unless the old version is running again
             target = self.image.engine, self.image.version
             members = [await self.engine.fetch_node(name) for name in started]
             done = {member.name for member in members if member and (member.engine, member.version) == target}

@@ -9,7 +9,7 @@ from shardlift.errors import DriverError, EngineError
 from shardlift.execution.context import StepContext
 from shardlift.execution.downtime.state import FullRestartState
 from shardlift.execution.nodes.versions import WrongRollbackVersionError, start_planned_version, verify_rollback_data
-from shardlift.execution.procedures.procedure import RecoveryResult
+from shardlift.execution.procedures.procedure import FailureRecoveryResult
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.messages.formatting import format_names
 from shardlift.messages.remedy import advise
@@ -19,7 +19,7 @@ from shardlift.model.host_report import parse_version
 _RESTARTED = "all nodes are running again unchanged; a retry starts over"
 
 
-async def recover_cluster(downtime: FullRestartState, ctx: StepContext, *, were_running: bool) -> RecoveryResult:
+async def recover_cluster(downtime: FullRestartState, ctx: StepContext, *, were_running: bool) -> FailureRecoveryResult:
     """Bring the nodes back up after a failed full-cluster restart, unless that could lose writes.
 
     `were_running` indicates whether all nodes were running before the task. This function is safe to repeat.
@@ -30,14 +30,14 @@ async def recover_cluster(downtime: FullRestartState, ctx: StepContext, *, were_
         or task.plan.automatic
         or downtime.get_step_start_time(SubStep.NODE_SHUTDOWN) is None
     ):
-        return RecoveryResult()
+        return FailureRecoveryResult()
     if were_running and not downtime.has_changed_nodes and not downtime.get_finished_nodes(SubStep.PLUGIN_INSTALLATION):
-        return RecoveryResult(await _restart_unchanged_nodes(downtime, ctx) or (_RESTARTED,))
+        return FailureRecoveryResult(await _restart_unchanged_nodes(downtime, ctx) or (_RESTARTED,))
     if task.kind is not TaskKind.UPGRADING:
-        return RecoveryResult()
+        return FailureRecoveryResult()
     if await _is_unchanged(downtime, ctx) and not await _restart_unchanged_nodes(downtime, ctx):
         await downtime.journal.release_rollback_data()
-        return RecoveryResult((_RESTARTED,))
+        return FailureRecoveryResult((_RESTARTED,))
     return await _decide_rollback(downtime, ctx)
 
 
@@ -50,23 +50,25 @@ async def _is_unchanged(downtime: FullRestartState, ctx: StepContext) -> bool:
     return False
 
 
-async def _decide_rollback(downtime: FullRestartState, ctx: StepContext) -> RecoveryResult:
+async def _decide_rollback(downtime: FullRestartState, ctx: StepContext) -> FailureRecoveryResult:
     if downtime.task.plan.keeps is None or (rollback_data := await downtime.journal.load_rollback_data()) is None:
-        return RecoveryResult(("there is no rollback data, so the old version can only be recovered from a snapshot",))
+        return FailureRecoveryResult(
+            ("there is no rollback data, so the old version can only be recovered from a snapshot",)
+        )
     try:
         reason = await _prepare_automatic_rollback(downtime, ctx, rollback_data)
     except WrongRollbackVersionError as error:
-        return RecoveryResult((f"there is no rollback, because {error.message}",))
+        return FailureRecoveryResult((f"there is no rollback, because {error.message}",))
     except DriverError as error:
         reason = error.message
     if reason is None:
-        return RecoveryResult(
+        return FailureRecoveryResult(
             ("the new version accepted no writes, so all nodes are rolled back automatically",), rolls_back=True
         )
     manual = advise(
         "a manual rollback (`shardlift task rollback {}`) loses all writes since the nodes stopped", ctx.cluster.name
     )
-    return RecoveryResult((f"there is no automatic rollback, because {reason}", manual))
+    return FailureRecoveryResult((f"there is no automatic rollback, because {reason}", manual))
 
 
 async def _prepare_automatic_rollback(downtime: FullRestartState, ctx: StepContext, kept: RollbackData) -> str | None:

@@ -10,7 +10,7 @@ from shardlift.execution.downtime.rollback import WAS_RUNNING, RollbackSteps
 from shardlift.execution.downtime.state import UNREPAIRED, FullRestartState
 from shardlift.execution.downtime.steps import FullRestartSteps
 from shardlift.execution.procedures.failure_recovery import recover_cluster
-from shardlift.execution.procedures.procedure import STEPS, Batch, Procedure, RecoveryResult
+from shardlift.execution.procedures.procedure import STEPS, Batch, FailureRecoveryResult, Procedure
 from shardlift.execution.task_run import StopRun, TaskRun
 from shardlift.model import NodePlan, StepRow, StepStatus, SubStep
 from shardlift.planning.roles import is_master_eligible
@@ -89,7 +89,7 @@ class FullRestartProcedure(Procedure):
     def get_start_time(self, row: StepRow) -> datetime | None:
         return row.begin if row.status is StepStatus.RUNNING else self.run.context.clock.now()
 
-    async def recover(self, stop: StopRun) -> RecoveryResult:
+    async def recover(self, stop: StopRun) -> FailureRecoveryResult:
         await self.abort()  # a retry saves the rollback data again
         ctx = self.create_context(self.run.task.plan.nodes[0], stop.step)
         return await recover_cluster(self._state, ctx, were_running=self._is_cluster_initially_up())

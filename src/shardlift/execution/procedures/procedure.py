@@ -44,7 +44,7 @@ Batch = tuple[NodePlan, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class RecoveryResult:
+class FailureRecoveryResult:
     """The result of recovering from a failed sub-step. `rolls_back`: an automatic rollback must follow."""
 
     notes: tuple[str, ...] = ()
@@ -95,7 +95,7 @@ class Procedure(ABC):
         """
 
     @abstractmethod
-    async def recover(self, stop: StopRun) -> RecoveryResult:
+    async def recover(self, stop: StopRun) -> FailureRecoveryResult:
         """Bring nodes back up after a failed sub-step, if that is possible without data loss.
 
         This method is safe to repeat.

@@ -12,7 +12,7 @@ import structlog
 from shardlift.errors import DriverError, EngineError, ShardliftError
 from shardlift.execution.context import NewExecutorNeededError, StepContext, StepResult, Steps
 from shardlift.execution.nodes.revert import NodeRevertResult, revert_failed_node
-from shardlift.execution.procedures.procedure import STEPS, Batch, Procedure, RecoveryResult
+from shardlift.execution.procedures.procedure import STEPS, Batch, FailureRecoveryResult, Procedure
 from shardlift.execution.rejection.restart import restart_canary
 from shardlift.execution.rejection.steps import REJECTION_STEPS
 from shardlift.execution.rejection.transition import describe_canary_allocation
@@ -83,7 +83,7 @@ class RollingProcedure(Procedure):
     def get_failure_advice(self, node: str, step: SubStep) -> str:
         return self.run.resume_state.get_alternative_remedy(node, step)
 
-    async def recover(self, stop: StopRun) -> RecoveryResult:
+    async def recover(self, stop: StopRun) -> FailureRecoveryResult:
         """Revert the failed node, and the other stopped nodes of its batch."""
         batch = next(batch for batch in self.run.task.plan.batches if stop.node in {plan.name for plan in batch})
         notes: list[str] = []
@@ -91,7 +91,7 @@ class RollingProcedure(Procedure):
             step = next((step for step in SubStep if not self.run.is_step_done(plan.name, step)), None)
             if step is not None:
                 notes += await self._recover_node(plan, step)
-        return RecoveryResult(tuple(notes))
+        return FailureRecoveryResult(tuple(notes))
 
     async def _recover_node(self, plan: NodePlan, step: SubStep) -> tuple[str, ...]:
         try:
@@ -125,8 +125,8 @@ class RejectionProcedure(RollingProcedure):
     def create_context(self, plan: NodePlan, step: SubStep) -> StepContext:
         return replace(super().create_context(plan, step), rejects=self.run.task.plan.undoes)
 
-    async def recover(self, stop: StopRun) -> RecoveryResult:
-        return RecoveryResult(await self._recover_node(self.run.task.plan.nodes[0], stop.step))
+    async def recover(self, stop: StopRun) -> FailureRecoveryResult:
+        return FailureRecoveryResult(await self._recover_node(self.run.task.plan.nodes[0], stop.step))
 
     async def _restart_failed_node(self, ctx: StepContext, failed: SubStep) -> NodeRevertResult | None:
         return await restart_canary(ctx, failed)

@@ -37,7 +37,7 @@ async def _disable_replica_allocation(ctx: StepContext) -> StepResult:
     Checks first: whether the node's copies can later recover without a full file copy, and waits until they can. May
     run twice: the undo log tracks the setting, and a second flush is cheap.
     """
-    if not (ctx.strategy.should_keep_data or ctx.plan.takes_over):
+    if not (ctx.strategy.keeps_data or ctx.plan.takes_over):
         return StepResult("Not needed: no shard copy is missing while the node is down.")
     # No copy misses any writes during a full-cluster restart.
     rebuilt, evidence = ((), {}) if ctx.policy.downtime else await wait_for_retention_leases(ctx)

@@ -191,9 +191,9 @@ async def _wait_until_stable(ctx: StepContext, progress: Mapping[str, object], n
     All members must respond, except in a repair, a rejection or an abort, which only add that gap to `notes`.
     `progress` is included in each report. Raises StepFailedError after `rejoin_timeout_s` without progress.
     """
-    recoveries = _RecoveryProgress(ctx)
+    recoveries = _ShardRecoveryProgress(ctx)
     explainer = UnassignedShardExplainer(ctx)
-    attendance = _Attendance(ctx)
+    attendance = _AbsentNodeTracker(ctx)
     read_at_s = -math.inf
     is_last = False
     reason = "the cluster did not respond"
@@ -243,7 +243,7 @@ async def _wait_until_stable(ctx: StepContext, progress: Mapping[str, object], n
     )
 
 
-class _Attendance:
+class _AbsentNodeTracker:
     """Tracks the nodes that have left the cluster or do not respond. `gaps` describes those that were not awaited."""
 
     def __init__(self, ctx: StepContext) -> None:
@@ -285,7 +285,7 @@ class _Attendance:
         return "; or, if the cluster refuses its old version, abort the task: a new upgrade repairs that node first"
 
 
-class _RecoveryProgress:
+class _ShardRecoveryProgress:
     """Tracks whether shard recovery is still making progress.
 
     Recovering terabytes of data can take hours, so the timeout applies to the time without progress rather than to the

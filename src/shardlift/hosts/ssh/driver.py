@@ -36,7 +36,7 @@ _NON_DATA_TYPES = (InstanceType.MASTER, InstanceType.CLIENT)
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
-class RemoteHosts(SystemdDriver, MachineDriver):
+class SystemdMachineDriver(SystemdDriver, MachineDriver):
     """The driver for the hosts of one adopted cluster.
 
     When a node moves, its files stay on the old host, so the move can be reverted. `access` contains Shardlift's

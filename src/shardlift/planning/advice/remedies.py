@@ -63,7 +63,7 @@ def _suggest_in_place_strategy(rule_input: RuleInput) -> str:
 
     It would not help in that case, because `in_place` refuses to stop a node that holds such shards.
     """
-    return "" if rule_input.should_move_last_copies else rule_input.suggest_strategy(Strategy.IN_PLACE)
+    return "" if rule_input.moves_last_copies else rule_input.suggest_strategy(Strategy.IN_PLACE)
 
 
 def _suggest_filter_remedy(rule_input: RuleInput, name: str, index: ObservedIndex | None) -> str:

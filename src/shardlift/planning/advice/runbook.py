@@ -57,7 +57,7 @@ def choose_recovery_concurrency(plan: Plan) -> int | None:
     The increase is smaller if a node was down at planning time. That node may have lost its disk, so its shards may
     have to be copied in full and compete for network bandwidth.
     """
-    if not plan.strategy.should_keep_data and not any(node.takes_over for node in plan.nodes):
+    if not plan.strategy.keeps_data and not any(node.takes_over for node in plan.nodes):
         return None
     return _REBUILD_RECOVERIES if any(node.repair for node in plan.nodes) else _REJOIN_RECOVERIES
 
@@ -184,7 +184,7 @@ def _iter_node_actions(rule_input: RuleInput, plan: Plan, node: NodePlan, *, pau
         )
     if not paused:
         yield from _iter_upgrade_mode_actions(rule_input, name, on=True)
-    if plan.strategy.should_keep_data:
+    if plan.strategy.keeps_data:
         yield _build_setting_action(rule_input, name, ALLOCATION_ENABLE, "primaries")
         yield RunbookAction(name, "cluster", "POST _flush")
     line = build_upgrade_command(member, image)
@@ -195,7 +195,7 @@ def _iter_node_actions(rule_input: RuleInput, plan: Plan, node: NodePlan, *, pau
 
 def _iter_rejoin_actions(rule_input: RuleInput, plan: Plan, node: NodePlan, excluded: str) -> Iterator[RunbookAction]:
     name = node.name
-    if plan.strategy.should_keep_data:
+    if plan.strategy.keeps_data:
         yield _build_restore_action(rule_input, name, ALLOCATION_ENABLE, until="" if node.canary else _GREEN)
     if node.moves_last_copies and not node.drained:
         for before, names in _group_unreplicated_indices(rule_input).items():

@@ -210,7 +210,7 @@ def _make_cache_key(plan: NodePlan, rows: Sequence[StepRow]) -> object:
     """
     if any(map(_PROGRESS, rows)) or countOf(map(_STATUS, rows), StepStatus.WAITING) != _SUB_STEPS:
         return None
-    return plan.should_create_spare, plan.takes_over, plan.empties_spare, plan.has_temporary_master, plan.leaving
+    return plan.creates_spare, plan.takes_over, plan.empties_spare, plan.has_temporary_master, plan.leaving
 
 
 def _estimate_batch(
@@ -245,7 +245,7 @@ def _estimate_step_work(
     row: StepRow, plan: NodePlan, stats: Mapping[int, _DurationStats], paces: _EvacuationPace, now: datetime
 ) -> Iterator[_WorkItem | None]:
     """Yield the remaining work of one sub-step, including work on the spare node. None means unknown."""
-    if row.order == _DRAIN and plan.should_create_spare and not row.progress.keys() & {"bytes_left", "shards_left"}:
+    if row.order == _DRAIN and plan.creates_spare and not row.progress.keys() & {"bytes_left", "shards_left"}:
         yield _estimate_remaining_work(_SPARE_BOOT, row, stats.get(_SPARE_BOOT) or stats.get(_BOOT), now)
         row = replace(row, status=StepStatus.WAITING)  # the drain itself has not started
     if row.order == _REPLACED and plan.takes_over:
@@ -346,7 +346,7 @@ def _measure_step_durations(task: Task) -> Mapping[int, _DurationStats]:
     """
     atypical = {(node.name, _REJOIN) for node in task.plan.nodes if node.canary}
     atypical |= {(node.name, _LAST) for node in task.plan.nodes if node.empties_spare}
-    firsts = {node.name for node in task.plan.nodes if node.should_create_spare}
+    firsts = {node.name for node in task.plan.nodes if node.creates_spare}
     clean: dict[int, list[float]] = defaultdict(list)
     other: dict[int, list[float]] = defaultdict(list)
     for row in task.successful_steps:

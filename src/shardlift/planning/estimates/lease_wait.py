@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
-from shardlift.model import ClusterSettings, Recovery, RetentionLease
+from shardlift.model import ClusterSettings, RetentionLease, ShardRecovery
 from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT, parse_recovery_limit
 
 # The engines' value of index.soft_deletes.retention_lease.sync_interval.
@@ -22,7 +22,7 @@ _MEASURED_FROM_BYTES = 8 << 20
 _DOCUMENT_BYTES = 1024
 
 
-def estimate_copy_rate(settings: ClusterSettings, recoveries: Iterable[Recovery]) -> float:
+def estimate_copy_rate(settings: ClusterSettings, recoveries: Iterable[ShardRecovery]) -> float:
     """Return the expected bytes per second: the lower of the recovery limit and the measured recovery rate."""
     limit = parse_recovery_limit(settings.get_effective_value(RECOVERY_LIMIT) or "") or _DEFAULT_BYTES_PER_S
     timed = [recovery for recovery in recoveries if recovery.bytes >= _MEASURED_FROM_BYTES and recovery.took_ms > 0]

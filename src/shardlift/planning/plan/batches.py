@@ -52,7 +52,7 @@ def make_batches(rule_input: RuleInput) -> Batches:
     ordered = move_non_ml_node_first(order_nodes(rule_input.nodes_to_stop, rule_input.seen), rule_input)
     singles = tuple((node,) for node in ordered)
     limit = min(rule_input.batch_size, len(get_expected_data_nodes(rule_input)) // 2)
-    if limit < 2 or not rule_input.strategy.should_keep_data or rule_input.unsaved:  # noqa: PLR2004  (two make a batch)
+    if limit < 2 or not rule_input.strategy.keeps_data or rule_input.unsaved:  # noqa: PLR2004  (two make a batch)
         return singles
     batches = _group_into_batches(rule_input, limit)
     findings = check_batches(replace(rule_input, budget=limit), batches)

@@ -173,7 +173,7 @@ def data_nodes_minimum(rule_input: RuleInput) -> Iterator[Finding]:
             remedy="add two nodes first",
         )
         return
-    stays = rule_input.strategy.should_keep_data and upgrades
+    stays = rule_input.strategy.keeps_data and upgrades
     least = _DATA_NODES_MIN - 1 if stays else _DATA_NODES_MIN
     if len(names) < least:
         yield blocks(
@@ -261,7 +261,7 @@ def last_started_copy(rule_input: RuleInput) -> Iterator[Finding]:
     it is waiting for a node under repair. With every strategy, it is checked again before each stop. Add a replica, or
     use `auto` or `drain`. Like `auto`, a restart first relocates each shard's only started copy.
     """
-    if not rule_input.should_skip_evacuation and rule_input.node is None:
+    if not rule_input.skips_evacuation and rule_input.node is None:
         return
     other = ", or omit --no-migrate-data" if rule_input.unsaved else rule_input.suggest_strategy(Strategy.AUTO)
     for node in rule_input.nodes_to_stop:

@@ -28,7 +28,7 @@ def data_outlives_container(rule_input: RuleInput) -> Iterator[Finding]:
     always blocks.
     """
     ready = rule_input.seen.readiness
-    if ready is None or not rule_input.operated or rule_input.hosts or rule_input.hosts_later:
+    if ready is None or not rule_input.has_operator_installation or rule_input.hosts or rule_input.hosts_later:
         return  # Shardlift inspects these hosts itself
     for node in rule_input.nodes_to_stop:
         member = rule_input.seen.find_node(node.name)

@@ -217,9 +217,7 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
             after = _check_disk_after_restart(rule_input, node, settings)
             yield from (finding for finding in after if existing is None or finding.severity is Severity.BLOCK)
             continue
-        returns = rule_input.node is None or (
-            rule_input.node.name == node.name and rule_input.strategy.should_keep_data
-        )
+        returns = rule_input.node is None or (rule_input.node.name == node.name and rule_input.strategy.keeps_data)
         yield (blocks if returns else warns)(
             node.name,
             reason="the disk is above the low watermark, so the node accepts no replicas"

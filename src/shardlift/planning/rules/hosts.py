@@ -201,7 +201,9 @@ def _advise_index_rebuild(rule_input: RuleInput, index: ObservedIndex) -> str:
     oldest = min(rule_input.seen.nodes, key=lambda node: node.release, default=None)
     if oldest is None:
         return "check again when the nodes respond, because the remedy depends on their version"
-    if is_system_index(index) and not (cluster.id and is_disposable_index(index, oldest, secured=rule_input.operated)):
+    if is_system_index(index) and not (
+        cluster.id and is_disposable_index(index, oldest, secured=rule_input.has_operator_installation)
+    ):
         registered = cluster.name if cluster.id else ""
         return describe_system_index_rebuild(index, rule_input.seen, registered, rule_input.image.reference)
     if is_stack_index(index, rule_input.image):
@@ -218,7 +220,7 @@ def _advise_index_rebuild(rule_input: RuleInput, index: ObservedIndex) -> str:
     return advise("{}; or {}", options, format_index_deletion(name))
 
 
-@rule(RuleStage.PLAN, verified_if=lambda rule_input: not rule_input.operated)
+@rule(RuleStage.PLAN, verified_if=lambda rule_input: not rule_input.has_operator_installation)
 def java_available(rule_input: RuleInput) -> Iterator[Finding]:
     """On a local cluster: the machine has a JVM that the target version supports, with the required modules.
 

@@ -111,7 +111,7 @@ def _check_data_path_can_be_emptied(name: str, host: HostReport, rule_input: Rul
     if host.cannot_empty is None or rule_input.downtime:
         return
     cause, remedy = host.cannot_empty
-    if rule_input.should_wipe_data:
+    if rule_input.wipes_data:
         yield blocks(name, reason="the node's data path cannot be emptied safely", evidence=cause, remedy=remedy)
     elif rule_input.canary and rule_input.kind is TaskKind.UPGRADING:
         yield warns(name, reason="a canary on this host could not be rejected", evidence=cause, remedy=remedy)

@@ -276,7 +276,7 @@ def _check_search_role(rule_input: RuleInput, *, mounted: bool) -> Iterator[Find
                 remedy="remove the role search from node.roles, and restart the node",
             )
         elif mounted:
-            report = warns if rule_input.operated else blocks
+            report = warns if rule_input.has_operator_installation else blocks
             yield report(
                 node.name,
                 reason="in OpenSearch 3, only nodes with the role warm can open indices mounted from snapshots",

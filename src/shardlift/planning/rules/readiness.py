@@ -165,7 +165,9 @@ def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
     for deprecation in ready.deprecations:
         # `index_compatible` reports old indices.
         is_old = deprecation.rebuild or (deprecation.group == "index_settings" and deprecation.subject in too_old)
-        is_own = deprecation.group == "node_settings" and not rule_input.operated  # Shardlift wrote these files
+        is_own = (
+            deprecation.group == "node_settings" and not rule_input.has_operator_installation
+        )  # Shardlift wrote these files
         is_translated = rule_input.can_translate_config and _can_translate(rule_input, deprecation)
         if not (is_old or is_own or is_translated):
             groups.setdefault(
@@ -320,7 +322,7 @@ def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
 @rule(
     RuleStage.PLAN,
     kinds=UPGRADES,
-    verified_if=lambda rule_input: has_readiness_data(rule_input) and rule_input.operated,
+    verified_if=lambda rule_input: has_readiness_data(rule_input) and rule_input.has_operator_installation,
 )
 def own_java_fits(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if a node uses a custom JVM that the target version does not support.
@@ -330,7 +332,7 @@ def own_java_fits(rule_input: RuleInput) -> Iterator[Finding]:
     """
     ready = rule_input.seen.readiness
     target = rule_input.image
-    if ready is None or not rule_input.operated:
+    if ready is None or not rule_input.has_operator_installation:
         return
     started = {name for name, host in rule_input.hosts.items() if host.rehearsal and host.rehearsal.starts}
     started |= ready.containers  # the container image includes its own Java

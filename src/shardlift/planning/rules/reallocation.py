@@ -96,7 +96,7 @@ def _iter_planned_rejoins(rule_input: RuleInput) -> Iterator[PlannedRejoin]:
         yield PlannedRejoin(
             node.name,
             rule_input.strategy.needs_evacuation,
-            rule_input.should_wipe_data,
+            rule_input.wipes_data,
             zone,
             host.address if host else "",
         )

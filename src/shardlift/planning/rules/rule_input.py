@@ -51,8 +51,9 @@ class RuleInput(RuleOptions):
     `to_zones`: the new zone of each node that changes zones.
     `spreads`: whether the task spreads the nodes over several zones.
     `unsaved`: whether nodes rejoin with an empty disk without being evacuated first.
-    `operated`: whether the hosts are managed externally. Nodes then keep their disks, and Shardlift neither translates
-    configuration files nor selects a JVM.
+    `has_operator_installation`: whether the engine's installation, configuration and JVM belong to the operator. This
+    includes clusters that Shardlift upgrades over SSH or with Compose. It is false only if Shardlift created the nodes
+    and also performs the host steps. For whether Shardlift edits the files, see `can_translate_config`.
     `hosts`: the host reports by node name; empty if Shardlift cannot query the hosts.
     `discovery`: the settings for each node's next start, if they were read from its host.
     `deprecation_logs`: the logs by node name, if they were read.
@@ -83,7 +84,7 @@ class RuleInput(RuleOptions):
     unsaved: bool = False
     spreads: bool = False
     batch_peers: frozenset[str] = frozenset()
-    operated: bool = False
+    has_operator_installation: bool = False
     hosts: Mapping[str, HostReport] = field(default_factory=dict)
     discovery: Mapping[str, DiscoveryConfig] = field(default_factory=dict)
     deprecation_logs: Mapping[str, DeprecationLog] = field(default_factory=dict)
@@ -106,7 +107,7 @@ class RuleInput(RuleOptions):
     @property
     def can_translate_config(self) -> bool:
         """Whether Shardlift adapts the configuration files to the target version itself."""
-        return not self.operated or bool(self.hosts) or self.hosts_later
+        return not self.has_operator_installation or bool(self.hosts) or self.hosts_later
 
     @property
     def zone_attribute(self) -> str:
@@ -142,19 +143,19 @@ class RuleInput(RuleOptions):
         return tuple(node for node in self.cluster.nodes if node.image_id != self.image.id)
 
     @property
-    def should_move_last_copies(self) -> bool:
+    def moves_last_copies(self) -> bool:
         """Whether a node's unreplicated shards are relocated before it stops, while its other copies stay."""
         return self.strategy is Strategy.AUTO or self.kind is TaskKind.REBOOTING
 
     @property
-    def should_skip_evacuation(self) -> bool:
+    def skips_evacuation(self) -> bool:
         """Whether a node stops without any of its shard copies being relocated."""
-        return (self.strategy is Strategy.IN_PLACE and not self.should_move_last_copies) or self.unsaved
+        return (self.strategy is Strategy.IN_PLACE and not self.moves_last_copies) or self.unsaved
 
     @property
-    def should_wipe_data(self) -> bool:
+    def wipes_data(self) -> bool:
         """Whether data nodes rejoin with an empty disk."""
-        keeps_disk = self.operated and self.kind is TaskKind.UPGRADING
+        keeps_disk = self.has_operator_installation and self.kind is TaskKind.UPGRADING
         return not keeps_disk and (self.strategy.needs_evacuation or self.unsaved)
 
     def suggest_strategy(self, other: Strategy) -> str:

@@ -133,7 +133,7 @@ def enterprise_search_removed(rule_input: RuleInput) -> Iterator[Finding]:
 @rule(
     RuleStage.PLAN,
     kinds=UPGRADES,
-    only_if=lambda rule_input: rule_input.operated and _is_major_elasticsearch_upgrade(rule_input),
+    only_if=lambda rule_input: rule_input.has_operator_installation and _is_major_elasticsearch_upgrade(rule_input),
 )
 def latest_patch_first(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if an adopted Elasticsearch cluster skips the latest patch release before a major upgrade.

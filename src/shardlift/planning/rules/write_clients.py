@@ -33,7 +33,7 @@ def write_clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
     templates = [template.path for template in seen.readiness.templates] if seen.readiness else []
     names = (*templates, *(index.name for index in seen.indices))
     signs = [name for name in names if name.rpartition("/")[2].startswith(_SHIPPERS)]
-    if not signs and not rule_input.operated:
+    if not signs and not rule_input.has_operator_installation:
         return
     evidence = "Shardlift cannot see what your clients send"
     if signs:

@@ -128,16 +128,16 @@ async def _fetch_cluster_details(service: Service, clusters: Sequence[Cluster]) 
 
     async def fetch_detail(cluster: Cluster) -> ClusterDetail:
         task = newest.get(cluster.id)
-        presence = await service.presences.fetch_membership(cluster, task)
-        cluster = service.node_versions.apply_observed_versions(cluster, presence.members)
+        membership = await service.memberships.fetch_membership(cluster, task)
+        cluster = service.node_versions.apply_observed_versions(cluster, membership.members)
         image = find_catalog_image(service, cluster.image_id)
-        return build_cluster_detail(cluster, image, task, presence, logs_in=service.adoption.has_credentials(cluster))
+        return build_cluster_detail(cluster, image, task, membership, logs_in=service.adoption.has_credentials(cluster))
 
     return await map_concurrently(clusters, fetch_detail)
 
 
 def build_cluster_detail(
-    cluster: Cluster, image: Image | None, task: Task | None, presence: ClusterMembership, *, logs_in: bool = False
+    cluster: Cluster, image: Image | None, task: Task | None, membership: ClusterMembership, *, logs_in: bool = False
 ) -> ClusterDetail:
     """Build the CSS API document for a cluster, given its most recent task."""
     busy = cluster.busy_with
@@ -147,12 +147,12 @@ def build_cluster_detail(
     return ClusterDetail(
         id=cluster.id,
         name=cluster.name,
-        status=ClusterStatus.UNAVAILABLE if presence.problem else cluster.status,
+        status=ClusterStatus.UNAVAILABLE if membership.problem else cluster.status,
         actions=[busy] if busy else [],
         action_progress={busy: f"{_get_progress_percent(task)}%"} if busy else {},  # clients compare it with `{}`
-        failed_reason=_get_failure_reason(cluster, task, presence),
+        failed_reason=_get_failure_reason(cluster, task, membership),
         datastore=Datastore(type=cluster.engine, version=str(cluster.version), sub_version=subversion),
-        instances=_build_instances(cluster, task, presence),
+        instances=_build_instances(cluster, task, membership),
         endpoint=",".join(url.partition("://")[2] for url in urls),
         created=format_css_time(cluster.created_at),
         updated=format_css_time(cluster.updated_at),
@@ -162,19 +162,19 @@ def build_cluster_detail(
     )
 
 
-def _get_failure_reason(cluster: Cluster, task: Task | None, presence: ClusterMembership) -> FailedReason | None:
+def _get_failure_reason(cluster: Cluster, task: Task | None, membership: ClusterMembership) -> FailedReason | None:
     """Return the reason why a cluster is unhealthy, or None.
 
     A failed task is reported until it is aborted, and after that for as long as a node is missing.
     """
     if cluster.failed_reason:
         return FailedReason(error_msg=cluster.failed_reason)
-    if presence.problem:
-        return FailedReason(error_msg=f"the cluster is not responding: {presence.problem}")
+    if membership.problem:
+        return FailedReason(error_msg=f"the cluster is not responding: {membership.problem}")
     if cluster.busy_with:
         return None
     missing = [
-        node.name for node in cluster.nodes if presence.up_nodes is not None and node.name not in presence.up_nodes
+        node.name for node in cluster.nodes if membership.up_nodes is not None and node.name not in membership.up_nodes
     ]
     problems = [f"out of the cluster: {format_names(missing)}"] if missing else []
     if task is not None and task.status in _FAILED and (missing or not task.aborting):
@@ -183,11 +183,11 @@ def _get_failure_reason(cluster: Cluster, task: Task | None, presence: ClusterMe
     return FailedReason(error_msg=problems[0]) if problems else None
 
 
-def _build_instances(cluster: Cluster, task: Task | None, presence: ClusterMembership) -> list[Instance]:
+def _build_instances(cluster: Cluster, task: Task | None, membership: ClusterMembership) -> list[Instance]:
     spec = f"heap-{cluster.heap_mib}m" if get_cluster_type(cluster.driver).created else "adopted"
     return [
         _build_instance(
-            node, _get_instance_status(cluster, node, task, presence), spec, presence.disk_bytes.get(node.name, 0)
+            node, _get_instance_status(cluster, node, task, membership), spec, membership.disk_bytes.get(node.name, 0)
         )
         for node in cluster.nodes
     ]
@@ -212,14 +212,16 @@ def _build_instance(node: Node, status: ClusterStatus, spec: str, size_bytes: in
     )
 
 
-def _get_instance_status(cluster: Cluster, node: Node, task: Task | None, presence: ClusterMembership) -> ClusterStatus:
+def _get_instance_status(
+    cluster: Cluster, node: Node, task: Task | None, membership: ClusterMembership
+) -> ClusterStatus:
     """Return a node's status.
 
     If live membership data is missing, the node is reported as unavailable from its shutdown sub-step until it has
     rejoined.
     """
-    if presence.up_nodes is not None:
-        return ClusterStatus.AVAILABLE if node.name in presence.up_nodes else ClusterStatus.UNAVAILABLE
+    if membership.up_nodes is not None:
+        return ClusterStatus.AVAILABLE if node.name in membership.up_nodes else ClusterStatus.UNAVAILABLE
     if task is None or cluster.status is not ClusterStatus.AVAILABLE:
         return cluster.status
     rows = {row.order: row.status for row in task.get_node_steps(node.name)}

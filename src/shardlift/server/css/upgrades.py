@@ -193,7 +193,7 @@ async def _start_upgrade(request: Request, caller: ClusterCaller, sequential: Up
     deadline = create_request_deadline(request)
     if strategy is Strategy.DRAIN and request.app.state.emulation is not None:
         strategy = Strategy.AUTO  # in the emulator, `drain` is just the default
-    if batch_size > 1 and strategy.should_keep_data:
+    if batch_size > 1 and strategy.keeps_data:
         batched = replace(sequential, strategy=strategy, batch_size=batch_size, needs_batches=True)
         try:
             await caller.service.upgrade(batched, caller.project_id, deadline=deadline)

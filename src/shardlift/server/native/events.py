@@ -143,7 +143,7 @@ async def _iter_task_events(caller: Caller, task: Task, seen: int) -> AsyncItera
         if caller.clock.elapsed_s() >= deadline_s:
             return
         try:
-            changed = await caller.service.follower.wait_for_task_change(task.id, seen, HEARTBEAT_S, caller.token)
+            changed = await caller.service.task_changes.wait_for_task_change(task.id, seen, HEARTBEAT_S, caller.token)
         except (NotFoundError, SignedOutError):
             return  # the cluster was deleted or the key was revoked
         if changed is None:
@@ -179,12 +179,12 @@ async def _iter_cluster_events(caller: ClusterCaller, last: tuple[str, int]) -> 
     busy = caller.cluster.busy_with
     revisions = None
     sent: dict[str, int] | None = None
-    follower = caller.service.follower
+    task_changes = caller.service.task_changes
     try:
         while caller.clock.elapsed_s() < deadline_s:
             before, revisions = (
                 revisions,
-                await follower.wait_for_cluster_tasks(caller.cluster.id, revisions, HEARTBEAT_S, caller.token),
+                await task_changes.wait_for_cluster_tasks(caller.cluster.id, revisions, HEARTBEAT_S, caller.token),
             )
             if revisions == before:
                 yield _HEARTBEAT
@@ -192,13 +192,13 @@ async def _iter_cluster_events(caller: ClusterCaller, last: tuple[str, int]) -> 
             for task_id, revision in revisions:
                 if revision <= sent.get(task_id, _NO_REVISION):
                     continue
-                task = await follower.load_task(task_id, revision)
+                task = await task_changes.load_task(task_id, revision)
                 for event in _build_task_events(
                     task, sent.get(task_id, _NO_REVISION), caller.clock.now(), f"{task.id}:{task.revision}"
                 ):
                     yield event
                 sent[task_id] = task.revision
-            now = await follower.load_cluster(caller.cluster.id, revisions)
+            now = await task_changes.load_cluster(caller.cluster.id, revisions)
             if now.busy_with != busy:
                 busy = now.busy_with
                 yield _build_cluster_event(replace(caller, cluster=now))

@@ -6,7 +6,7 @@ from fastapi import APIRouter
 from pydantic import Field
 
 from shardlift.access.permissions import authorize_as
-from shardlift.reindex.service import IndexRebuilder
+from shardlift.reindex.service import ReindexService
 from shardlift.server.bodies import parse_native_body
 from shardlift.server.css.schemas import LenientBool
 from shardlift.server.docs import build_body_spec
@@ -52,18 +52,18 @@ class ReindexPlanDocument(Document):
 @router.post(
     "/checks", summary="Lists the indices that an image cannot open", openapi_extra=build_body_spec(ReindexBody)
 )
-@authorize_as(IndexRebuilder.start)
+@authorize_as(ReindexService.start)
 async def check_reindex(caller: ClusterDep) -> ReindexPlanDocument:
     """List the indices that the target image cannot open. Only for administrators. Makes no changes."""
     body = parse_native_body(ReindexBody, caller.body)
     image = caller.service.backend.get_target_image(caller.cluster, body.image)
     return ReindexPlanDocument.model_validate(
-        await caller.service.rebuilder.plan(caller.cluster, image, system_indices=body.system_indices)
+        await caller.service.reindexing.plan(caller.cluster, image, system_indices=body.system_indices)
     )
 
 
 @router.post("", summary="Rebuilds these indices", status_code=202, openapi_extra=build_body_spec(ReindexBody))
-@authorize_as(IndexRebuilder.start)
+@authorize_as(ReindexService.start)
 async def begin_reindex(caller: ClusterDep) -> OperationDocument:
     """Start rebuilding the indices that the target image cannot open.
 
@@ -72,5 +72,5 @@ async def begin_reindex(caller: ClusterDep) -> OperationDocument:
     body = parse_native_body(ReindexBody, caller.body)
     image = caller.service.backend.get_target_image(caller.cluster, body.image)
     return OperationDocument.model_validate(
-        await caller.service.rebuilder.start(caller.cluster, image, system_indices=body.system_indices)
+        await caller.service.reindexing.start(caller.cluster, image, system_indices=body.system_indices)
     )

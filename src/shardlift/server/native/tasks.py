@@ -139,7 +139,7 @@ async def list_tasks(
     tasks = [ListedTask.from_task_and_paths(task, paths, caller.clock.now()) for task in page.items]
     for document in tasks:
         if document.status == TaskStatus.RUNNING and document.phase not in {Phase.APPROVAL, Phase.PAUSED}:
-            document.interrupted = not await caller.service.attendance.has_runner(caller.cluster)
+            document.interrupted = not await caller.service.runner_detector.has_runner(caller.cluster)
     return TaskPage(total=page.total, tasks=tasks)
 
 

@@ -29,10 +29,10 @@ class NodeVersionTracker:
         self._encryption = encryption
 
     @needs_permission(Permission.SEE)
-    async def refresh_versions(self, cluster: Cluster, *, keep: bool = True) -> Cluster:
+    async def refresh_versions(self, cluster: Cluster, *, save: bool = True) -> Cluster:
         """Return an adopted cluster with its current node versions, since operators can upgrade nodes manually.
 
-        With `keep`, also store the versions. The cluster is returned unchanged if it is unreachable or a task is
+        With `save`, also store the versions. The cluster is returned unchanged if it is unreachable or a task is
         running.
         """
         if get_cluster_type(cluster.driver).created or cluster.busy_with is not None:
@@ -43,7 +43,7 @@ class NodeVersionTracker:
         except EngineError:  # The pre-upgrade check reports this error.
             return cluster
         updated = self._update_node_ids(self.apply_observed_versions(cluster, members), members)
-        if keep and updated is not cluster:
+        if save and updated is not cluster:
             _, newest = await self._store.list_tasks(cluster.id, limit=1)
             if not any(map(is_retryable, newest)):  # A retry needs the nodes' previous versions.
                 await self._store.replace_cluster(updated)

@@ -63,7 +63,7 @@ class NodeMaintenance:
         return task
 
     async def check(self, cluster: Cluster, request: Move) -> CheckReport:
-        cluster = await self._node_versions.refresh_versions(cluster, keep=False)
+        cluster = await self._node_versions.refresh_versions(cluster, save=False)
         new_zones = await self._check_zones(cluster, request) if isinstance(request, MigrateRequest) else ()
         if not isinstance(self._backend.get_cluster_driver(cluster), Driver) and not request.policy.is_operator_managed:
             # As with upgrades, only a start request must specify who performs the host steps.

@@ -31,7 +31,7 @@ from shardlift.service.tasks.rollback_rehearsal import rehearse_rollback
 from shardlift.store.cluster_status import require_not_busy
 from shardlift.store.jobs import JobStore
 from shardlift.store.leases import LeaseAcquirer, retry_on_late_renewal
-from shardlift.store.recovery_journal import RecoveryJournal, add_recovery_task
+from shardlift.store.recovery_journal import RollbackJournal, add_recovery_task
 from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 
@@ -157,7 +157,7 @@ class RollbackService:
         async def finalize_upgrade_with_lease() -> tuple[str, ...]:
             async with self._held(cluster.id) as lease:
                 await self._authorize_finalize(cluster, rollback_data)  # A rollback may have just released the lease.
-                journal = RecoveryJournal(self._store.database, lease)
+                journal = RollbackJournal(self._store.database, lease)
                 await journal.release_rollback_data(idle=True)
                 with report_completed(_FINALIZED):
                     return await delete_obsolete_rollback_data(

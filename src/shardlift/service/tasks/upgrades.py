@@ -19,7 +19,7 @@ from shardlift.admission.admission import Admission, RequestDeadline
 from shardlift.admission.checks.check import require_idle_for_check
 from shardlift.admission.checks.reports import CheckReport, UpgradePathReport
 from shardlift.errors import RefusedError, ShardliftError, UsageError
-from shardlift.jobs.hop_stages import make_queued_status
+from shardlift.jobs.hop_stages import make_queue_wait
 from shardlift.model import Cluster, Finding, Task
 from shardlift.model.job import Job, JobKind
 from shardlift.model.requests import UpgradeKind, UpgradeRequest, build_upgrade_intent
@@ -77,7 +77,7 @@ class Upgrades:
         authorize_policy(request.policy)
         validate_full_restart_options(request.policy, request.strategy, request.batch_size)
         return resolve_images(
-            self._admission.backend, await self._node_versions.refresh_versions(cluster, keep=store), request
+            self._admission.backend, await self._node_versions.refresh_versions(cluster, save=store), request
         )
 
     @needs_permission(Permission.READ)
@@ -145,7 +145,7 @@ class Upgrades:
         because each hop runs its own when it starts.
         """
         intent = build_upgrade_intent(upgrade.cluster, upgrade.request, snapshot_first=upgrade.request.snapshot)
-        cluster = await self._admission.verify_backups(upgrade.cluster, intent)
+        cluster = await self._admission.verify_snapshot_repositories(upgrade.cluster, intent)
         return replace(upgrade, cluster=cluster, request=replace(upgrade.request, rehearse=False))
 
     @needs_permission(Permission.RUN_TASKS)
@@ -197,7 +197,7 @@ class Upgrades:
             task = await admit(
                 upgrade.hops[0],
                 initial_check=partial(self._checker.require_unblocked_path, upgrade),
-                keep=partial(self._store_upgrade_path, job),
+                save_task=partial(self._store_upgrade_path, job),
             )
         set_audit_action(_get_audit_action(kind), task_id=task.id)
         return StartedUpgrade(task, checks=checks)
@@ -239,9 +239,7 @@ class Upgrades:
             job = self._make_job(upgrade)
             group_id = group_id or job.id
             job = replace(job, group_id=group_id)
-            jobs.append(
-                replace(job, after=jobs[-1].id, waits=make_queued_status(clusters[index - 1])) if index else job
-            )
+            jobs.append(replace(job, after=jobs[-1].id, waits=make_queue_wait(clusters[index - 1])) if index else job)
         await self._jobs.add(*jobs)
         if (act := get_audit_entry()) is not None:
             for member in clusters[:-1]:  # The request's own audit record covers the last cluster.

@@ -258,7 +258,7 @@ async def plan_rebuilds(visit: VisitorDep, name: str, image: str = "", system_in
         if form["image"]:
             target = service.backend.get_target_image(cluster, form["image"])
             form.values = {"image": target.reference, "system_indices": system_indices}
-            plan = await service.rebuilder.plan(cluster, target, system_indices=system_indices == "yes")
+            plan = await service.reindexing.plan(cluster, target, system_indices=system_indices == "yes")
     except ShardliftError as error:
         form.add_error(visit, error, "image")
     may_rebuild = visit.has_permission(Permission.REBUILD_INDICES)
@@ -275,7 +275,7 @@ async def rebuild(visit: VisitorDep, name: str, image: str = "", system_indices:
     target = visit.service.backend.get_target_image(cluster, image)
     # Set the action first, so that a denial is audited with it too.
     set_audit_action("cluster.reindex", project_id=cluster.project_id, cluster_id=cluster.id, subject=target.reference)
-    operation = await visit.service.rebuilder.start(cluster, target, system_indices=system_indices == "yes")
+    operation = await visit.service.reindexing.start(cluster, target, system_indices=system_indices == "yes")
     here = f"/clusters/{cluster.id}"
     job = WebJob(
         f"Rebuilding the old indices of {cluster.name}",

@@ -137,7 +137,7 @@ def _describe_plan(plan: Plan) -> Iterator[tuple[str, str]]:
     batch_size = max(map(len, plan.batches), default=1)
     rolling = "One node at a time" if batch_size == 1 else f"Up to {batch_size} nodes at a time"
     yield "Order", "All nodes together (full-cluster restart)" if plan.downtime else rolling
-    emptied = plan.strategy.should_keep_data and any(node.fresh_data for node in plan.nodes)
+    emptied = plan.strategy.keeps_data and any(node.fresh_data for node in plan.nodes)
     yield "Node data", "Rebuilt from the other copies" if emptied else STRATEGIES[plan.strategy][0]
     if zones := sorted({node.to_zone for node in plan.nodes if node.to_zone}):
         yield "New zone" if len(zones) == 1 else "New zones", ", ".join(zones)
