@@ -76,10 +76,10 @@ class PlainUpgrade:
         return True
 
     async def _replace_node(self, node: Node, *, fresh_data: bool) -> None:
-        await self.driver.back_up_config(node, key=_KEY)
+        await self.driver.back_up_config(node, task_id=_KEY)
         await self.driver.stop(node, timeout_s=60)
-        await self.driver.switch_image(node, self.image, key=_KEY, fresh_data=fresh_data)
-        await self.driver.restore_config(node, self.image, key=_KEY)
+        await self.driver.switch_image(node, self.image, task_id=_KEY, fresh_data=fresh_data)
+        await self.driver.restore_config(node, self.image, task_id=_KEY)
         start_s = self.clock.elapsed_s()
         await self.driver.start(node)
         await self._wait_until(f"{node.name} answers", lambda: self.engine.is_reachable(node.name))

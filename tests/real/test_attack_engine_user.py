@@ -39,11 +39,11 @@ STEPS: dict[str, Step] = {
     "start": lambda host: host.driver.start(host.node),
     "log_tail": lambda host: host.driver.read_log_tail(host.node),
     "snapshot_dir": lambda host: host.driver.ensure_snapshot_dir(host.node),
-    "backup": lambda host: host.driver.back_up_config(host.node, key=KEY),
+    "backup": lambda host: host.driver.back_up_config(host.node, task_id=KEY),
     "stop": lambda host: host.driver.stop(host.node, timeout_s=10),
-    "switch": lambda host: host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True),
-    "restore": lambda host: host.driver.restore_config(host.node, host.target, key=KEY),
-    "discard": lambda host: host.driver.discard_old_data(host.node, key=KEY),
+    "switch": lambda host: host.driver.switch_image(host.node, host.target, task_id=KEY, fresh_data=True),
+    "restore": lambda host: host.driver.restore_config(host.node, host.target, task_id=KEY),
+    "discard": lambda host: host.driver.discard_old_data(host.node, task_id=KEY),
     "delete": lambda host: host.driver.delete_node(host.node),
 }
 
@@ -150,7 +150,7 @@ async def test_oversized_config_directory_is_rejected_with_remedy(wording) -> No
 async def test_write_does_not_follow_symlinked_directory() -> None:
     """A symlink can replace a directory after the backup, and root must not write through it."""
     async with open_target_host() as (host, out, uid):
-        await host.driver.back_up_config(host.node, key=KEY)
+        await host.driver.back_up_config(host.node, task_id=KEY)
         plant_trap(host.root, "config/certs", "link to a directory", out, uid)
         before = out.capture_state()
         with pytest.raises(DriverError, match=r"cannot replace .*certs/file"):

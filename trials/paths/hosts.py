@@ -108,8 +108,8 @@ class SlowStagingDriver(SimDriver):
         staging.rehearsed.add(image.id)
         return Rehearsal(starts=True)
 
-    async def clean_up(self, *, key: str, hosts: Collection[str] = ()) -> None:
-        del key, hosts
+    async def clean_up(self, *, task_id: str, hosts: Collection[str] = ()) -> None:
+        del task_id, hosts
         await self._interceptor.before_call("host.tidy", "", effect=True)
         self._staging.arrives_s.clear()
         await self._interceptor.after_call("host.tidy", "", effect=True)

@@ -252,7 +252,7 @@ class Admission:
             require_not_busy(await self.store.load_cluster(cluster.id))
             await self.create_claim(cluster).require_unclaimed()
             if lease.is_held():
-                await self.backend.get_cluster_driver(cluster).clean_up(key="no-task")
+                await self.backend.get_cluster_driver(cluster).clean_up(task_id="no-task")
 
     def _build_task(self, cluster: Cluster, intent: Intent, report: CheckReport, rule_input: RuleInput) -> Task:
         """Create a task from a check report. Raises RefusedError if a rule blocks it."""

@@ -161,7 +161,7 @@ class StepContext:
     `approval_wait`: the approval wait that an earlier process recorded in this sub-step.
     `upgraded_batches`: the names of the nodes that this task has upgraded, by batch.
     `restarts`: the task only restarts nodes.
-    `rejects`: for a rejection, the ID of the upgrade whose canary is reverted.
+    `rejected_task_id`: for a rejection, the ID of the upgrade whose canary is reverted.
     `adjust_rate`: call it on every poll during relocations, passing whether any copies are moving.
     `recheck_stop`: call it right before a stop. It repeats outdated safety checks, and returns whether it did.
     """
@@ -192,7 +192,7 @@ class StepContext:
     approval_wait: Wait | None = None
     upgraded_batches: tuple[frozenset[str], ...] = ()
     restarts: bool = False
-    rejects: str | None = None
+    rejected_task_id: str | None = None
     adjust_rate: Callable[[bool], Awaitable[None]] = _skip_rate_adjustment
     recheck_stop: Callable[[], Awaitable[bool]] = _skip_recheck
 

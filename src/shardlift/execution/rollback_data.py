@@ -18,10 +18,12 @@ async def delete_obsolete_rollback_data(journal: RollbackJournal, hosts: Hosts, 
     After a failure, the undo log entry stays open for the next attempt.
     """
 
-    async def delete_from_host(key: str, node: Node) -> str:
+    async def delete_from_host(task_id: str, node: Node) -> str:
         journal.lease.check()
         try:
-            await require_capability(hosts, RollbackDriver, "delete rollback data").delete_rollback_data(node, key=key)
+            await require_capability(hosts, RollbackDriver, "delete rollback data").delete_rollback_data(
+                node, task_id=task_id
+            )
         except DriverError as error:
             return f"the host of {node.name} still has rollback data: {error.message}"
         return ""

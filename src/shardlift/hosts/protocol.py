@@ -274,11 +274,11 @@ class Hosts(ABC):
     async def inspect_new_host(self, node: Node, host: str) -> NewHost:
         """Inspect the host that a node would move to. Raises DriverError if the node cannot move there."""
 
-    def get_sandbox(self, node: Node, *, key: str) -> Sandbox:
+    def get_sandbox(self, node: Node, *, job_id: str) -> Sandbox:
         """Return a comparison sandbox on the node's host. Available only if `inspects` is true."""
         raise DriverError("the hosts of this cluster have no sandbox", remedy="adopt it with --ssh")
 
-    async def clean_up(self, *, key: str, hosts: Collection[str] = ()) -> None:
+    async def clean_up(self, *, task_id: str, hosts: Collection[str] = ()) -> None:
         """Remove everything that a finished task left on the hosts.
 
         `hosts`: the addresses of hosts that nodes moved to or were planned to move to.
@@ -289,7 +289,7 @@ class Hosts(ABC):
 class Driver(Hosts):
     """Hosts that Shardlift manages directly: over SSH, locally or in the simulator.
 
-    Every method is idempotent. `key` is a task ID that links repeated calls from the same task. Drivers with more
+    Every method is idempotent. `task_id` links repeated calls from the same task. Drivers with more
     capabilities also inherit from `MachineDriver`, `Provisioner`, `RevertDriver` or `RollbackDriver`.
     """
 
@@ -301,20 +301,20 @@ class Driver(Hosts):
         nodes ignore it.
         """
 
-    async def leave_note(self, node: Node, lines: Sequence[str], *, key: str) -> None:
+    async def leave_note(self, node: Node, lines: Sequence[str], *, task_id: str) -> None:
         """Write a note on the host that tells operators why the stopped node does not start."""
 
-    async def check_installation(self, node: Node, image: Image, *, key: str) -> None:
+    async def check_installation(self, node: Node, image: Image, *, task_id: str) -> None:
         """Raise DriverError if a package lock or a full disk would block the installation.
 
         Call before stopping the node.
         """
 
-    async def is_unchanged(self, node: Node, *, key: str) -> bool:
+    async def is_unchanged(self, node: Node, *, task_id: str) -> bool:
         """Return whether a failed installation has finished and is known to have left the node's release unchanged."""
         return await self.fetch_image_id(node) == node.image_id
 
-    async def confirm_data_paths(self, node: Node, *, key: str, node_id: str) -> None:
+    async def confirm_data_paths(self, node: Node, *, task_id: str, node_id: str) -> None:
         """Raise DriverError unless the node's data paths are verified and can be emptied.
 
         Call this before stopping the node. If the node is already down, the paths are verified against `node_id`, which
@@ -327,7 +327,7 @@ class Driver(Hosts):
         Call this before the nodes change to a version that Kibana or Dashboards is incompatible with.
         """
 
-    async def finish_installation(self, *, key: str, timeout_s: float) -> None:
+    async def finish_installation(self, *, task_id: str, timeout_s: float) -> None:
         """Update shared files and Kibana or Dashboards after all nodes run the same version."""
 
     @abstractmethod
@@ -335,7 +335,7 @@ class Driver(Hosts):
         """Send SIGTERM and wait up to `timeout_s`. If the process is still running, send SIGKILL and wait 10 s more."""
 
     @abstractmethod
-    async def back_up_config(self, node: Node, *, key: str) -> Backup:
+    async def back_up_config(self, node: Node, *, task_id: str) -> Backup:
         """Back up the node's configuration and its list of plugins.
 
         Repeated calls with the same key return the existing backup. The backup is updated only if someone has changed
@@ -351,7 +351,7 @@ class Driver(Hosts):
         """Return the version that the node would start with, according to the files on the host, or None if unknown."""
 
     @abstractmethod
-    async def switch_image(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
+    async def switch_image(self, node: Node, image: Image, *, task_id: str, fresh_data: bool) -> bool:
         """Switch a stopped node to this image with one atomic rename. With `fresh_data`, also empty its data directory.
 
         The old data stays on the host until `discard_old_data`. Returns False if an earlier call already did this.
@@ -360,7 +360,7 @@ class Driver(Hosts):
 
     @abstractmethod
     async def restore_config(
-        self, node: Node, image: Image, *, key: str, zone: str | None = None
+        self, node: Node, image: Image, *, task_id: str, zone: str | None = None
     ) -> ConfigRestoreResult:
         """Adapt the node's configuration to the image. Requires a backup with the same key.
 
@@ -373,14 +373,14 @@ class Driver(Hosts):
 
     @abstractmethod
     async def run_script(
-        self, node: Node, script: bytes, *, key: str, environment: Mapping[str, str], timeout_s: float
+        self, node: Node, script: bytes, *, task_id: str, environment: Mapping[str, str], timeout_s: float
     ) -> ProgramResult:
         """Run an operator's script on the host of the node, never as root unless Shardlift logs in as root.
 
         It runs once per key. After a failure, the next call runs it again.
         """
 
-    async def is_host_maintenance_done(self, node: Node, *, key: str, script: bool, reboot: bool) -> bool:
+    async def is_host_maintenance_done(self, node: Node, *, task_id: str, script: bool, reboot: bool) -> bool:
         """Return whether the task's maintenance on the node's host is known to be complete. Read-only.
 
         If `script` is true, the operator's script must have succeeded. If `reboot` is true, the host must have
@@ -389,28 +389,28 @@ class Driver(Hosts):
         return False
 
     @abstractmethod
-    async def discard_old_data(self, node: Node, *, key: str) -> None:
+    async def discard_old_data(self, node: Node, *, task_id: str) -> None:
         """Delete the old data and the script stored for this key, after work on the node has finished."""
 
-    async def prepare_rejection(self, node: Node, image: Image, *, upgrade: str) -> None:
+    async def prepare_rejection(self, node: Node, image: Image, *, upgrade_id: str) -> None:
         """Stage the node's previous image on its host, and verify that its pre-upgrade backup exists.
 
-        `upgrade` is the ID of the task that made the backup. The node may be running.
+        `upgrade_id` is the ID of the task that made the backup. The node may be running.
         """
         await self.prepare_image(image)
 
-    async def revert_canary(self, node: Node, image: Image, *, key: str, upgrade: str) -> ConfigRestoreResult:
+    async def revert_canary(self, node: Node, image: Image, *, task_id: str, upgrade_id: str) -> ConfigRestoreResult:
         """Revert a stopped node to its pre-upgrade image, with an empty data directory.
 
-        Plugins, settings, JVM options and the keystore are restored from the backup of the task with the ID `upgrade`.
-        The initial master nodes setting is removed. A backup for `key` must also exist. The new version's data stays on
-        the host until `discard_old_data` is called.
+        Plugins, settings, JVM options and the keystore are restored from the backup of the task with the ID
+        `upgrade_id`. The initial master nodes setting is removed. A backup for `task_id` must also exist. The new
+        version's data stays on the host until `discard_old_data` is called.
 
         Implementations must empty the data directory last. If an earlier step fails, the new version may be started
         again and must still have its data.
         """
-        changed = await self.switch_image(node, image, key=key, fresh_data=False)
-        changed |= await self.switch_image(node, image, key=key, fresh_data=True)
+        changed = await self.switch_image(node, image, task_id=task_id, fresh_data=False)
+        changed |= await self.switch_image(node, image, task_id=task_id, fresh_data=True)
         return ConfigRestoreResult(already_done=not changed, translated=(), kept=())
 
 
@@ -424,7 +424,7 @@ class MachineDriver(Driver):
         return MovePreview()
 
     @abstractmethod
-    async def prepare_new_host(self, node: Node, host: NewHost, *, key: str, zone: str | None) -> None:
+    async def prepare_new_host(self, node: Node, host: NewHost, *, task_id: str, zone: str | None) -> None:
         """Install the node's release, plugins, configuration, keystore and certificates on the new host.
 
         The node does not move yet. A copy of it is test-started on the new host in a sandbox without a network. This
@@ -433,14 +433,14 @@ class MachineDriver(Driver):
         """
 
     @abstractmethod
-    async def update_seed_hosts(self, node: Node, host: NewHost, *, key: str) -> tuple[str, ...]:
+    async def update_seed_hosts(self, node: Node, host: NewHost, *, task_id: str) -> tuple[str, ...]:
         """Write the new address into the configuration of all other nodes. Return the diffs."""
 
-    async def revert_seed_hosts(self, node: Node, host: NewHost, *, key: str) -> None:
+    async def revert_seed_hosts(self, node: Node, host: NewHost, *, task_id: str) -> None:
         """Restore the old address in the other nodes' configuration after the node has returned to its old host."""
 
     async def write_forced_zones(
-        self, forced: ForcedZones, to_zones: Mapping[str, str], *, key: str
+        self, forced: ForcedZones, to_zones: Mapping[str, str], *, task_id: str
     ) -> tuple[str, ...]:
         """Update the forced awareness zones in every file that sets them.
 
@@ -449,7 +449,7 @@ class MachineDriver(Driver):
         return ()
 
     @abstractmethod
-    async def set_enabled(self, node: Node, *, key: str, enabled: bool) -> None:
+    async def set_enabled(self, node: Node, *, task_id: str, enabled: bool) -> None:
         """Enable or disable the node on the host at its address. An enabled node starts when the host boots."""
 
     @abstractmethod
@@ -457,7 +457,7 @@ class MachineDriver(Driver):
         """Return an error message if the nodes' hosts cannot be rebooted one at a time, otherwise None."""
 
     @abstractmethod
-    async def reboot(self, node: Node, *, key: str, timeout_s: float) -> None:
+    async def reboot(self, node: Node, *, task_id: str, timeout_s: float) -> None:
         """Reboot the host of the stopped node, once per key, and wait until it is back. The node stays down."""
 
 
@@ -473,7 +473,7 @@ class Provisioner(Driver):
         """Create the node's files: configuration, data, logs, engine link. `seeds` are all nodes of its cluster."""
 
     @abstractmethod
-    async def transfer_data(self, source: Node, target: Node, *, key: str) -> bool:
+    async def transfer_data(self, source: Node, target: Node, *, task_id: str) -> bool:
         """Move the data directory of `source` to `target`, leaving `source` with an empty one.
 
         Uses a single rename, once per key, and returns False if an earlier call already did it. Raises DriverError if
@@ -498,7 +498,7 @@ class RevertDriver(Driver):
     """A driver that can revert a single node to its old version."""
 
     @abstractmethod
-    async def revert(self, node: Node, *, key: str) -> str:
+    async def revert(self, node: Node, *, task_id: str) -> str:
         """Stop the node, restore the engine and files from this key's backup, and start it.
 
         Return the engine's name and version, such as `opensearch:2.19.4`. Raises CannotRevertError.
@@ -508,7 +508,7 @@ class RevertDriver(Driver):
 class RollbackDriver(Driver):
     """A driver that can save rollback data, so that all nodes can return to the old version together.
 
-    In all methods, `key` is the ID of the upgrade task. Only `delete_rollback_data` deletes rollback data;
+    In all methods, `task_id` is the ID of the upgrade task. Only `delete_rollback_data` deletes rollback data;
     `discard_old_data` and `Hosts.clean_up` leave it in place. After the release has been saved, methods must not rely
     on `Node.image_id`, because the database may contain either the old or the new image ID.
     """
@@ -522,14 +522,14 @@ class RollbackDriver(Driver):
         """
 
     @abstractmethod
-    async def save_rollback_release(self, node: Node, *, key: str) -> None:
+    async def save_rollback_release(self, node: Node, *, task_id: str) -> None:
         """Save the running package or engine, the plugins, the configuration and the keystore. The node may be running.
 
         Called only before `switch_image` for this key. Each call replaces what an earlier one saved.
         """
 
     @abstractmethod
-    async def save_rollback_data(self, node: Node, *, key: str) -> int:
+    async def save_rollback_data(self, node: Node, *, task_id: str) -> int:
         """Save each data directory of the stopped node in a subdirectory, and return the total size in bytes.
 
         Lucene files are hard-linked and all others are copied. Each saved tree is either complete or absent, even after
@@ -538,13 +538,13 @@ class RollbackDriver(Driver):
         """
 
     @abstractmethod
-    async def verify_rollback_data(self, node: Node, *, key: str) -> Version | None:
+    async def verify_rollback_data(self, node: Node, *, task_id: str) -> Version | None:
         """Raise DriverError unless the saved release and data are complete, unchanged and belong to this node.
 
         Return the version of the saved release, or None if the host cannot determine it.
         """
 
-    async def rehearse_rollback(self, node: Node, *, key: str) -> Rehearsal:
+    async def rehearse_rollback(self, node: Node, *, task_id: str) -> Rehearsal:
         """Start the old release in a sandbox, with the files that a rollback would restore, and check its certificates.
 
         The node may be running, and nothing stays on its host. Only a driver with `inspects` has a sandbox.
@@ -552,7 +552,7 @@ class RollbackDriver(Driver):
         return Rehearsal(starts=None, cause="the hosts of this cluster have no sandbox")
 
     @abstractmethod
-    async def is_data_untouched(self, node: Node, *, key: str) -> bool:
+    async def is_data_untouched(self, node: Node, *, task_id: str) -> bool:
         """Return True only if no engine has opened or created a shard copy since the rollback data was saved.
 
         The node may be running. Directories that the new version only moved, or that a rollback restored, count as
@@ -560,7 +560,7 @@ class RollbackDriver(Driver):
         """
 
     @abstractmethod
-    async def restore_rollback_data(self, node: Node, *, key: str, attempt: str) -> None:
+    async def restore_rollback_data(self, node: Node, *, task_id: str, attempt: str) -> None:
         """Restore a stopped node's saved release and a copy of its saved data.
 
         This also works on a partially upgraded node, and does not modify the rollback data. A call does nothing if one
@@ -570,7 +570,7 @@ class RollbackDriver(Driver):
         """
 
     @abstractmethod
-    async def delete_rollback_data(self, node: Node, *, key: str) -> None:
+    async def delete_rollback_data(self, node: Node, *, task_id: str) -> None:
         """Delete the rollback data for this key, and any data that a rollback set aside. The node may be running."""
 
 

@@ -129,4 +129,4 @@ def _get_sandbox(ctx: JobContext, job: Job) -> Sandbox:
     node = next((candidate for candidate in ctx.cluster.nodes if candidate.name == job.comparison.node), None)
     if node is None:
         raise NotFoundError(f"cluster {ctx.cluster.name} no longer has the node {job.comparison.node}")
-    return ctx.admission.backend.get_cluster_driver(ctx.cluster).get_sandbox(node, key=job.id)
+    return ctx.admission.backend.get_cluster_driver(ctx.cluster).get_sandbox(node, job_id=job.id)

@@ -359,10 +359,10 @@ class Runner:
                 continue
             await self._create_claim(cluster).require_unclaimed()  # the cleanup would disturb another record's task
             if task.kind is TaskKind.REJECTING and task.plan.undoes:  # a rejection inherits its upgrade's files
-                await self.backend.get_cluster_driver(cluster).clean_up(key=task.plan.undoes)
+                await self.backend.get_cluster_driver(cluster).clean_up(task_id=task.plan.undoes)
             task_changes = [change for change in changes if change.task_id == task_id]
             await self.backend.get_cluster_driver(cluster).clean_up(
-                key=task_id, hosts=[change.key for change in task_changes if change.key]
+                task_id=task_id, hosts=[change.key for change in task_changes if change.key]
             )
             for change in task_changes:
                 await journal.mark_change_restored(change.id, "")

@@ -117,20 +117,20 @@ class ClustersDriver(SimDriver):
                 world.effects.append(("start", sim_node.name))
                 world.start(sim_node)
 
-    async def discard_old_data(self, node: Node, *, key: str) -> None:
+    async def discard_old_data(self, node: Node, *, task_id: str) -> None:
         """Discard the node's old data, and the simulator's bookkeeping for this task and node.
 
         The bookkeeping is no longer needed, because this is the last driver call that a task makes for a node.
         """
-        await super().discard_old_data(node, key=key)
+        await super().discard_old_data(node, task_id=task_id)
         world = self._get_world(node)
         with world.lock_for_update():
             simulated = world.nodes[node.name]
-            simulated.backups.discard(key)
-            simulated.restored.discard(key)
-            simulated.taken_over.discard(key)
-            simulated.set_aside.pop(key, None)
-            simulated.set_aside.pop(make_data_transfer_key(key), None)
+            simulated.backups.discard(task_id)
+            simulated.restored.discard(task_id)
+            simulated.taken_over.discard(task_id)
+            simulated.set_aside.pop(task_id, None)
+            simulated.set_aside.pop(make_data_transfer_key(task_id), None)
 
     async def delete_node(self, node: Node) -> None:
         """Delete a node. Delete the whole cluster if this was its last node or its file is corrupt."""

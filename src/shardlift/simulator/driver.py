@@ -100,11 +100,11 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
         await self._get_world(node).clock.sleep(took_s)
         return StopResult(already_done=False, killed=hung, took_s=took_s)
 
-    async def back_up_config(self, node: Node, *, key: str) -> Backup:
+    async def back_up_config(self, node: Node, *, task_id: str) -> Backup:
         simulated = self._get_sim_node(node)
-        if key not in simulated.backups:
+        if task_id not in simulated.backups:
             async with self._simulate_host_change("backup", node):
-                simulated.backups.add(key)
+                simulated.backups.add(task_id)
         return Backup(digest="0" * 64, files=("opensearch.yml",), plugins=())
 
     async def fetch_image_id(self, node: Node) -> str | None:
@@ -113,12 +113,12 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
     async def fetch_installed_version(self, node: Node) -> Version | None:
         return self._get_sim_node(node).version
 
-    async def switch_image(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
+    async def switch_image(self, node: Node, image: Image, *, task_id: str, fresh_data: bool) -> bool:
         simulated = self._require_stopped_node(node)
         changed = False
-        if fresh_data and key not in simulated.set_aside:
+        if fresh_data and task_id not in simulated.set_aside:
             async with self._simulate_host_change("set aside", node):
-                simulated.set_aside[key], simulated.disk = simulated.disk, {}
+                simulated.set_aside[task_id], simulated.disk = simulated.disk, {}
                 simulated.node_id, simulated.folder = (
                     f"id-new-{self._get_world(node).allocate_sequence_number()}",
                     SimDataDirectory(),
@@ -130,45 +130,47 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
             changed = True
         return changed
 
-    async def transfer_data(self, source: Node, target: Node, *, key: str) -> bool:
+    async def transfer_data(self, source: Node, target: Node, *, task_id: str) -> bool:
         simulated_source = self._get_sim_node(source)
         simulated = self._get_sim_node(target)
         if simulated_source.pid is not None or simulated.pid is not None:
             raise DriverError(f"{source.name} or {target.name} is running")
-        if key in simulated.taken_over:
+        if task_id in simulated.taken_over:
             return False
-        if simulated.disk and key not in simulated.set_aside:
+        if simulated.disk and task_id not in simulated.set_aside:
             raise DriverError(f"the data directory of {target.name} is not empty")
         async with self._simulate_host_change("hand over", target):
             if simulated.disk:
-                simulated.set_aside[make_data_transfer_key(key)] = simulated.disk
+                simulated.set_aside[make_data_transfer_key(task_id)] = simulated.disk
             simulated.disk, simulated_source.disk = simulated_source.disk, {}
             simulated.folder, simulated_source.folder = simulated_source.folder, SimDataDirectory()
             new_id = f"id-new-{self._get_world(target).allocate_sequence_number()}"
             simulated.node_id, simulated_source.node_id = simulated_source.node_id, new_id
-            simulated.taken_over.add(key)
+            simulated.taken_over.add(task_id)
         return True
 
     async def restore_config(
-        self, node: Node, image: Image, *, key: str, zone: str | None = None
+        self, node: Node, image: Image, *, task_id: str, zone: str | None = None
     ) -> ConfigRestoreResult:
         simulated = self._get_sim_node(node)
-        if key not in simulated.backups:
-            raise DriverError(f"no backup {key} of {node.name}")
-        already = key in simulated.restored
+        if task_id not in simulated.backups:
+            raise DriverError(f"no backup {task_id} of {node.name}")
+        already = task_id in simulated.restored
         if not already:
             async with self._simulate_host_change("restore", node):
-                simulated.restored.add(key)
+                simulated.restored.add(task_id)
                 simulated.zone = zone or simulated.zone
         return ConfigRestoreResult(already_done=already, translated=(), kept=())
 
     async def list_plugins(self, node: Node) -> tuple[ObservedPlugin, ...]:
         return ()
 
-    async def discard_old_data(self, node: Node, *, key: str) -> None:
+    async def discard_old_data(self, node: Node, *, task_id: str) -> None:
         simulated = self._get_sim_node(node)
-        simulated.errands.discard(key)
-        keys = [data_key for data_key in (key, make_data_transfer_key(key)) if simulated.set_aside.get(data_key)]
+        simulated.errands.discard(task_id)
+        keys = [
+            data_key for data_key in (task_id, make_data_transfer_key(task_id)) if simulated.set_aside.get(data_key)
+        ]
         if keys:
             async with self._simulate_host_change("discard", node):
                 simulated.set_aside |= {data_key: {} for data_key in keys}
@@ -176,64 +178,64 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
     async def check_rollback_support(self, nodes: Collection[Node]) -> Mapping[str, str]:
         return {node.name: problem for node in nodes if (problem := self._get_sim_node(node).keep_problem)}
 
-    async def save_rollback_release(self, node: Node, *, key: str) -> None:
+    async def save_rollback_release(self, node: Node, *, task_id: str) -> None:
         simulated = self._get_sim_node(node)
-        known = simulated.kept.get(key)
+        known = simulated.kept.get(task_id)
         if known is None or known.image_id != simulated.image_id:
             async with self._simulate_host_change("keep release", node):
                 tree = known.tree if known else None
-                simulated.kept[key] = SimRollbackData(simulated.image_id, simulated.engine, simulated.version, tree)
+                simulated.kept[task_id] = SimRollbackData(simulated.image_id, simulated.engine, simulated.version, tree)
 
-    async def save_rollback_data(self, node: Node, *, key: str) -> int:
+    async def save_rollback_data(self, node: Node, *, task_id: str) -> int:
         simulated = self._require_stopped_node(node)
         world = self._get_world(node)
-        if key not in simulated.kept:
-            raise DriverError(f"the release of {node.name} is not kept for {key}")
+        if task_id not in simulated.kept:
+            raise DriverError(f"the release of {node.name} is not kept for {task_id}")
         size_bytes = data_dirs.get_data_size_bytes(world, simulated)
         if simulated.filler_bytes + size_bytes > _DISK_FULL_RATIO * simulated.disk_bytes:
             raise DriverError(
                 f"cannot keep the data of {node.name}: No space left on device", remedy="free space on its disk"
             )
         async with self._simulate_host_change("keep data", node):
-            data_dirs.save_rollback_data(world, simulated, simulated.kept[key])
+            data_dirs.save_rollback_data(world, simulated, simulated.kept[task_id])
         return size_bytes
 
-    async def verify_rollback_data(self, node: Node, *, key: str) -> Version | None:
-        self._require_node_rollback_data(node, key)
-        return self._get_sim_node(node).kept[key].version
+    async def verify_rollback_data(self, node: Node, *, task_id: str) -> Version | None:
+        self._require_node_rollback_data(node, task_id)
+        return self._get_sim_node(node).kept[task_id].version
 
-    async def rehearse_rollback(self, node: Node, *, key: str) -> Rehearsal:
+    async def rehearse_rollback(self, node: Node, *, task_id: str) -> Rehearsal:
         simulated = self._get_sim_node(node)
-        if key in simulated.kept and simulated.kept[key].image_id == simulated.fails_with:
+        if task_id in simulated.kept and simulated.kept[task_id].image_id == simulated.fails_with:
             return Rehearsal(starts=False, cause="Failed to parse mappings")
         return Rehearsal(starts=True)
 
-    async def is_data_untouched(self, node: Node, *, key: str) -> bool:
-        rollback_data = self._get_sim_node(node).kept.get(key)
+    async def is_data_untouched(self, node: Node, *, task_id: str) -> bool:
+        rollback_data = self._get_sim_node(node).kept.get(task_id)
         return rollback_data is not None and rollback_data.tree is not None and not rollback_data.touched
 
-    async def restore_rollback_data(self, node: Node, *, key: str, attempt: str) -> None:
+    async def restore_rollback_data(self, node: Node, *, task_id: str, attempt: str) -> None:
         simulated = self._get_sim_node(node)
-        if key in simulated.kept and attempt in simulated.kept[key].attempts:
+        if task_id in simulated.kept and attempt in simulated.kept[task_id].attempts:
             return
         self._require_stopped_node(node)
-        tree = self._require_node_rollback_data(node, key)
+        tree = self._require_node_rollback_data(node, task_id)
         async with self._simulate_host_change("return", node):
             membership.leave_cluster(self._get_world(node), simulated)  # The cluster may not have noticed a kill yet.
-            data_dirs.restore_rollback_data(simulated, simulated.kept[key], tree)
-            simulated.kept[key].attempts.add(attempt)
+            data_dirs.restore_rollback_data(simulated, simulated.kept[task_id], tree)
+            simulated.kept[task_id].attempts.add(attempt)
 
-    async def delete_rollback_data(self, node: Node, *, key: str) -> None:
+    async def delete_rollback_data(self, node: Node, *, task_id: str) -> None:
         simulated = self._get_sim_node(node)
-        if key in simulated.kept:
+        if task_id in simulated.kept:
             async with self._simulate_host_change("free kept", node):
-                simulated.kept.pop(key, None)
+                simulated.kept.pop(task_id, None)
 
-    def _require_node_rollback_data(self, node: Node, key: str) -> SavedDataDirectory:
+    def _require_node_rollback_data(self, node: Node, task_id: str) -> SavedDataDirectory:
         """Return the node's rollback data. Raises DriverError if it is missing, corrupt or from another node."""
         simulated = self._get_sim_node(node)
         remedy = "restore a snapshot into a new cluster"
-        rollback_data = simulated.kept.get(key)
+        rollback_data = simulated.kept.get(task_id)
         if rollback_data is None or rollback_data.tree is None:
             raise DriverError(f"the host of {node.name} has no rollback data", remedy=remedy)
         if rollback_data.damaged:
@@ -247,16 +249,16 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
             host, node.address, f"127.77.1.{1 + sum(host.encode()) % 250}", self._get_sim_node(node).disk_bytes
         )
 
-    async def prepare_new_host(self, node: Node, host: NewHost, *, key: str, zone: str | None) -> None:
-        await self._record_action_once(f"move in {key}", node, "move in")
+    async def prepare_new_host(self, node: Node, host: NewHost, *, task_id: str, zone: str | None) -> None:
+        await self._record_action_once(f"move in {task_id}", node, "move in")
 
-    async def update_seed_hosts(self, node: Node, host: NewHost, *, key: str) -> tuple[str, ...]:
-        await self._record_action_once(f"follow {key}", node, "follow")
+    async def update_seed_hosts(self, node: Node, host: NewHost, *, task_id: str) -> tuple[str, ...]:
+        await self._record_action_once(f"follow {task_id}", node, "follow")
         return (host.address,)
 
-    async def set_enabled(self, node: Node, *, key: str, enabled: bool) -> None:
+    async def set_enabled(self, node: Node, *, task_id: str, enabled: bool) -> None:
         action = "settle in" if enabled else "move out"
-        await self._record_action_once(f"{action} {key}", node, action)
+        await self._record_action_once(f"{action} {task_id}", node, action)
 
     async def _record_action_once(self, name: str, node: Node, action: str) -> None:
         """Record a host action unless it is already recorded.
@@ -269,23 +271,23 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
                 simulated.errands.add(name)
 
     async def run_script(
-        self, node: Node, script: bytes, *, key: str, environment: Mapping[str, str], timeout_s: float
+        self, node: Node, script: bytes, *, task_id: str, environment: Mapping[str, str], timeout_s: float
     ) -> ProgramResult:
         simulated = self._get_sim_node(node)
         fails = b"exit 1" in script
-        if key not in simulated.errands:
+        if task_id not in simulated.errands:
             async with self._simulate_host_change("script", node):
-                simulated.errands |= set() if fails else {key}
+                simulated.errands |= set() if fails else {task_id}
         await self._get_world(node).clock.sleep(_SCRIPT_S)
         return ProgramResult(int(fails), "simulated", _SCRIPT_S)
 
     async def find_reboot_problem(self, nodes: Collection[Node]) -> str | None:
         return None
 
-    async def reboot(self, node: Node, *, key: str, timeout_s: float) -> None:
+    async def reboot(self, node: Node, *, task_id: str, timeout_s: float) -> None:
         simulated = self._require_stopped_node(node)
-        if f"reboot {key}" not in simulated.errands:
-            await self._record_action_once(f"reboot {key}", node, "reboot")
+        if f"reboot {task_id}" not in simulated.errands:
+            await self._record_action_once(f"reboot {task_id}", node, "reboot")
             await self._get_world(node).clock.sleep(_REBOOT_S)
 
     async def read_log_tail(self, node: Node, lines: int = 40) -> tuple[str, ...]:

@@ -160,12 +160,12 @@ class SimNode:
             rollback_data.touched = True
 
 
-def make_data_transfer_key(key: str) -> str:
+def make_data_transfer_key(task_id: str) -> str:
     """Return the key under which `transfer_data` sets aside a node's existing data.
 
     A separate key avoids overwriting the older data that `switch_image` has set aside.
     """
-    return f"{key}.again"
+    return f"{task_id}.again"
 
 
 @lru_cache(maxsize=64)

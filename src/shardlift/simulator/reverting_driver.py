@@ -25,16 +25,16 @@ class RevertingDriver(SimDriver, RevertDriver):
         super().__init__(world, interceptor)
         self._images = {image.id: image for image in images}
 
-    async def revert(self, node: Node, *, key: str) -> str:
+    async def revert(self, node: Node, *, task_id: str) -> str:
         simulated = self._get_sim_node(node)
         old = self._images.get(node.image_id)
-        if key not in simulated.backups:
-            raise DriverError(f"no backup {key} of {node.name}")
+        if task_id not in simulated.backups:
+            raise DriverError(f"no backup {task_id} of {node.name}")
         if old is None:
             raise CannotRevertError(f"the old release of {node.name} is not available")
         async with self._simulate_host_change("revert", node):
-            simulated.restored.discard(key)
+            simulated.restored.discard(task_id)
         await self.stop(node, timeout_s=_STOP_TIMEOUT_S)
-        await self.switch_image(node, old, key=key, fresh_data=False)
+        await self.switch_image(node, old, task_id=task_id, fresh_data=False)
         await self.start(node)
         return old.reference

@@ -80,7 +80,7 @@ class SlowPreparationDriver(SimDriver):
             await asyncio.sleep(180)
         self.calls.append(what)
 
-    async def clean_up(self, *, key: str, hosts: Collection[str] = ()) -> None:
+    async def clean_up(self, *, task_id: str, hosts: Collection[str] = ()) -> None:
         self.calls.append("tidy")
 
 

@@ -116,7 +116,7 @@ async def slow(fast_home: Path) -> AsyncIterator[HangingSandbox]:
 
         def make_sandbox_driver(cluster):
             original = hosts(cluster)
-            overrides = {"inspects": True, "get_sandbox": lambda *_, key: sandbox}
+            overrides = {"inspects": True, "get_sandbox": lambda *_, job_id: sandbox}
             driver = object.__new__(type("OverSsh", (type(original),), overrides))
             vars(driver).update(vars(original))
             return driver

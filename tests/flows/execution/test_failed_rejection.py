@@ -104,7 +104,7 @@ async def run_script(lab: SimulationLab, upgrade: Task, directory: Path, kind: s
                 action, image = line.split()[0], OLD if line.endswith("2.19.4") else NEW
                 if action == "install" or (action, kind) in {("start", "container"), ("reject", "complete")}:
                     await operator.hosts.switch_image(
-                        operator.get_node(canary), image, key="script", fresh_data=action == "reject"
+                        operator.get_node(canary), image, task_id="script", fresh_data=action == "reject"
                     )
                 if action in {"stop", "start"}:
                     await getattr(operator, action)(canary)

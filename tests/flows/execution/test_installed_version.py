@@ -51,11 +51,11 @@ class PackageHosts(SimDriver):
 
     async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> EngineProcess:
         if node.name in self.replaced and await self.find_process(node) is None:
-            await self.switch_image(node, self.replaced.pop(node.name), key="outside", fresh_data=False)
+            await self.switch_image(node, self.replaced.pop(node.name), task_id="outside", fresh_data=False)
         return await super().start(node)
 
-    async def verify_rollback_data(self, node: Node, *, key: str) -> Version | None:
-        version = await super().verify_rollback_data(node, key=key)
+    async def verify_rollback_data(self, node: Node, *, task_id: str) -> Version | None:
+        version = await super().verify_rollback_data(node, task_id=task_id)
         return version if self.reports_saved_version else None
 
 

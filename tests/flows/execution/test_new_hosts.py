@@ -101,7 +101,7 @@ async def test_node_that_joined_under_different_name_is_not_stopped(lab: Simulat
         node=cluster.get_node(name),
         plan=task.plan.nodes[0],
         policy=task.policy,
-        rejects=None,
+        rejected_task_id=None,
     )
     assert ctx.node.address == host.address
     assert await revert_failed_node(ctx, SubStep.CLUSTER_REJOIN) is None

@@ -32,13 +32,13 @@ class RevertibleSimDriver(SimDriver, RevertDriver):
         seen = await super().find_process(node)
         return EngineProcess(99_999, 0) if seen is None and self.restarts and self._get_sim_node(node).log else seen
 
-    async def revert(self, node: Node, *, key: str) -> str:
+    async def revert(self, node: Node, *, task_id: str) -> str:
         self.reverted += 1
         if self.error is not None:
             raise self.error
         await self.stop(node, timeout_s=10)
-        await self.switch_image(node, OLD, key=key, fresh_data=False)
-        self._get_sim_node(node).restored.discard(key)
+        await self.switch_image(node, OLD, task_id=task_id, fresh_data=False)
+        self._get_sim_node(node).restored.discard(task_id)
         await self.start(node)
         return OLD.reference
 

@@ -321,7 +321,7 @@ async def test_manual_rejection_shows_instructions_and_waits_for_old_version(lab
         await wait_for_rejoin_prompt(lab, rejection, canary, came_back_as="opensearch:3.4.0")
         assert is_canary_excluded(lab, canary)
         await operator.stop(canary)
-        await operator.hosts.switch_image(operator.get_node(canary), OLD, key="by hand", fresh_data=True)
+        await operator.hosts.switch_image(operator.get_node(canary), OLD, task_id="by hand", fresh_data=True)
         await operator.start(canary)
         await driving
     await assert_canary_reverted(lab, task)
@@ -338,7 +338,9 @@ async def test_rejection_runs_host_command_actions_in_order(lab: SimulationLab, 
     work = {
         "fetch": partial(lab.clock.sleep, 0),
         "stop": partial(operator.stop, canary),
-        "reject": partial(operator.hosts.switch_image, operator.get_node(canary), OLD, key="program", fresh_data=True),
+        "reject": partial(
+            operator.hosts.switch_image, operator.get_node(canary), OLD, task_id="program", fresh_data=True
+        ),
         "start": partial(operator.start, canary),
     }
     async with lab.run_tasks_in_background() as driving:
@@ -371,8 +373,8 @@ class CleanupRecordingDriver(SimDriver):
     inspects = True
     tidied: tuple[str, ...] = ()
 
-    async def clean_up(self, *, key: str, hosts: Collection[str] = ()) -> None:
-        self.tidied += (key, *hosts)
+    async def clean_up(self, *, task_id: str, hosts: Collection[str] = ()) -> None:
+        self.tidied += (task_id, *hosts)
 
 
 @pytest.mark.slow

@@ -29,7 +29,7 @@ LOCAL_AGENT = LocalNodeAgent(LocalHost())
 async def run_local_script(script: str, key: str = "one", timeout_s: float = 20) -> ProgramResult:
     environment = {"SHARDLIFT_NODE": "a b"}
     return await run_script(
-        LOCAL_AGENT, "data-1", script.encode(), key=key, environment=environment, timeout_s=timeout_s
+        LOCAL_AGENT, "data-1", script.encode(), run_id=key, environment=environment, timeout_s=timeout_s
     )
 
 

@@ -178,7 +178,7 @@ async def test_legacy_node_switches_to_cluster_user_on_restart(cluster_id: str) 
         old = await host.driver.start(host.node)
         driver = LocalDriver(host.settings.model_copy(update={"node_user": ""}), host.store)
         assert await driver.find_process(host.node) == old
-        await driver.back_up_config(host.node, key="t1")
+        await driver.back_up_config(host.node, task_id="t1")
         assert not (await driver.stop(host.node, timeout_s=10)).already_done
         new = await driver.start(host.node)
         user = get_cluster_user(cluster_id)
@@ -197,7 +197,7 @@ async def test_old_data_owned_by_previous_os_user_can_be_deleted(cluster_id: str
             os.chown(directory, before.uid, before.gid)
         driver = LocalDriver(host.settings.model_copy(update={"node_user": ""}), host.store)
         await driver.start(host.node)
-        await driver.discard_old_data(host.node, key="t1")
+        await driver.discard_old_data(host.node, task_id="t1")
         assert not aside.exists()
         assert [path.name for path in (host.root / "data").iterdir()] == ["backups"]
 

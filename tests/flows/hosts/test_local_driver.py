@@ -243,7 +243,7 @@ async def test_manually_started_engine_is_detected_and_stopped(lock: str, wordin
             assert (seen.pid, seen.started_at_s) == (engine.pid, round(psutil.Process(engine.pid).create_time(), 2))
             assert await host.driver.start(host.node) == seen, "a running node is not started again"
             with pytest.raises(DriverError) as raised:
-                await host.driver.switch_image(host.node, host.target, key="t1", fresh_data=True)
+                await host.driver.switch_image(host.node, host.target, task_id="t1", fresh_data=True)
             assert raised.value.message.replace(str(engine.pid), "<pid>") == wording
             stopped = await host.driver.stop(host.node, timeout_s=10)
             assert (stopped.already_done, stopped.killed) == (False, False)
@@ -273,7 +273,7 @@ async def test_lock_held_by_invisible_process_raises_error(wording) -> None:
                 await host.driver.find_process(host.node)
             assert raised.value.message == wording
             with pytest.raises(DriverError) as raised:
-                await host.driver.switch_image(host.node, host.target, key="t1", fresh_data=True)
+                await host.driver.switch_image(host.node, host.target, task_id="t1", fresh_data=True)
             assert raised.value.message == wording
         assert await host.driver.find_process(host.node) is None
 
@@ -325,7 +325,7 @@ async def test_image_switch_requires_stopped_node(wording) -> None:
     async with open_fake_host() as host:
         process = await host.driver.start(host.node)
         with pytest.raises(DriverError) as raised:
-            await host.driver.switch_image(host.node, host.target, key="t1", fresh_data=True)
+            await host.driver.switch_image(host.node, host.target, task_id="t1", fresh_data=True)
         assert raised.value.message.replace(str(process.pid), "<pid>") == wording
         assert await host.driver.fetch_image_id(host.node) == "img-a"
 

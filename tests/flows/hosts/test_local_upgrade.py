@@ -42,10 +42,10 @@ async def test_create_generates_node_specific_configuration(host: FakeLocalHost)
 async def test_restore_merges_operator_changes_with_new_defaults(host: FakeLocalHost) -> None:
     await host.create_node()
     await customize_node(host)
-    backup = await host.driver.back_up_config(host.node, key=KEY)
+    backup = await host.driver.back_up_config(host.node, task_id=KEY)
     assert "opensearch.keystore" in backup.files
-    assert await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=False)
-    restored = await host.driver.restore_config(host.node, host.target, key=KEY)
+    assert await host.driver.switch_image(host.node, host.target, task_id=KEY, fresh_data=False)
+    restored = await host.driver.restore_config(host.node, host.target, task_id=KEY)
     config = host.root / "config"
     options = (config / "jvm.options").read_text().splitlines()
     assert "-Dmine=1" in options
@@ -63,7 +63,7 @@ async def test_restore_merges_operator_changes_with_new_defaults(host: FakeLocal
     assert "gateway.expected_nodes" in restored.translated[0]
     assert set(restored.kept) == {"jvm.options", "jvm.options.d/own.options", "opensearch.keystore"}
     assert (host.root / "data" / "indices").read_text() == "rows"
-    repeated = await host.driver.restore_config(host.node, host.target, key=KEY)
+    repeated = await host.driver.restore_config(host.node, host.target, task_id=KEY)
     assert (repeated.already_done, repeated.translated, repeated.kept) == (True, restored.translated, restored.kept)
 
 
@@ -82,8 +82,8 @@ async def test_nodes_share_snapshot_directory(host: FakeLocalHost) -> None:
     ):
         key = f"task-{len(written)}"
         yml.write_text(written)
-        await host.driver.back_up_config(host.node, key=key)
-        await host.driver.restore_config(host.node, host.target, key=key)
+        await host.driver.back_up_config(host.node, task_id=key)
+        await host.driver.restore_config(host.node, host.target, task_id=key)
         assert [
             text_line for text_line in yml.read_text().splitlines(keepends=True) if text_line.startswith("path.repo")
         ] == [expected]
@@ -93,14 +93,14 @@ async def test_nodes_share_snapshot_directory(host: FakeLocalHost) -> None:
 
 async def test_backup_is_created_once_per_key_and_replaced_if_corrupt(host: FakeLocalHost) -> None:
     await host.create_node()
-    first = await host.driver.back_up_config(host.node, key=KEY)
-    assert await host.driver.back_up_config(host.node, key=KEY) == first
+    first = await host.driver.back_up_config(host.node, task_id=KEY)
+    assert await host.driver.back_up_config(host.node, task_id=KEY) == first
     assert (host.root / "host.log").read_text().count('"backup"') == 1
     (host.root / "config" / "later.txt").write_text("x")
-    assert (await host.driver.back_up_config(host.node, key="task-2")).digest != first.digest
+    assert (await host.driver.back_up_config(host.node, task_id="task-2")).digest != first.digest
     archive = host.root / "backups" / KEY / "node" / "config.tar"
     archive.write_bytes(archive.read_bytes().replace(b"Dfor.version", b"Dxxx.version"))
-    await host.driver.restore_config(host.node, host.target, key=KEY)
+    await host.driver.restore_config(host.node, host.target, task_id=KEY)
     assert b"Dxxx" not in archive.read_bytes() + (host.root / "config" / "jvm.options").read_bytes()
     assert (host.root / "config" / "later.txt").exists()
 
@@ -109,10 +109,10 @@ async def test_restore_keeps_operator_changes_made_after_backup(host: FakeLocalH
     """An operator may start a partially upgraded node, or edit its files to fix a failed upgrade."""
     await host.create_node()
     install_minimal_plugin(host.store.get_engine_path("img-a"), name="tiny", version="2.19.4")
-    first = await host.driver.back_up_config(host.node, key=KEY)
-    await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=False)
+    first = await host.driver.back_up_config(host.node, task_id=KEY)
+    await host.driver.switch_image(host.node, host.target, task_id=KEY, fresh_data=False)
     await customize_node(host)
-    second = await host.driver.back_up_config(host.node, key=KEY)
+    second = await host.driver.back_up_config(host.node, task_id=KEY)
     assert (first.files[1:], second.files[1:]) == (  # skip Shardlift's marker file
         ("jvm.options", "log4j2.properties", "opensearch.yml"),
         ("jvm.options", "jvm.options.d/own.options", "log4j2.properties", "opensearch.keystore", "opensearch.yml"),
@@ -120,25 +120,25 @@ async def test_restore_keeps_operator_changes_made_after_backup(host: FakeLocalH
     assert [plugin.name for plugin in second.plugins] == ["tiny"], "the backup lists the old engine's plugins"
     with (host.root / "config" / "opensearch.yml").open("a") as yml:
         yml.write("node.attr.rack: r7\n")
-    await host.driver.restore_config(host.node, host.target, key=KEY)
+    await host.driver.restore_config(host.node, host.target, task_id=KEY)
     yml_now = (host.root / "config" / "opensearch.yml").read_text()
     assert "node.attr.rack: r7" in yml_now, "edits are preserved even if the node stayed down"
-    third = await host.driver.back_up_config(host.node, key=KEY)
+    third = await host.driver.back_up_config(host.node, task_id=KEY)
     (host.root / "config" / "opensearch.yml").write_text(yml_now + "node.attr.rank: 1\n")
-    assert await host.driver.back_up_config(host.node, key=KEY) == third, (
+    assert await host.driver.back_up_config(host.node, task_id=KEY) == third, (
         "edits to the rebuilt configuration do not change the backup"
     )
-    assert (await host.driver.restore_config(host.node, host.target, key=KEY)).already_done
+    assert (await host.driver.restore_config(host.node, host.target, task_id=KEY)).already_done
     assert "node.attr.rank: 1" in (host.root / "config" / "opensearch.yml").read_text()
     assert len(list((host.root / "backups" / KEY).rglob("*.tar"))) == 1
 
 
 async def test_backup_is_not_replaced_if_settings_file_is_missing(host: FakeLocalHost) -> None:
     await host.create_node()
-    first = await host.driver.back_up_config(host.node, key=KEY)
+    first = await host.driver.back_up_config(host.node, task_id=KEY)
     (host.root / "config" / "opensearch.yml").unlink()
-    assert await host.driver.back_up_config(host.node, key=KEY) == first
-    await host.driver.restore_config(host.node, host.target, key=KEY)
+    assert await host.driver.back_up_config(host.node, task_id=KEY) == first
+    await host.driver.restore_config(host.node, host.target, task_id=KEY)
     assert "node.name" in (host.root / "config" / "opensearch.yml").read_text()
 
 
@@ -149,16 +149,16 @@ async def test_non_utf8_settings_file_is_rejected_before_node_stops(host: FakeLo
     yml.write_bytes(good + b"# von J\xf6rg\n")
     line = len(good.splitlines()) + 1
     with pytest.raises(DriverError) as raised:
-        await host.driver.back_up_config(host.node, key=KEY)
+        await host.driver.back_up_config(host.node, task_id=KEY)
     assert raised.value.message.replace(f" {line} ", " <line> ") == wording
     yml.write_bytes(good)
-    await host.driver.back_up_config(host.node, key=KEY)
+    await host.driver.back_up_config(host.node, task_id=KEY)
     yml.write_bytes(good + b"# von J\xf6rg\n")
     with pytest.raises(DriverError) as raised:
-        await host.driver.restore_config(host.node, host.target, key=KEY)
+        await host.driver.restore_config(host.node, host.target, task_id=KEY)
     assert raised.value.message.replace(f" {line} ", " <line> ") == wording
     yml.write_bytes(good + b"# von J\xc3\xb6rg\n")
-    await host.driver.restore_config(host.node, host.target, key=KEY)
+    await host.driver.restore_config(host.node, host.target, task_id=KEY)
     assert "Jörg" in yml.read_text("utf-8")
 
 
@@ -170,11 +170,11 @@ async def test_symlinks_in_configuration_are_restored_as_symlinks(host: FakeLoca
     (config / "node.pem").symlink_to("../../nowhere.pem")
     (config / "log4j2.properties").unlink()
     (config / "log4j2.properties").symlink_to("/etc/search/log4j2.properties")
-    backup = await host.driver.back_up_config(host.node, key=KEY)
-    assert await host.driver.back_up_config(host.node, key=KEY) == backup
+    backup = await host.driver.back_up_config(host.node, task_id=KEY)
+    assert await host.driver.back_up_config(host.node, task_id=KEY) == backup
     assert {"certs", "node.pem", "log4j2.properties"} <= {*backup.files}
-    await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=False)
-    restored = await host.driver.restore_config(host.node, host.target, key=KEY)
+    await host.driver.switch_image(host.node, host.target, task_id=KEY, fresh_data=False)
+    restored = await host.driver.restore_config(host.node, host.target, task_id=KEY)
     assert {"certs", "node.pem", "log4j2.properties"} <= {*restored.kept}
     assert (config / "certs").readlink() == Path("/etc/ssl/search")
     assert (config / "node.pem").readlink() == Path("../../nowhere.pem")
@@ -188,7 +188,7 @@ async def test_symlinked_settings_file_is_rejected_before_node_stops(host: FakeL
     yml.rename(host.home / "elsewhere.yml")
     yml.symlink_to(host.home / "elsewhere.yml")
     with pytest.raises(DriverError) as raised:
-        await host.driver.back_up_config(host.node, key=KEY)
+        await host.driver.back_up_config(host.node, task_id=KEY)
     assert raised.value.explanation == wording
     assert "opensearch.yml" in raised.value.message
 
@@ -196,23 +196,23 @@ async def test_symlinked_settings_file_is_rejected_before_node_stops(host: FakeL
 async def test_restore_without_backup_raises_error(host: FakeLocalHost, wording) -> None:
     await host.create_node()
     with pytest.raises(DriverError) as raised:
-        await host.driver.restore_config(host.node, host.target, key="other")
+        await host.driver.restore_config(host.node, host.target, task_id="other")
     assert raised.value.message == wording
 
 
 async def test_old_data_is_moved_aside_once_and_discarded_on_demand(host: FakeLocalHost) -> None:
     await host.create_node()
     (host.root / "data" / "indices").write_text("rows")
-    assert await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True)
+    assert await host.driver.switch_image(host.node, host.target, task_id=KEY, fresh_data=True)
     assert list((host.root / "data").iterdir()) == []
     assert (host.root / f"data.{KEY}" / "indices").read_text() == "rows"
     (host.root / "data" / "new").write_text("moved in")
-    assert not await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True)
-    await host.driver.discard_old_data(host.node, key=KEY)
+    assert not await host.driver.switch_image(host.node, host.target, task_id=KEY, fresh_data=True)
+    await host.driver.discard_old_data(host.node, task_id=KEY)
     assert not (host.root / f"data.{KEY}").exists()
-    assert not await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True)
+    assert not await host.driver.switch_image(host.node, host.target, task_id=KEY, fresh_data=True)
     assert (host.root / "data" / "new").read_text() == "moved in"
-    await host.driver.discard_old_data(host.node, key=KEY)
+    await host.driver.discard_old_data(host.node, task_id=KEY)
     lines = (host.root / "host.log").read_text()
     assert (lines.count('"switch"'), lines.count('"discard"')) == (1, 1)
 
@@ -220,10 +220,10 @@ async def test_old_data_is_moved_aside_once_and_discarded_on_demand(host: FakeLo
 async def test_missing_data_directory_is_recreated(host: FakeLocalHost) -> None:
     await host.create_node()
     shutil.rmtree(host.root / "data")
-    assert await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True)
+    assert await host.driver.switch_image(host.node, host.target, task_id=KEY, fresh_data=True)
     assert list((host.root / "data").iterdir()) == []
-    assert not await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True)
-    await host.driver.discard_old_data(host.node, key=KEY)
+    assert not await host.driver.switch_image(host.node, host.target, task_id=KEY, fresh_data=True)
+    await host.driver.discard_old_data(host.node, task_id=KEY)
     assert not list(host.root.glob("data.*"))
 
 
@@ -235,14 +235,14 @@ async def test_data_transfer_from_spare_node_is_idempotent(host: FakeLocalHost, 
     (directory / "data" / "indices").write_text("rows")
     (host.root / "data" / "nodes").write_text("older rows")
     with pytest.raises(DriverError) as raised:
-        await host.driver.transfer_data(spare, host.node, key=KEY)
+        await host.driver.transfer_data(spare, host.node, task_id=KEY)
     assert raised.value.message == wording
-    assert await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True)
-    assert await host.driver.transfer_data(spare, host.node, key=KEY)
+    assert await host.driver.switch_image(host.node, host.target, task_id=KEY, fresh_data=True)
+    assert await host.driver.transfer_data(spare, host.node, task_id=KEY)
     assert (host.root / "data" / "indices").read_text() == "rows"
     assert list((directory / "data").iterdir()) == []
     (directory / "data" / "other").write_text("of a later life")
-    assert not await host.driver.transfer_data(spare, host.node, key=KEY)
+    assert not await host.driver.transfer_data(spare, host.node, task_id=KEY)
     assert sorted(path.name for path in (host.root / "data").iterdir()) == ["indices"]
     assert (host.root / "host.log").read_text().count('"hand over"') == 1
 
@@ -254,17 +254,17 @@ async def test_data_written_before_transfer_is_kept_until_old_data_is_discarded(
     await host.driver.create_node(spare, host.target, seeds=(host.node,), heap_mib=256)
     (host.root.parent / "spare" / "data" / "indices").write_text("rows")
     (host.root / "data" / "nodes").write_text("older rows")
-    await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True)
+    await host.driver.switch_image(host.node, host.target, task_id=KEY, fresh_data=True)
     lock, user = host.root / "data" / "node.lock", (host.root / "data").stat()
     lock.touch()
     os.chown(lock, user.st_uid, user.st_gid)
-    assert await host.driver.transfer_data(spare, host.node, key=KEY)
+    assert await host.driver.transfer_data(spare, host.node, task_id=KEY)
     assert [path.name for path in (host.root / "data").iterdir()] == ["indices"]
     assert sorted(path.name for directory in host.root.glob("data.*") for path in directory.iterdir()) == [
         "node.lock",
         "nodes",
     ]
-    await host.driver.discard_old_data(host.node, key=KEY)
+    await host.driver.discard_old_data(host.node, task_id=KEY)
     assert not list(host.root.glob("data.*"))
 
 
@@ -276,11 +276,11 @@ async def test_data_transfer_from_spare_node_resumes_after_crash(host: FakeLocal
     await host.driver.create_node(spare, host.target, seeds=(host.node,), heap_mib=256)
     directory = host.root.parent / "spare"
     (directory / "data" / "indices").write_text("rows")
-    await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True)
+    await host.driver.switch_image(host.node, host.target, task_id=KEY, fresh_data=True)
     (host.root / "data").rmdir()
     if done == "renamed":
         (directory / "data").rename(host.root / "data")
-    assert await host.driver.transfer_data(spare, host.node, key=KEY)
+    assert await host.driver.transfer_data(spare, host.node, task_id=KEY)
     assert (host.root / "data" / "indices").read_text() == "rows"
     assert list((directory / "data").iterdir()) == []
 
@@ -291,7 +291,7 @@ async def test_upgrade_started_by_earlier_release_can_be_resumed(host: FakeLocal
     await host.create_node()
     await customize_node(host)
     config, backup = host.root / "config", host.root / "backups" / KEY
-    await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=False)
+    await host.driver.switch_image(host.node, host.target, task_id=KEY, fresh_data=False)
     backup.mkdir(parents=True)
     (backup / "backup.json").write_text('{"image": "img-a"}')
     if point != "backed up":
@@ -300,7 +300,9 @@ async def test_upgrade_started_by_earlier_release_can_be_resumed(host: FakeLocal
         (config / ".shardlift.json").write_text(f'{{"image": "img-b", "key": "{KEY}", "translated": [], "kept": []}}')
     if point == "between the renames":
         config.rename(host.root / f"config.{KEY}.new")
-    assert (await host.driver.restore_config(host.node, host.target, key=KEY)).already_done == (point != "backed up")
+    assert (await host.driver.restore_config(host.node, host.target, task_id=KEY)).already_done == (
+        point != "backed up"
+    )
     assert {"-Dfor.version=3.4.0", "-Dmine=1"} <= {*(config / "jvm.options").read_text().splitlines()}
     assert not list(host.root.glob("config.*"))
 
@@ -315,14 +317,14 @@ async def test_engine_change_migrates_settings_and_drops_obsolete_files(host: Fa
     (config / "elasticsearch.keystore").write_text("secret")
     (config / "elasticsearch.keystore").chmod(0o644)
     before = {name: text for name, text in host.read_file_tree().items() if name.startswith("config/")}
-    await host.driver.back_up_config(host.node, key=KEY)
-    restored = await host.driver.restore_config(host.node, host.target, key=KEY)
+    await host.driver.back_up_config(host.node, task_id=KEY)
+    restored = await host.driver.restore_config(host.node, host.target, task_id=KEY)
     remaining = {path.name for path in config.rglob("[a-z]*") if path.is_file()}
     assert remaining == {"jvm.options", "log4j2.properties", "new.conf", "opensearch.yml"}
     assert 'node.name: "n1"' in (config / "opensearch.yml").read_text()
     assert ["keystore" in note for note in restored.translated] == [True, False]
-    await host.driver.back_up_config(host.node, key="rejection")
-    await host.driver.revert_canary(host.node, host.source, key="rejection", upgrade=KEY)
+    await host.driver.back_up_config(host.node, task_id="rejection")
+    await host.driver.revert_canary(host.node, host.source, task_id="rejection", upgrade_id=KEY)
     assert {name: text for name, text in host.read_file_tree().items() if name.startswith("config/")} == before
 
 
@@ -332,20 +334,20 @@ async def test_rejected_canary_gets_old_config_and_empty_data_directory(host: Fa
     await customize_node(host)
     config, driver = host.root / "config", host.driver
     with pytest.raises(DriverError) as raised:
-        await driver.prepare_rejection(host.node, host.source, upgrade=KEY)
+        await driver.prepare_rejection(host.node, host.source, upgrade_id=KEY)
     assert raised.value.message == wording
     before = {name: text for name, text in host.read_file_tree().items() if name.startswith(("config/", "engine"))}
     with (config / "opensearch.yml").open("a") as yml:
         yml.write("cluster.initial_master_nodes: [n1]\n")
-    await driver.back_up_config(host.node, key=KEY)
-    await driver.switch_image(host.node, host.target, key=KEY, fresh_data=False)
-    await driver.restore_config(host.node, host.target, key=KEY)
+    await driver.back_up_config(host.node, task_id=KEY)
+    await driver.switch_image(host.node, host.target, task_id=KEY, fresh_data=False)
+    await driver.restore_config(host.node, host.target, task_id=KEY)
     (config / "opensearch.keystore").write_text("in a newer format")
     (config / "node.pem").write_text("renewed")
-    await driver.prepare_rejection(host.node, host.source, upgrade=KEY)
-    await driver.back_up_config(host.node, key="rejection")
+    await driver.prepare_rejection(host.node, host.source, upgrade_id=KEY)
+    await driver.back_up_config(host.node, task_id="rejection")
     for _ in range(2):
-        await driver.revert_canary(host.node, host.source, key="rejection", upgrade=KEY)
+        await driver.revert_canary(host.node, host.source, task_id="rejection", upgrade_id=KEY)
     after = {name: text for name, text in host.read_file_tree().items() if name.startswith(("config/", "engine"))}
     assert after == before | {"config/node.pem": "renewed"}
     assert [path.parent.name for path in host.root.glob("data*/*")] == ["data.rejection"]
@@ -355,6 +357,6 @@ async def test_emptying_node_preserves_unrelated_files_in_data_directory(host: F
     await host.create_node()
     for name in ("indices", "java_pid1.hprof"):
         (host.root / "data" / name).write_text("rows")
-    await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True)
-    await host.driver.discard_old_data(host.node, key=KEY)
+    await host.driver.switch_image(host.node, host.target, task_id=KEY, fresh_data=True)
+    await host.driver.discard_old_data(host.node, task_id=KEY)
     assert [*host.root.glob("data*/*")] == [host.root / "data/java_pid1.hprof"]

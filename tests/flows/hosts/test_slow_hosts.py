@@ -46,7 +46,7 @@ class SlowHostScenario:
                 await slow.release.wait()
                 return {}
 
-            async def clean_up(self, *, key: str, hosts: Collection[str] = ()) -> None:
+            async def clean_up(self, *, task_id: str, hosts: Collection[str] = ()) -> None:
                 slow.tidied.set()
 
         driver = BlockingDriver.__new__(BlockingDriver)

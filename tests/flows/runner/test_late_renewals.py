@@ -77,8 +77,8 @@ class StallingDriver(SimDriver):
         del node
         await self._simulate_slow_call("delete")
 
-    async def clean_up(self, *, key: str, hosts: Collection[str] = ()) -> None:
-        del key, hosts
+    async def clean_up(self, *, task_id: str, hosts: Collection[str] = ()) -> None:
+        del task_id, hosts
         self.calls.append("tidy")
 
 

@@ -71,7 +71,7 @@ class NoteRecordingDriver(SimDriver):
         super().__init__(world)
         self.notes: dict[str, Sequence[str]] = {}
 
-    async def leave_note(self, node: Node, lines: Sequence[str], *, key: str) -> None:
+    async def leave_note(self, node: Node, lines: Sequence[str], *, task_id: str) -> None:
         self.notes[node.address] = lines
 
 

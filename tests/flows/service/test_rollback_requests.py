@@ -66,8 +66,8 @@ class RehearsalDriver(SimDriver):
     duration_s = 120.0
     result: Rehearsal | DriverError = Rehearsal(starts=False, cause="node.pem has expired")
 
-    async def rehearse_rollback(self, node: Node, *, key: str) -> Rehearsal:
-        assert key in self._get_sim_node(node).kept
+    async def rehearse_rollback(self, node: Node, *, task_id: str) -> Rehearsal:
+        assert task_id in self._get_sim_node(node).kept
         with track_activity(node.name, "rehearsing the rollback"):
             await asyncio.sleep(self.duration_s)
         if isinstance(self.result, DriverError):

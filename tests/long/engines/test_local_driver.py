@@ -143,11 +143,11 @@ async def test_local_driver_creates_upgrades_and_deletes_real_node() -> None:
 
         # The upgrade to 3.4.0 keeps the data.
         await driver.prepare_image(harness.target)
-        assert "opensearch.yml" in (await driver.back_up_config(node, key="task-1")).files
+        assert "opensearch.yml" in (await driver.back_up_config(node, task_id="task-1")).files
         stopped = await driver.stop(node, timeout_s=60)
         assert (stopped.already_done, stopped.killed) == (False, False)
-        assert await driver.switch_image(node, harness.target, key="task-1", fresh_data=False)
-        assert "opensearch.keystore" in (await driver.restore_config(node, harness.target, key="task-1")).kept
+        assert await driver.switch_image(node, harness.target, task_id="task-1", fresh_data=False)
+        assert "opensearch.keystore" in (await driver.restore_config(node, harness.target, task_id="task-1")).kept
         assert await driver.fetch_image_id(node) == harness.target.id
         await driver.start(node)
         assert harness.get_version(await harness.wait_for_response("/")) == "3.4.0"

@@ -391,9 +391,9 @@ async def install_version(managed: ManagedCluster, name: str, reference: str) ->
 async def upgrade_stopped_node(real: LocalEngineCluster, node: Node, reference: str) -> None:
     image, key = ImageCatalog(real.images).find(reference), reference.replace(":", "-")
     await real.driver.prepare_image(image)
-    await real.driver.back_up_config(node, key=key)
-    await real.driver.switch_image(node, image, key=key, fresh_data=False)
-    await real.driver.restore_config(node, image, key=key)
+    await real.driver.back_up_config(node, task_id=key)
+    await real.driver.switch_image(node, image, task_id=key, fresh_data=False)
+    await real.driver.restore_config(node, image, task_id=key)
 
 
 async def test_remedies_unblock_elasticsearch_upgrade() -> None:

@@ -217,7 +217,7 @@ async def verify_canary_leaves_replicas_unassigned(cluster: ManuallyOperatedClus
     canary = cluster.get_node(task.total[0])
     async with cluster.run_in_background() as driving:
         await cluster.stop_node(task, canary.name)
-        await real.driver.switch_image(canary, image, key="person", fresh_data=False)
+        await real.driver.switch_image(canary, image, task_id="person", fresh_data=False)
         await real.driver.start(canary)
         message = await cluster.wait_for_message(
             task, "approval", "2 replicas are unassigned", "2 shards have only one copy"

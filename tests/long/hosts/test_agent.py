@@ -152,10 +152,10 @@ async def wait_for_installation(agent: HostAgent, key: str) -> Installation:
             await asyncio.sleep(0.5)
 
 
-async def start_installation(agent: HostAgent, key: str, version: str) -> None:
+async def start_installation(agent: HostAgent, task_id: str, version: str) -> None:
     await agent.stage_package(PACKAGE, version)
-    await agent.back_up_config(key, UNIT)
-    await agent.start_installation(key, UNIT, PACKAGE, version)
+    await agent.back_up_config(task_id, UNIT)
+    await agent.start_installation(task_id, UNIT, PACKAGE, version)
 
 
 async def install_version(agent: HostAgent, key: str, version: str) -> None:

@@ -26,15 +26,15 @@ async def _create_node(host: FakeLocalHost) -> None:
 
 
 async def _back_up_config(host: FakeLocalHost) -> None:
-    await host.driver.back_up_config(host.node, key=KEY)
+    await host.driver.back_up_config(host.node, task_id=KEY)
 
 
 async def _switch_version(host: FakeLocalHost) -> None:
-    await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True)
+    await host.driver.switch_image(host.node, host.target, task_id=KEY, fresh_data=True)
 
 
 async def _restore_config(host: FakeLocalHost) -> None:
-    await host.driver.restore_config(host.node, host.target, key=KEY)
+    await host.driver.restore_config(host.node, host.target, task_id=KEY)
 
 
 async def _edit_config_again(host: FakeLocalHost) -> None:
@@ -43,7 +43,7 @@ async def _edit_config_again(host: FakeLocalHost) -> None:
 
 
 async def _discard_old_data(host: FakeLocalHost) -> None:
-    await host.driver.discard_old_data(host.node, key=KEY)
+    await host.driver.discard_old_data(host.node, task_id=KEY)
 
 
 Step = Callable[[FakeLocalHost], Coroutine[Any, Any, None]]

@@ -298,8 +298,8 @@ def delete_old_data_early() -> Iterator[None]:
     """Delete a node's old data before the node has rejoined, without evacuating it first."""
 
     async def replace_and_discard(ctx: StepContext) -> StepResult:
-        await ctx.driver.switch_image(ctx.node, ctx.image, key=ctx.task_id, fresh_data=True)
-        await ctx.driver.discard_old_data(ctx.node, key=ctx.task_id)
+        await ctx.driver.switch_image(ctx.node, ctx.image, task_id=ctx.task_id, fresh_data=True)
+        await ctx.driver.discard_old_data(ctx.node, task_id=ctx.task_id)
         return StepResult("Planted: gone.")
 
     with (

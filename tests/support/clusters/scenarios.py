@@ -243,10 +243,10 @@ async def _upgrade_manually(cluster: ScenarioCluster, node: Node, image: Image) 
     """Upgrade the node as described in the engine's documentation, with an empty data path."""
     driver = cluster.driver
     await driver.prepare_image(image)
-    await driver.back_up_config(node, key="by-hand")
+    await driver.back_up_config(node, task_id="by-hand")
     await driver.stop(node, timeout_s=_STOP_TIMEOUT_S)
-    await driver.switch_image(node, image, key="by-hand", fresh_data=True)
-    await driver.restore_config(node, image, key="by-hand")
+    await driver.switch_image(node, image, task_id="by-hand", fresh_data=True)
+    await driver.restore_config(node, image, task_id="by-hand")
     await driver.start(node)
 
     async def fetch_version() -> str | None:

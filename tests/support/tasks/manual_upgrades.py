@@ -77,7 +77,7 @@ class ManualOperator:
     async def upgrade(self, name: str) -> None:
         await self.stop(name)
         await self.lab.clock.sleep(20)
-        await self.hosts.switch_image(self.get_node(name), NEW, key="by hand", fresh_data=False)
+        await self.hosts.switch_image(self.get_node(name), NEW, task_id="by hand", fresh_data=False)
         await self.start(name)
 
     async def follow_instructions(self, task: Task, nodes: int = 4) -> None:

@@ -61,7 +61,7 @@ async def test_upgrade_writes_same_files_as_rehearsal(tmp_path: Path, kind: str,
         rehearse_start=[Rehearsal(starts=True)],
     )
     await nodes.inspect_hosts([NODE], NEW)
-    await nodes.restore_config(NODE, NEW, key="task-1")
+    await nodes.restore_config(NODE, NEW, task_id="task-1")
     (rehearsed,) = (args[-1] for args in agent.calls if args[0] == "rehearse_start")
     written = {args[-2]: args[-1] for args in agent.calls if args[0] == "write_config_file"}
     assert written == rehearsed
@@ -87,7 +87,7 @@ async def test_only_files_kept_by_package_manager_are_rewritten(tmp_path: Path, 
         read_backup_file=[lambda _key, _unit, name: {"jvm.options": b"-Xmx4g\n"}.get(name)],
         read_default_config=[lambda *args: b"-Xmx1g\n-Dnew=1\n" if str(NEW.version) in args else None],
     )
-    await nodes.restore_config(NODE, NEW, key="task-1")
+    await nodes.restore_config(NODE, NEW, task_id="task-1")
     # Inspecting the host refreshes the package index, which can take a minute while the node is down.
     assert (agent.count_calls("write_config_file"), agent.count_calls("inspect_host")) == (writes, 0)
 
@@ -172,7 +172,7 @@ async def test_invalid_settings_are_detected_before_node_stops(tmp_path: Path, w
     rehearsal = (await nodes.inspect_hosts([NODE], NEW))[NODE.name].rehearsal
     assert (rehearsal.starts, rehearsal.cause) == (False, wording)
     with pytest.raises(DriverError) as raised:
-        await nodes.back_up_config(NODE, key="task-1")
+        await nodes.back_up_config(NODE, task_id="task-1")
     assert raised.value.message == wording
     assert agent.count_calls("back_up_config") == 0
 
@@ -188,7 +188,7 @@ async def test_archive_install_merges_custom_log4j_config_with_new_defaults(tmp_
             lambda *args: b"layout = %s\nstatus = error\n" % (b"new" if str(NEW.version) in args else b"old")
         ],
     )
-    await nodes.restore_config(NODE, NEW, key="task-1")
+    await nodes.restore_config(NODE, NEW, task_id="task-1")
     assert [args[-1] for args in agent.calls if args[0] == "write_config_file"] == [
         b"layout = new\nstatus = error\nmine = 1\n"
     ]

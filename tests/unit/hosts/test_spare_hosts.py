@@ -233,23 +233,23 @@ async def test_unreadable_certificate_is_verified_during_rehearsal(tmp_path: Pat
         for address in ("10.0.0.5", "10.0.0.4")
     ]
     with pytest.raises(DriverError) as raised:
-        await hosts.prepare_new_host(NODES[0], HOSTS["n1"], key="k", zone=None)
+        await hosts.prepare_new_host(NODES[0], HOSTS["n1"], task_id="k", zone=None)
     assert raised.value.message == wording
     assert "10.0.0.5" in raised.value.message
-    await hosts.prepare_new_host(NODES[0], HOSTS["n1"], key="k", zone=None)
+    await hosts.prepare_new_host(NODES[0], HOSTS["n1"], task_id="k", zone=None)
 
 
 @pytest.mark.slow
 async def test_large_plugin_is_transferred_once_in_chunks(tmp_path: Path) -> None:
     content = bytes(range(256)) * (20 * 4096)
     agent, hosts = make_remote_hosts(tmp_path, PLAIN, rehearse_start=Rehearsal(True), **make_archive_responses(content))
-    await hosts.prepare_new_host(NODES[0], HOSTS["n1"], key="k", zone=None)
+    await hosts.prepare_new_host(NODES[0], HOSTS["n1"], task_id="k", zone=None)
     parts = [args for args in agent.calls if args[0] == "upload_part"]
     with tarfile.open(fileobj=io.BytesIO(b"".join(args[-1] for args in parts))) as arrived:
         assert arrived.extractfile("./icu.jar").read() == content
     assert len(parts) == 2
     agent.responses["list_staged_files"], fetched = [frozenset({parts[0][3]})], agent.count_calls("read_archive_part")
-    await hosts.prepare_new_host(NODES[0], HOSTS["n1"], key="k", zone=None)
+    await hosts.prepare_new_host(NODES[0], HOSTS["n1"], task_id="k", zone=None)
     assert agent.count_calls("read_archive_part") == fetched
 
 
@@ -273,5 +273,5 @@ async def test_host_name_is_replaced_by_resolvable_name_or_address(tmp_path: Pat
 
 async def test_reverted_move_restores_seed_hosts_on_other_nodes(tmp_path: Path) -> None:
     agent, hosts = make_remote_hosts(tmp_path, PLAIN.replace("h1", "h4"))
-    await hosts.revert_seed_hosts(NODES[0], HOSTS["n1"], key="k")
+    await hosts.revert_seed_hosts(NODES[0], HOSTS["n1"], task_id="k")
     assert [args[-1] for args in agent.calls if args[0] == "write_config_file"] == [PLAIN.encode()] * 2

@@ -91,19 +91,19 @@ async def test_revert_changes_nothing_if_old_package_is_unavailable(tmp_path: Pa
         tmp_path, fetch_installed_package=[old], stage_package=[DriverError("the source does not have it")]
     )
     with pytest.raises(CannotRevertError, match="the source does not have it"):
-        await nodes.revert(NODE, key=KEY)
+        await nodes.revert(NODE, task_id=KEY)
     assert not agent.count_calls("stop") + agent.count_calls("start_revert")
 
 
 async def test_installation_is_polled_until_it_finishes(tmp_path: Path) -> None:
     running, done = (Installation(state, "", "", "", ()) for state in (JobState.RUNNING, JobState.DONE))
     agent, nodes = make_remote_hosts(tmp_path, start_installation=[True], poll_installation=[running, running, done])
-    assert await nodes.switch_image(NODE, NEW, key=KEY, fresh_data=False)
+    assert await nodes.switch_image(NODE, NEW, task_id=KEY, fresh_data=False)
     assert ("start_installation", KEY, "opensearch.service", "opensearch", str(NEW.version)) in agent.calls
     full = Installation(JobState.FAILED, "", "a disk is full: /usr", "free 2 GiB there, then try again", ())
     _, nodes = make_remote_hosts(tmp_path, poll_installation=[running, full])
     with pytest.raises(DriverError, match="a disk is full") as caught:
-        await nodes.switch_image(NODE, NEW, key=KEY, fresh_data=False)
+        await nodes.switch_image(NODE, NEW, task_id=KEY, fresh_data=False)
     assert caught.value.remedy == "free 2 GiB there, then try again"
 
 
@@ -114,11 +114,11 @@ async def test_installation_is_retried_after_reboot(tmp_path: Path, wording) -> 
     agent, nodes = make_remote_hosts(
         tmp_path, start_installation=[True, False], poll_installation=[running, interrupted, running, done]
     )
-    assert await nodes.switch_image(NODE, NEW, key=KEY, fresh_data=False)
+    assert await nodes.switch_image(NODE, NEW, task_id=KEY, fresh_data=False)
     assert agent.count_calls("start_installation") == 2
     agent, nodes = make_remote_hosts(tmp_path, poll_installation=[interrupted])
     with pytest.raises(DriverError) as raised:
-        await nodes.switch_image(NODE, NEW, key=KEY, fresh_data=False)
+        await nodes.switch_image(NODE, NEW, task_id=KEY, fresh_data=False)
     assert raised.value.message == wording
     assert agent.count_calls("start_installation") == 3
 
@@ -135,7 +135,7 @@ async def test_new_package_defaults_are_read_before_node_stops(tmp_path: Path) -
     )
     await nodes.prepare_image(NEW)
     agent.calls.clear()
-    await nodes.restore_config(NODE, NEW, key=KEY)
+    await nodes.restore_config(NODE, NEW, task_id=KEY)
     assert ("write_config_file", KEY, "opensearch.service", "jvm.options", new) in agent.calls
     assert [args[3] for args in agent.calls if args[0] == "read_default_config"] == ["2.19.4"]
 
@@ -152,5 +152,5 @@ async def test_rollback_rehearsal_is_inconclusive_if_sandbox_may_be_at_fault(
         fetch_installed_package=[InstalledPackage("deb", "opensearch", "3.4.0", "installed")],
         rehearse_start=[Rehearsal(starts=current_starts)],
     )
-    assert (await nodes.rehearse_rollback(NODE, key=KEY)).starts is starts
+    assert (await nodes.rehearse_rollback(NODE, task_id=KEY)).starts is starts
     assert agent.count_calls("clean_up") == 1

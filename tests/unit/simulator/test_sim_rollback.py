@@ -53,20 +53,23 @@ class RollbackCluster:
 
     async def switch_image(self, image: Image = NEW) -> None:
         for node in self.nodes:
-            await self.driver.save_rollback_release(node, key="k")
+            await self.driver.save_rollback_release(node, task_id="k")
         await self.stop()
         for node in self.nodes:
-            assert bool(await self.driver.save_rollback_data(node, key="k")) == self.world.nodes[node.name].is_data_node
-            await self.driver.switch_image(node, image, key="k", fresh_data=False)
+            assert (
+                bool(await self.driver.save_rollback_data(node, task_id="k"))
+                == self.world.nodes[node.name].is_data_node
+            )
+            await self.driver.switch_image(node, image, task_id="k", fresh_data=False)
 
     async def roll_back(self, nodes: Iterable[Node] = ()) -> None:
         await self.stop()
         for node in nodes or self.nodes:
-            await self.driver.restore_rollback_data(node, key="k", attempt="a")
+            await self.driver.restore_rollback_data(node, task_id="k", attempt="a")
         await self.start()
 
     async def is_data_untouched(self) -> bool:
-        return all([await self.driver.is_data_untouched(node, key="k") for node in self.nodes])
+        return all([await self.driver.is_data_untouched(node, task_id="k") for node in self.nodes])
 
 
 @pytest.mark.parametrize("shape", SHAPES)
@@ -106,7 +109,7 @@ async def test_old_version_cannot_start_on_data_opened_by_new_version() -> None:
     await cluster.start()
     assert await cluster.driver.find_process(node) is None
     assert await cluster.is_data_untouched()
-    await cluster.driver.switch_image(node, OLD, key="back", fresh_data=False)
+    await cluster.driver.switch_image(node, OLD, task_id="back", fresh_data=False)
     await cluster.start()
     assert "cannot downgrade" in (await cluster.driver.read_log_tail(node))[-1]
     await cluster.roll_back()
@@ -138,26 +141,26 @@ async def test_snapshot_from_new_version_disables_repository_after_rollback() ->
 async def test_errors_saving_or_restoring_rollback_data_include_cause(wording) -> None:
     cluster = RollbackCluster()
     first, second = cluster.nodes
-    await cluster.driver.save_rollback_release(first, key="k")
+    await cluster.driver.save_rollback_release(first, task_id="k")
     with pytest.raises(DriverError) as raised:
-        await cluster.driver.save_rollback_data(first, key="k")
+        await cluster.driver.save_rollback_data(first, task_id="k")
     assert raised.value.message == wording(name="running")
     await cluster.switch_image()
     cluster.world.fill_disk(first.name)
     with pytest.raises(DriverError, match="No space left"):
-        await cluster.driver.save_rollback_data(first, key="k")
+        await cluster.driver.save_rollback_data(first, task_id="k")
     cluster.world.nodes[first.name].kept["k"].damaged = True
     with pytest.raises(DriverError) as raised:
-        await cluster.driver.restore_rollback_data(first, key="k", attempt="a")
+        await cluster.driver.restore_rollback_data(first, task_id="k", attempt="a")
     assert raised.value.message == wording(name="damaged")
-    await cluster.driver.switch_image(second, NEW, key="replacement", fresh_data=True)
+    await cluster.driver.switch_image(second, NEW, task_id="replacement", fresh_data=True)
     with pytest.raises(DriverError) as raised:
-        await cluster.driver.verify_rollback_data(second, key="k")
+        await cluster.driver.verify_rollback_data(second, task_id="k")
     assert raised.value.message == wording(name="replaced")
-    await cluster.driver.delete_rollback_data(second, key="k")
+    await cluster.driver.delete_rollback_data(second, task_id="k")
     with pytest.raises(DriverError) as raised:
-        await cluster.driver.verify_rollback_data(second, key="k")
+        await cluster.driver.verify_rollback_data(second, task_id="k")
     assert raised.value.message == wording(name="deleted")
     cluster.world.kill_host(first.name)
     with pytest.raises(HostUnreachableError):
-        await cluster.driver.delete_rollback_data(first, key="k")
+        await cluster.driver.delete_rollback_data(first, task_id="k")

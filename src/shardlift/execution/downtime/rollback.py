@@ -97,7 +97,7 @@ class RollbackSteps:
 
     def __init__(self, downtime: FullRestartState) -> None:
         self._downtime = downtime
-        self._key = str(downtime.task.plan.undoes)
+        self._upgrade_id = str(downtime.task.plan.undoes)
         self._rejoin = ClusterRejoinSteps(downtime, self._repair_repositories)
 
     @property
@@ -125,15 +125,15 @@ class RollbackSteps:
         if ctx.node.name == self._downtime.task.total[0]:
             await require_same_nodes(ctx.cluster, ctx.engine, self._downtime.task.total)
             if not self._downtime.task.plan.automatic:
-                await record_repositories_used_by_new_version(ctx, self._downtime.journal, self._key)
-        await verify_rollback_data(ctx.rollback_driver, ctx.node, self._key, ctx.image.version)
+                await record_repositories_used_by_new_version(ctx, self._downtime.journal, self._upgrade_id)
+        await verify_rollback_data(ctx.rollback_driver, ctx.node, self._upgrade_id, ctx.image.version)
         return StepResult(
             f"The rollback data for {ctx.image.reference} is complete and unchanged.",
             {WAS_RUNNING: await ctx.hosts.find_process(ctx.node) is not None},
         )
 
     async def _require_rollback_data(self, ctx: StepContext) -> None:
-        if ctx.cluster.kept is None or ctx.cluster.kept.task_id != self._key:
+        if ctx.cluster.kept is None or ctx.cluster.kept.task_id != self._upgrade_id:
             raise StepFailedError("the rollback data has been deleted", remedy=f"abort this task; {_SNAPSHOT_REMEDY}")
 
     async def _stop_node(self, ctx: StepContext) -> StepResult:
@@ -148,7 +148,7 @@ class RollbackSteps:
         A rollback would discard those writes, which requires an operator's consent.
         """
         ran = await ctx.hosts.find_process(ctx.node) is not None
-        if ran or not await ctx.rollback_driver.is_data_untouched(ctx.node, key=self._key):
+        if ran or not await ctx.rollback_driver.is_data_untouched(ctx.node, task_id=self._upgrade_id):
             raise StepFailedError(
                 "the node was started outside Shardlift, so it may have accepted writes that a rollback would lose",
                 remedy=advise("if you can afford to lose them, run `shardlift task rollback {}`", ctx.cluster.name),
@@ -160,7 +160,7 @@ class RollbackSteps:
         attempt = f"{ctx.task_id}-{self._downtime.rows[ctx.node.name, SubStep.NODE_SHUTDOWN].attempts}"
         await ctx.report({"waiting_for": f"the host to restore {ctx.image.reference} and its data"})
         ctx.check_lease()
-        await ctx.rollback_driver.restore_rollback_data(ctx.node, key=self._key, attempt=attempt)
+        await ctx.rollback_driver.restore_rollback_data(ctx.node, task_id=self._upgrade_id, attempt=attempt)
         return StepResult(
             f"Restored {ctx.image.reference}, with the data and configuration from before the upgrade.",
             {"image_id": ctx.image.id},
@@ -168,7 +168,7 @@ class RollbackSteps:
 
     async def _start_node(self, ctx: StepContext) -> StepResult:
         if ctx.node.name == self._downtime.task.total[0]:  # the saved cluster state contains the upgrade's settings
-            await ctx.undo_log.mark_changes_unreverted(await self._downtime.journal.list_task_changes(self._key))
+            await ctx.undo_log.mark_changes_unreverted(await self._downtime.journal.list_task_changes(self._upgrade_id))
         return await self._rejoin.start_node(ctx)
 
     async def _repair_repositories(self, ctx: StepContext) -> tuple[str, ...]:

@@ -85,7 +85,7 @@ class FullRestartSteps:
             await self._downtime.journal.record_rollback_data(rollback_data)
         await ctx.report({"waiting_for": f"the host to save {rollback_data.release} for a rollback"})
         ctx.check_lease()
-        await ctx.rollback_driver.save_rollback_release(ctx.node, key=ctx.task_id)
+        await ctx.rollback_driver.save_rollback_release(ctx.node, task_id=ctx.task_id)
         return StepResult(
             f"No shards are relocated. Saved {rollback_data.release} for a rollback, with plugins and configuration."
         )
@@ -127,7 +127,7 @@ class FullRestartSteps:
         await ctx.report({"waiting_for": "the host to save the data directory for a rollback", STOPPING: True})
         ctx.check_lease()
         kept_bytes = self._saved_bytes[ctx.node.name] = await ctx.rollback_driver.save_rollback_data(
-            ctx.node, key=ctx.task_id
+            ctx.node, task_id=ctx.task_id
         )
         await self._record_rollback_data(ctx)
         return StepResult(
@@ -152,7 +152,7 @@ class FullRestartSteps:
             return
         others = [node for node in downtime.nodes if node.name != ctx.node.name]
         untouched = await map_concurrently(
-            others, lambda node: ctx.rollback_driver.is_data_untouched(node, key=ctx.task_id)
+            others, lambda node: ctx.rollback_driver.is_data_untouched(node, task_id=ctx.task_id)
         )
         if ran := [node.name for node, same in zip(others, untouched, strict=True) if not same]:
             raise StepFailedError(

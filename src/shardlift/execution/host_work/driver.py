@@ -28,10 +28,10 @@ class DriverOperations:
 
     async def backup(self, ctx: StepContext) -> StepResult:
         ctx.check_lease()
-        backup = await ctx.driver.back_up_config(ctx.node, key=ctx.task_id)
+        backup = await ctx.driver.back_up_config(ctx.node, task_id=ctx.task_id)
         host = ctx.plan.host
         if host is not None and host.address != ctx.node.address:  # copy any edits made since the task started
-            await ctx.machine_driver.prepare_new_host(ctx.node, host, key=ctx.task_id, zone=ctx.plan.to_zone)
+            await ctx.machine_driver.prepare_new_host(ctx.node, host, task_id=ctx.task_id, zone=ctx.plan.to_zone)
         plugins = [f"{plugin.name} {plugin.version}" for plugin in backup.plugins]
         content = f"{pluralize(len(backup.files), 'file')} and {pluralize(len(plugins), 'plugin name')}"
         return StepResult(
@@ -73,7 +73,7 @@ class DriverOperations:
             start_s = ctx.clock.elapsed_s()
             await ctx.report({"waiting_for": "the host to reboot"})
             ctx.check_lease()
-            await ctx.machine_driver.reboot(ctx.node, key=ctx.task_id, timeout_s=ctx.settings.reboot_timeout_s)
+            await ctx.machine_driver.reboot(ctx.node, task_id=ctx.task_id, timeout_s=ctx.settings.reboot_timeout_s)
             evidence["reboot_s"] = round(ctx.clock.elapsed_s() - start_s, 3)
             done.append("The host rebooted.")
         return StepResult(" ".join(done), evidence)
@@ -84,14 +84,16 @@ class DriverOperations:
         ctx.check_lease()
         if (host := ctx.plan.host) is not None:
             if ctx.node.address != host.address:
-                await ctx.machine_driver.set_enabled(ctx.node, key=ctx.task_id, enabled=False)
+                await ctx.machine_driver.set_enabled(ctx.node, task_id=ctx.task_id, enabled=False)
                 await ctx.relocate(host.address)
             return StepResult(
                 f"The node now runs on {host.name} ({host.address}). Its old host still has the engine and data.",
                 {"host": host.name, "address": host.address, "fresh_data": True},
             )
         await confirm_data_paths(ctx)  # an earlier release may have stopped the node
-        changed = await ctx.driver.switch_image(ctx.node, ctx.image, key=ctx.task_id, fresh_data=ctx.plan.fresh_data)
+        changed = await ctx.driver.switch_image(
+            ctx.node, ctx.image, task_id=ctx.task_id, fresh_data=ctx.plan.fresh_data
+        )
         engine = f"Installed {ctx.image.reference} ({ctx.image.display_name})"
         if ctx.plan.takes_over:
             await take_over_spare_node_data(ctx)
@@ -106,11 +108,11 @@ class DriverOperations:
     async def restore(self, ctx: StepContext) -> StepResult:
         ctx.check_lease()
         if ctx.plan.host is not None:  # first, so that the task's cleanup cannot remove what the node needs
-            await ctx.machine_driver.set_enabled(ctx.node, key=ctx.task_id, enabled=True)
-        restored = await ctx.driver.restore_config(ctx.node, ctx.image, key=ctx.task_id, zone=ctx.plan.to_zone)
+            await ctx.machine_driver.set_enabled(ctx.node, task_id=ctx.task_id, enabled=True)
+        restored = await ctx.driver.restore_config(ctx.node, ctx.image, task_id=ctx.task_id, zone=ctx.plan.to_zone)
         diffs = restored.diffs
         if ctx.plan.host is not None:
-            diffs += await ctx.machine_driver.update_seed_hosts(ctx.node, ctx.plan.host, key=ctx.task_id)
+            diffs += await ctx.machine_driver.update_seed_hosts(ctx.node, ctx.plan.host, task_id=ctx.task_id)
         parts = [f"{pluralize(len(restored.translated), 'setting')} translated"] if restored.translated else []
         if ctx.plan.host is not None:
             parts.append(f"its address is {ctx.plan.host.address}")
@@ -179,9 +181,9 @@ class DriverOperations:
 
     async def finish(self, ctx: StepContext) -> None:
         await confirm_data_paths(ctx)  # an outdated agent may have moved foreign files aside, and cannot return them
-        await ctx.driver.discard_old_data(ctx.node, key=ctx.task_id)
+        await ctx.driver.discard_old_data(ctx.node, task_id=ctx.task_id)
         ctx.check_lease()
-        await ctx.driver.finish_installation(key=ctx.task_id, timeout_s=ctx.settings.boot_timeout_s)
+        await ctx.driver.finish_installation(task_id=ctx.task_id, timeout_s=ctx.settings.boot_timeout_s)
 
 
 async def confirm_data_paths(ctx: StepContext) -> None:
@@ -191,7 +193,7 @@ async def confirm_data_paths(ctx: StepContext) -> None:
     """
     if ctx.plan.fresh_data and ctx.plan.host is None:
         node_id = str(ctx.evidence_of(SubStep.SAFETY_CHECK).get("node_id", ""))
-        await ctx.driver.confirm_data_paths(ctx.node, key=ctx.task_id, node_id=node_id)
+        await ctx.driver.confirm_data_paths(ctx.node, task_id=ctx.task_id, node_id=node_id)
         ctx.check_lease()
 
 
@@ -203,7 +205,7 @@ async def _write_recovery_note(ctx: StepContext) -> None:
     lines = await build_recovery_note(ctx)
     for address in dict.fromkeys((ctx.node.address, (ctx.plan.host or ctx.node).address)):
         ctx.check_lease()
-        await ctx.driver.leave_note(replace(ctx.node, address=address), lines, key=ctx.task_id)
+        await ctx.driver.leave_note(replace(ctx.node, address=address), lines, task_id=ctx.task_id)
 
 
 async def _run_script(ctx: StepContext) -> dict[str, object]:
@@ -213,7 +215,7 @@ async def _run_script(ctx: StepContext) -> dict[str, object]:
     result = await ctx.driver.run_script(
         ctx.node,
         script,
-        key=ctx.task_id,
+        task_id=ctx.task_id,
         environment={"SHARDLIFT_CLUSTER": ctx.cluster.name, "SHARDLIFT_NODE": ctx.node.name},
         timeout_s=ctx.settings.host_command_timeout_s,
     )

@@ -51,7 +51,7 @@ class HostCommandOperations(ExternalOperations):
         For other tasks, this does nothing. Exit code 0 does not prove that the script supports rejections, because a
         script may ignore unknown actions.
         """
-        if ctx.rejects is None:
+        if ctx.rejected_task_id is None:
             return await super().backup(ctx)
         evidence = await _run_host_command(ctx, "fetch")
         with suppress(EngineError):
@@ -79,7 +79,7 @@ class HostCommandOperations(ExternalOperations):
         )
 
     async def replace(self, ctx: StepContext) -> StepResult:
-        if ctx.rejects is not None:  # `install` would keep the data of the new version
+        if ctx.rejected_task_id is not None:  # `install` would keep the data of the new version
             return StepResult("Your script exited with code 0 for reject.", await _run_host_command(ctx, "reject"))
         return StepResult(f"Your script installed {ctx.image.reference}.", await _run_host_command(ctx, "install"))
 

@@ -158,7 +158,7 @@ class _StopMonitor:
         As a side effect, this starts relocating the unreplicated shards of new indices off the node.
         """
         ctx = self._ctx
-        if ctx.rejects is not None:  # someone may have removed it
+        if ctx.rejected_task_id is not None:  # someone may have removed it
             await ctx.undo_log.add_list_item(EXCLUDE_NAME, ctx.node.name)
         problem = await find_stop_blocker(ctx)
         if problem is not None and not problem.findings:
@@ -200,7 +200,7 @@ class _StopMonitor:
 
 
 async def _build_instruction(ctx: StepContext, member: ObservedNode | None) -> str:
-    if ctx.rejects is not None:
+    if ctx.rejected_task_id is not None:
         return describe_manual_rejection(member, ctx.image, await _fetch_data_paths(ctx, member))
     if not ctx.needs_replacement:
         return describe_manual_restart(member, ctx.policy)

@@ -32,7 +32,7 @@ async def prepare_new_hosts(
         machines = require_capability(context.hosts, MachineDriver, "move nodes")
         node = context.cluster.get_node(plan.name)
         try:
-            await machines.prepare_new_host(node, plan.host, key=task.id, zone=plan.to_zone)
+            await machines.prepare_new_host(node, plan.host, task_id=task.id, zone=plan.to_zone)
         except DriverError as error:
             return error
         return None
@@ -51,4 +51,4 @@ async def write_forced_zones(context: ClusterContext, task: Task) -> tuple[str, 
         return ()
     context.journal.lease.check()
     to_zones = {node.name: node.to_zone for node in plan.nodes if node.to_zone}
-    return await context.hosts.write_forced_zones(plan.forced, to_zones, key=task.id)
+    return await context.hosts.write_forced_zones(plan.forced, to_zones, task_id=task.id)

@@ -168,7 +168,7 @@ class ResumeState:
         if self._is_step_done(name, SubStep.NODE_REPLACEMENT) or not (policy.script or policy.reboot):
             return True
         return await hosts.is_host_maintenance_done(
-            node, key=self.task_id, script=bool(policy.script), reboot=policy.reboot
+            node, task_id=self.task_id, script=bool(policy.script), reboot=policy.reboot
         )
 
     def _is_node_in_planned_state(self, plan: NodePlan, member: ObservedNode) -> bool:

@@ -102,12 +102,12 @@ async def _restart_node_on_old_host(ctx: StepContext, host: NewHost) -> NodeReve
     if ctx.node.address != host.source:
         ctx.check_lease()
         await ctx.driver.stop(ctx.node, timeout_s=ctx.settings.stop_timeout_s)
-        await ctx.machine_driver.set_enabled(ctx.node, key=ctx.task_id, enabled=False)
+        await ctx.machine_driver.set_enabled(ctx.node, task_id=ctx.task_id, enabled=False)
         await ctx.relocate(host.source)
-        await ctx.machine_driver.set_enabled(old, key=ctx.task_id, enabled=True)
+        await ctx.machine_driver.set_enabled(old, task_id=ctx.task_id, enabled=True)
     result = await _restart_node(replace(ctx, node=old))
     try:
-        await ctx.machine_driver.revert_seed_hosts(old, host, key=ctx.task_id)
+        await ctx.machine_driver.revert_seed_hosts(old, host, task_id=ctx.task_id)
     except DriverError as error:
         return replace(result, note=f"{result.note}; the seed hosts may still list {host.name}: {error.message}")
     return result
@@ -167,7 +167,7 @@ async def _reinstall_old_version(ctx: StepContext, driver: RevertDriver) -> Node
     changed = True
     ctx.check_lease()
     try:
-        old = await driver.revert(ctx.node, key=ctx.task_id)
+        old = await driver.revert(ctx.node, task_id=ctx.task_id)
         if await _wait_for_join(ctx):
             return NodeRevertResult(returned=True, note=f"{name} was reverted to {old}; a retry upgrades it again")
         has_exited = await ctx.hosts.find_process(ctx.node) is None
@@ -181,8 +181,8 @@ async def _reinstall_old_version(ctx: StepContext, driver: RevertDriver) -> Node
     try:
         if changed:
             await ctx.driver.stop(ctx.node, timeout_s=ctx.settings.stop_timeout_s)
-            await ctx.driver.switch_image(ctx.node, ctx.image, key=ctx.task_id, fresh_data=False)
-            await ctx.driver.restore_config(ctx.node, ctx.image, key=ctx.task_id)
+            await ctx.driver.switch_image(ctx.node, ctx.image, task_id=ctx.task_id, fresh_data=False)
+            await ctx.driver.restore_config(ctx.node, ctx.image, task_id=ctx.task_id)
         await start_planned_version(ctx, ctx.node)
     except DriverError as error:
         note = f"{note}; {ctx.image.reference} also failed to start: {error.message}"

@@ -83,7 +83,7 @@ async def take_over_spare_node_data(ctx: StepContext) -> None:
         await run_with_raised_recovery_limit(spare_ctx, move_unreplicated_shards)
         await _stop_spare(spare_ctx)
     ctx.check_lease()
-    await ctx.provisioner.transfer_data(spare, ctx.node, key=ctx.task_id)
+    await ctx.provisioner.transfer_data(spare, ctx.node, task_id=ctx.task_id)
 
 
 async def remove_unneeded_spare(ctx: StepContext) -> None:

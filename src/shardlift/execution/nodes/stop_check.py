@@ -32,7 +32,7 @@ async def find_stop_blocker(ctx: StepContext) -> StepFailedError | None:
     """
     everyone = await ctx.engine.fetch_members()
     await require_responses(ctx, everyone.unresponsive_names, everyone.details)
-    if ctx.rejects is not None:
+    if ctx.rejected_task_id is not None:
         obstacle = await fetch_rejection_obstacle(
             ctx.engine, ctx.cluster, ctx.node.name, ctx.image, ctx.plan.from_version
         )
@@ -69,7 +69,7 @@ async def require_responses(ctx: StepContext, unresponsive: Collection[str], res
     name = ctx.node.name
     if name not in responding and name not in unresponsive:
         return
-    if awaited := [other for other in unresponsive if other != name or not (ctx.plan.repair or ctx.rejects)]:
+    if awaited := [other for other in unresponsive if other != name or not (ctx.plan.repair or ctx.rejected_task_id)]:
         await ctx.raise_if_aborted("before the node was stopped")
         raise UnresponsiveMemberError(awaited)
 

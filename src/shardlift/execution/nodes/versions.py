@@ -66,13 +66,13 @@ async def start_planned_version(ctx: StepContext, node: Node, versions: Collecti
     return await ctx.driver.start(node)
 
 
-async def verify_rollback_data(driver: RollbackDriver, node: Node, key: str, expected: Version) -> bool:
+async def verify_rollback_data(driver: RollbackDriver, node: Node, task_id: str, expected: Version) -> bool:
     """Raise DriverError unless the rollback data is intact and has the expected version.
 
     The version can differ because earlier Shardlift releases saved the installed engine version instead of the running
     one. Returns False if the host cannot determine the saved version.
     """
-    saved = await driver.verify_rollback_data(node, key=key)
+    saved = await driver.verify_rollback_data(node, task_id=task_id)
     if saved is not None and saved != expected:
         raise WrongRollbackVersionError(
             f"the rollback data of {quote_name(node.name)} contains {saved} instead of {expected}, because {saved} was "

@@ -46,7 +46,9 @@ async def _is_unchanged(downtime: FullRestartState, ctx: StepContext) -> bool:
     if downtime.get_finished_nodes(SubStep.NODE_REPLACEMENT):
         return False
     with suppress(DriverError):
-        return all(await map_concurrently(downtime.nodes, lambda node: ctx.driver.is_unchanged(node, key=ctx.task_id)))
+        return all(
+            await map_concurrently(downtime.nodes, lambda node: ctx.driver.is_unchanged(node, task_id=ctx.task_id))
+        )
     return False
 
 
@@ -81,16 +83,16 @@ async def _prepare_automatic_rollback(downtime: FullRestartState, ctx: StepConte
     conclusive.
     """
     driver = ctx.rollback_driver
-    key = ctx.task_id
+    task_id = ctx.task_id
     nodes = downtime.nodes
     written = "the cluster may have accepted writes"
 
     async def is_data_untouched() -> bool:
-        return all(await map_concurrently(nodes, lambda node: driver.is_data_untouched(node, key=key)))
+        return all(await map_concurrently(nodes, lambda node: driver.is_data_untouched(node, task_id=task_id)))
 
     if downtime.get_finished_nodes(SubStep.CLUSTER_REJOIN) or await _has_master(ctx) or not await is_data_untouched():
         return written
-    await map_concurrently(nodes, lambda node: verify_rollback_data(driver, node, key, kept.version))
+    await map_concurrently(nodes, lambda node: verify_rollback_data(driver, node, task_id, kept.version))
     running = await downtime.fetch_running_nodes()
     ctx.check_lease()
     await map_concurrently(nodes, lambda node: driver.stop(node, timeout_s=ctx.settings.stop_timeout_s))

@@ -123,7 +123,7 @@ class RejectionProcedure(RollingProcedure):
     _steps: ClassVar[Steps] = ChainMap(REJECTION_STEPS, STEPS)
 
     def create_context(self, plan: NodePlan, step: SubStep) -> StepContext:
-        return replace(super().create_context(plan, step), rejects=self.run.task.plan.undoes)
+        return replace(super().create_context(plan, step), rejected_task_id=self.run.task.plan.undoes)
 
     async def recover(self, stop: StopRun) -> FailureRecoveryResult:
         return FailureRecoveryResult(await self._recover_node(self.run.task.plan.nodes[0], stop.step))

@@ -45,9 +45,9 @@ async def prepare_old_release(ctx: StepContext) -> StepResult:
     if ctx.policy.is_operator_managed:
         return await get_host_operations(ctx.policy).backup(ctx)
     ctx.check_lease()
-    await ctx.driver.prepare_rejection(ctx.node, ctx.image, upgrade=_get_upgrade_id(ctx))
-    await ctx.driver.back_up_config(ctx.node, key=ctx.task_id)
-    old = await ctx.driver.back_up_config(ctx.node, key=_get_upgrade_id(ctx))
+    await ctx.driver.prepare_rejection(ctx.node, ctx.image, upgrade_id=_get_upgrade_id(ctx))
+    await ctx.driver.back_up_config(ctx.node, task_id=ctx.task_id)
+    old = await ctx.driver.back_up_config(ctx.node, task_id=_get_upgrade_id(ctx))
     return StepResult(
         f"The host has {ctx.image.reference}, and {pluralize(len(old.files), 'file')} from before the upgrade.",
         {"digest": old.digest, "plugins": [f"{plugin.name} {plugin.version}" for plugin in old.plugins]},
@@ -79,7 +79,7 @@ async def revert_canary(ctx: StepContext) -> StepResult:
         return await get_host_operations(ctx.policy).replace(ctx)
     ctx.check_lease()
     await confirm_data_paths(ctx)  # an earlier release may have stopped the node
-    restored = await ctx.driver.revert_canary(ctx.node, ctx.image, key=ctx.task_id, upgrade=_get_upgrade_id(ctx))
+    restored = await ctx.driver.revert_canary(ctx.node, ctx.image, task_id=ctx.task_id, upgrade_id=_get_upgrade_id(ctx))
     return StepResult(
         f"Reinstalled {ctx.image.reference}, and emptied the node's data path.",
         {"image_id": ctx.image.id, "fresh_data": True, "translated": restored.translated, "changed": restored.diffs},
@@ -106,7 +106,7 @@ async def finish_rejection(ctx: StepContext) -> StepResult:
     outcome = await finish_node(ctx)
     if not ctx.policy.is_operator_managed:
         ctx.check_lease()
-        await ctx.driver.discard_old_data(ctx.node, key=_get_upgrade_id(ctx))
+        await ctx.driver.discard_old_data(ctx.node, task_id=_get_upgrade_id(ctx))
     return outcome
 
 
@@ -145,5 +145,5 @@ async def _find_wait_reason(ctx: StepContext) -> str | None:
 
 
 def _get_upgrade_id(ctx: StepContext) -> str:
-    assert ctx.rejects is not None, "these are the sub-steps of a rejection"
-    return ctx.rejects
+    assert ctx.rejected_task_id is not None, "these are the sub-steps of a rejection"
+    return ctx.rejected_task_id

@@ -271,7 +271,7 @@ class _AbsentNodeTracker:
         self.gaps = [UnresponsiveMemberError(members.unresponsive_names).message] if members.unresponsive else []
         if missing:
             return f"the cluster is missing {format_names(missing)}"
-        if not self.gaps or ctx.plan.repair or ctx.rejects or (await ctx.control()).aborting:
+        if not self.gaps or ctx.plan.repair or ctx.rejected_task_id or (await ctx.control()).aborting:
             return ""
         return self.gaps[0]
 

@@ -40,7 +40,7 @@ async def check_stop_prerequisites(ctx: StepContext) -> None:
     if ctx.needs_replacement and not ctx.policy.is_operator_managed:
         if not await ctx.hosts.is_image_ready(ctx.image, ctx.node):
             await ctx.hosts.prepare_image(ctx.image)
-        await ctx.driver.check_installation(ctx.node, ctx.image, key=ctx.task_id)
+        await ctx.driver.check_installation(ctx.node, ctx.image, task_id=ctx.task_id)
     await require_same_version(ctx)
 
 
@@ -52,7 +52,7 @@ async def _check_other_hosts(ctx: StepContext) -> None:
     installs = ctx.needs_replacement and ctx.node.image_id != ctx.image.id and not ctx.policy.is_operator_managed
     if installs and ctx.hosts.inspects and not ctx.upgraded_batches:
         others = [node for node in ctx.cluster.nodes if node.name not in ctx.down_nodes]
-        await map_concurrently(others, lambda node: ctx.driver.check_installation(node, ctx.image, key=ctx.task_id))
+        await map_concurrently(others, lambda node: ctx.driver.check_installation(node, ctx.image, task_id=ctx.task_id))
 
 
 async def _run_stop_checks(ctx: StepContext) -> StepContext:

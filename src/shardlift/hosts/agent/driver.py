@@ -84,15 +84,15 @@ class AgentDriver(Driver):
     async def _has_exited(self, node: Node) -> bool:
         return (await self.get_agent(node).fetch_process(self.get_unit(node))).state in _EXITED_STATES
 
-    async def back_up_config(self, node: Node, *, key: str) -> Backup:
+    async def back_up_config(self, node: Node, *, task_id: str) -> Backup:
         """Back up the configuration. Raises DriverError if the settings would prevent the engine from restarting."""
         for name in self.list_settings_files(node):
             if (content := await self.read_config_file(node, name)) is not None:
                 await asyncio.to_thread(SettingsFile, content, name)
         if running := await self.find_replaced_version(node):
             with suppress(OutdatedAgentError):  # the check has reported that this node cannot be reverted
-                return await self.get_agent(node).back_up_config(key, self.get_unit(node), running)
-        return await self.get_agent(node).back_up_config(key, self.get_unit(node))
+                return await self.get_agent(node).back_up_config(task_id, self.get_unit(node), running)
+        return await self.get_agent(node).back_up_config(task_id, self.get_unit(node))
 
     async def find_replaced_version(self, node: Node) -> str:  # noqa: ARG002
         """Return the version that the node ran before the task, if a different version is now installed.
@@ -101,12 +101,12 @@ class AgentDriver(Driver):
         """
         return ""
 
-    async def remove_bootstrap_setting(self, node: Node, image: Image, *, key: str) -> list[ConfigChange]:
+    async def remove_bootstrap_setting(self, node: Node, image: Image, *, task_id: str) -> list[ConfigChange]:
         """Remove the initial master nodes setting from a node that starts without data. Return the change, if any."""
         file = f"{image.engine}.yml"
         change = plan_bootstrap_removal(await self.read_config_file(node, file) or b"", file)
         if change.diff:
-            await self.get_agent(node).write_config_file(key, self.get_unit(node), file, change.content)
+            await self.get_agent(node).write_config_file(task_id, self.get_unit(node), file, change.content)
         return [change] if change.diff else []
 
     async def list_plugins(self, node: Node) -> tuple[ObservedPlugin, ...]:
@@ -116,19 +116,19 @@ class AgentDriver(Driver):
         return await self.get_agent(node).read_log_tail(self.get_unit(node), lines)
 
     async def run_script(
-        self, node: Node, script: bytes, *, key: str, environment: Mapping[str, str], timeout_s: float
+        self, node: Node, script: bytes, *, task_id: str, environment: Mapping[str, str], timeout_s: float
     ) -> ProgramResult:
-        agent, key = self.get_agent(node), f"{key}-{node.id}"
-        return await run_script(agent, node.name, script, key=key, environment=environment, timeout_s=timeout_s)
+        agent, run_id = self.get_agent(node), f"{task_id}-{node.id}"
+        return await run_script(agent, node.name, script, run_id=run_id, environment=environment, timeout_s=timeout_s)
 
-    async def is_host_maintenance_done(self, node: Node, *, key: str, script: bool, reboot: bool) -> bool:
+    async def is_host_maintenance_done(self, node: Node, *, task_id: str, script: bool, reboot: bool) -> bool:
         if reboot or not script:
             return not reboot
-        result = await self.get_agent(node).run_as_user(["sh", "-c", _READ_SCRIPT_RESULT, "sh", f"{key}-{node.id}"])
+        result = await self.get_agent(node).run_as_user(["sh", "-c", _READ_SCRIPT_RESULT, "sh", f"{task_id}-{node.id}"])
         return result.stdout.startswith(b"0 ")
 
-    async def discard_old_data(self, node: Node, *, key: str) -> None:
-        await remove_script_state(self.get_agent(node), f"{key}-{node.id}")
+    async def discard_old_data(self, node: Node, *, task_id: str) -> None:
+        await remove_script_state(self.get_agent(node), f"{task_id}-{node.id}")
 
 
 def summarize_changes(changes: Sequence[ConfigChange], kept: tuple[str, ...] = ()) -> ConfigRestoreResult:

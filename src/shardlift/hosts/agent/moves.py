@@ -146,12 +146,12 @@ class MoveAgent(NodeAgent):
             resolves=frozenset((name, address) for name, address in response.get_rows("resolves")),
         )
 
-    async def pack_node_files(self, key: str, unit: str) -> tuple[tuple[Row, ...], tuple[NodeArchive, ...]]:
+    async def pack_node_files(self, task_id: str, unit: str) -> tuple[tuple[Row, ...], tuple[NodeArchive, ...]]:
         """Archive the node's files, except for the engine and its data.
 
         Returns a tuple of the agent's output rows, which are passed to `install_node`, and the created archives.
         """
-        output = await self._call("pack", key, unit, timeout_s=1800)
+        output = await self._call("pack", task_id, unit, timeout_s=1800)
         rows = (line.split("\t") for line in output.decode(errors="replace").split("\n") if line)
         archives = tuple(
             NodeArchive(kind, name, sha256, int(size))
@@ -159,37 +159,39 @@ class MoveAgent(NodeAgent):
         )
         return tuple(row for row in rows if row[0] != "piece"), archives
 
-    async def read_archive_part(self, key: str, unit: str, sha256: str, part: int) -> bytes:
+    async def read_archive_part(self, task_id: str, unit: str, sha256: str, part: int) -> bytes:
         """Return one part of an archive. Every part except the last has a size of `ARCHIVE_PART_BYTES`."""
-        return await self._call("packed", key, unit, sha256, str(part), timeout_s=300)
+        return await self._call("packed", task_id, unit, sha256, str(part), timeout_s=300)
 
-    async def install_node(self, key: str, unit: str, package: str, version: str, rows: Iterable[Row]) -> None:
+    async def install_node(self, task_id: str, unit: str, package: str, version: str, rows: Iterable[Row]) -> None:
         """Install a staged package and the node's files on a spare host, without starting the engine.
 
         `rows`: the rows from `pack_node_files`, `piece KIND NAME FILE` for each archive that was uploaded as FILE, and
         `own NAME` for each certificate and key. A certificate or key that already exists on the host is not
         overwritten.
         """
-        await self._call("settle", key, unit, package, version, stdin=_encode_rows([*rows, ["end"]]), timeout_s=1800)
+        await self._call(
+            "settle", task_id, unit, package, version, stdin=_encode_rows([*rows, ["end"]]), timeout_s=1800
+        )
 
-    async def set_enabled(self, key: str, unit: str, *, enabled: bool) -> None:
+    async def set_enabled(self, task_id: str, unit: str, *, enabled: bool) -> None:
         """Enable or disable the node on this host."""
-        await self._call("enabled", key, unit, "yes" if enabled else "no")
+        await self._call("enabled", task_id, unit, "yes" if enabled else "no")
 
-    async def confirm_data_paths(self, key: str, unit: str, node_id: str) -> None:
+    async def confirm_data_paths(self, task_id: str, unit: str, node_id: str) -> None:
         """Verify and record the node's data paths. Raises DriverError if they cannot be verified or emptied."""
-        await self._call("data-paths", key, unit, stdin=node_id.encode(), timeout_s=300)
+        await self._call("data-paths", task_id, unit, stdin=node_id.encode(), timeout_s=300)
 
-    async def move_data_aside(self, key: str, unit: str) -> None:
+    async def move_data_aside(self, task_id: str, unit: str) -> None:
         """Move the stopped node's data aside.
 
-        Repeated calls with the same `key` have no effect.
+        Repeated calls with the same `task_id` have no effect.
         """
-        await self._call("empty", key, unit, timeout_s=300)
+        await self._call("empty", task_id, unit, timeout_s=300)
 
-    async def discard_old_data(self, key: str, unit: str) -> None:
-        """Delete the old data that `move_data_aside` saved under the same `key`."""
-        await self._call("discard", key, unit, timeout_s=1800)
+    async def discard_old_data(self, task_id: str, unit: str) -> None:
+        """Delete the old data that `move_data_aside` saved under the same `task_id`."""
+        await self._call("discard", task_id, unit, timeout_s=1800)
 
 
 def _encode_rows(rows: Iterable[Row]) -> bytes:

@@ -89,14 +89,14 @@ class NodeAgent(ABC):
     async def fetch_process(self, unit: str) -> UnitProcess:
         return AgentResponse(await self._call("process", unit)).parse_process()
 
-    async def back_up_config(self, key: str, unit: str, running: str = "") -> Backup:
+    async def back_up_config(self, task_id: str, unit: str, running: str = "") -> Backup:
         """Back up the configuration directory.
 
         The backup is no longer updated once a package has been installed or a file has been written with the same
-        `key`. Pass the node's running version as `running` if it differs from the installed version.
+        `task_id`. Pass the node's running version as `running` if it differs from the installed version.
         """
         response = AgentResponse(
-            await self._call(*make_running_version_args(running), "backup", key, unit, timeout_s=300)
+            await self._call(*make_running_version_args(running), "backup", task_id, unit, timeout_s=300)
         )
         return Backup(
             response.get_value("digest"),
@@ -120,13 +120,13 @@ class NodeAgent(ABC):
         """Return a file from the configuration directory, or None if it does not exist."""
         return await self._read_file("read", unit, name)
 
-    async def read_backup_file(self, key: str, unit: str, name: str) -> bytes | None:
+    async def read_backup_file(self, task_id: str, unit: str, name: str) -> bytes | None:
         """Return a file from the backup, or None if it does not exist."""
-        return await self._read_file("saved", key, unit, name)
+        return await self._read_file("saved", task_id, unit, name)
 
-    async def write_config_file(self, key: str, unit: str, name: str, content: bytes) -> None:
+    async def write_config_file(self, task_id: str, unit: str, name: str, content: bytes) -> None:
         """Atomically replace a configuration file, preserving its owner and mode. Requires a backup."""
-        await self._call("write", key, unit, name, hashlib.sha256(content).hexdigest(), stdin=content)
+        await self._call("write", task_id, unit, name, hashlib.sha256(content).hexdigest(), stdin=content)
 
     async def read_log_tail(self, unit: str, lines: int) -> tuple[str, ...]:
         """Return the tail of the engine log followed by the tail of the journal, with passwords masked."""

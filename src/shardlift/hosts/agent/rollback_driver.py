@@ -50,35 +50,41 @@ class AgentRollbackDriver(AgentDriver, RollbackDriver):
         Raises DriverError if the package is not on the host and Shardlift cannot upload it.
         """
 
-    async def save_rollback_release(self, node: Node, *, key: str) -> None:
-        await self._run_rollback_verb("keep", key, node, "release")
+    async def save_rollback_release(self, node: Node, *, task_id: str) -> None:
+        await self._run_rollback_verb("keep", task_id, node, "release")
 
-    async def save_rollback_data(self, node: Node, *, key: str) -> int:
-        return int((await self._run_rollback_verb("keep", key, node, "data")).get_value("bytes"))
+    async def save_rollback_data(self, node: Node, *, task_id: str) -> int:
+        return int((await self._run_rollback_verb("keep", task_id, node, "data")).get_value("bytes"))
 
-    async def verify_rollback_data(self, node: Node, *, key: str) -> Version | None:
-        return parse_version((await self._run_rollback_verb("verify", key, node)).get_value("version"))
+    async def verify_rollback_data(self, node: Node, *, task_id: str) -> Version | None:
+        return parse_version((await self._run_rollback_verb("verify", task_id, node)).get_value("version"))
 
-    async def is_data_untouched(self, node: Node, *, key: str) -> bool:
-        return (await self._run_rollback_verb("untouched", key, node)).get_value("untouched") == "yes"
+    async def is_data_untouched(self, node: Node, *, task_id: str) -> bool:
+        return (await self._run_rollback_verb("untouched", task_id, node)).get_value("untouched") == "yes"
 
-    async def restore_rollback_data(self, node: Node, *, key: str, attempt: str) -> None:
-        args = ("return", key, node, hashlib.sha256(attempt.encode()).hexdigest())
+    async def restore_rollback_data(self, node: Node, *, task_id: str, attempt: str) -> None:
+        args = ("return", task_id, node, hashlib.sha256(attempt.encode()).hexdigest())
         try:
             await self._run_rollback_verb(*args)
         except HostUnreachableError:  # the installation may have used up the retry period that allows for a reboot
             await self._run_rollback_verb(*args)
 
-    async def delete_rollback_data(self, node: Node, *, key: str) -> None:
-        await self._run_rollback_verb("free", key, node)
+    async def delete_rollback_data(self, node: Node, *, task_id: str) -> None:
+        await self._run_rollback_verb("free", task_id, node)
 
     async def _run_rollback_verb(
-        self, verb: str, key: str, node: Node, *words: str, running: str = ""
+        self, verb: str, task_id: str, node: Node, *words: str, running: str = ""
     ) -> AgentResponse:
-        call = (*make_running_version_args(running), verb, make_rollback_key(key, node), self.get_unit(node), *words)
+        call = (
+            *make_running_version_args(running),
+            verb,
+            make_rollback_key(task_id, node),
+            self.get_unit(node),
+            *words,
+        )
         return await self.get_agent(node).run_verb(*call, timeout_s=_OPERATION_TIMEOUT_S)
 
 
-def make_rollback_key(key: str, node: Node) -> str:
+def make_rollback_key(task_id: str, node: Node) -> str:
     """Return the key of a node's rollback data. It depends on the node ID, so nodes never get each other's files."""
-    return f"{validate_path_component(key, 'key')}-{hashlib.sha256(node.id.encode()).hexdigest()[:8]}"
+    return f"{validate_path_component(task_id, 'key')}-{hashlib.sha256(node.id.encode()).hexdigest()[:8]}"

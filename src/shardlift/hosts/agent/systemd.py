@@ -251,9 +251,11 @@ class HostAgent(MoveAgent):
         args = ("rehearse", unit, package, version, "yes" if metadata else "no")
         return await self._run_rehearsal(args, files, overrides)
 
-    async def rehearse_rollback(self, key: str, unit: str, overrides: Mapping[str, str] | None = None) -> Rehearsal:
+    async def rehearse_rollback(
+        self, rollback_key: str, unit: str, overrides: Mapping[str, str] | None = None
+    ) -> Rehearsal:
         """Test-start a copy of the node from the release, configuration and metadata in its rollback data."""
-        return await self._run_rehearsal(("rehearse-rollback", key, unit), {}, overrides)
+        return await self._run_rehearsal(("rehearse-rollback", rollback_key, unit), {}, overrides)
 
     async def _run_rehearsal(
         self, args: Sequence[str], files: Mapping[str, bytes], overrides: Mapping[str, str] | None
@@ -300,46 +302,46 @@ class HostAgent(MoveAgent):
             unit, (await self.fetch_process(unit)).result, await self.read_log_tail(unit, TAIL_LINES)
         )
 
-    async def write_note(self, key: str, unit: str, lines: Sequence[str]) -> None:
+    async def write_note(self, task_id: str, unit: str, lines: Sequence[str]) -> None:
         """Add comment lines to the systemd drop-in file that keeps the engine stopped.
 
         If the engine has not been stopped yet, the lines are added when it is stopped.
         """
         text = "".join(f"{_sanitize_note_line(line)}\n" for line in lines).encode()
-        await self._call("note", key, unit, hashlib.sha256(text).hexdigest(), stdin=text)
+        await self._call("note", task_id, unit, hashlib.sha256(text).hexdigest(), stdin=text)
 
     async def list_other_engines(self, unit: str) -> tuple[str, ...]:
         """Return the units of the other engines that run on the host."""
         return tuple(row[-1] for row in AgentResponse(await self._call("neighbours", unit)).get_rows("neighbour"))
 
-    async def reboot(self, key: str, unit: str) -> bool:
+    async def reboot(self, task_id: str, unit: str) -> bool:
         """Request a reboot of the host, and return whether the reboot has happened.
 
-        Repeated calls with the same `key` do not reboot the host again. The engine stays stopped until `start` is
+        Repeated calls with the same `task_id` do not reboot the host again. The engine stays stopped until `start` is
         called.
         """
-        return AgentResponse(await self._call("reboot", key, unit)).get_value("rebooted") == "yes"
+        return AgentResponse(await self._call("reboot", task_id, unit)).get_value("rebooted") == "yes"
 
-    async def has_rebooted(self, key: str, unit: str) -> bool:
-        """Return whether the reboot requested with this `key` has happened, without triggering one."""
-        return AgentResponse(await self._call("rebooted", key, unit)).get_value("rebooted") == "yes"
+    async def has_rebooted(self, task_id: str, unit: str) -> bool:
+        """Return whether the reboot requested with this `task_id` has happened, without triggering one."""
+        return AgentResponse(await self._call("rebooted", task_id, unit)).get_value("rebooted") == "yes"
 
-    async def run_preflight_check(self, key: str, unit: str, package: str, version: str) -> None:
+    async def run_preflight_check(self, task_id: str, unit: str, package: str, version: str) -> None:
         """Raise DriverError if an installation could not start. Waits up to two minutes for another package manager."""
-        await self._call("preflight", key, unit, package, version, timeout_s=300)
+        await self._call("preflight", task_id, unit, package, version, timeout_s=300)
 
-    async def start_installation(self, key: str, unit: str, package: str, version: str) -> bool:
+    async def start_installation(self, task_id: str, unit: str, package: str, version: str) -> bool:
         """Start installing a staged package. Return False if this version was already installed.
 
         The installation survives a lost connection; poll it with `poll_installation`. The unit must be stopped and
         backed up, and cannot be started until the installation is complete. Installing the backed-up version restores
         its programs, plugins and configuration.
         """
-        response = AgentResponse(await self._call("install", key, unit, package, version, timeout_s=120))
+        response = AgentResponse(await self._call("install", task_id, unit, package, version, timeout_s=120))
         return response.get_row("before", 2) != [version, "installed"]
 
-    async def poll_installation(self, key: str) -> Installation:
-        response = AgentResponse(await self._call("installing", key))
+    async def poll_installation(self, task_id: str) -> Installation:
+        response = AgentResponse(await self._call("installing", task_id))
         state, version = response.get_row("state", 2)
         return Installation(
             JobState(state),
@@ -351,28 +353,28 @@ class HostAgent(MoveAgent):
             incomplete=bool(response.get_value("incomplete")),
         )
 
-    async def finish_configuration(self, key: str, unit: str) -> InstallationOutcome:
+    async def finish_configuration(self, task_id: str, unit: str) -> InstallationOutcome:
         """Mark the configuration as complete, which allows the engine to be started again."""
-        response = AgentResponse(await self._call("finish", key, unit))
+        response = AgentResponse(await self._call("finish", task_id, unit))
         return InstallationOutcome(response.get_values("proposed"), tuple(describe_carried_files(response)))
 
-    async def start_revert(self, key: str, unit: str) -> bool:
+    async def start_revert(self, task_id: str, unit: str) -> bool:
         """Start reverting the node. Return False if the old version was already restored and failed to start.
 
         An agent older than protocol 3 restores the settings at this point instead of during the installation.
         """
-        return not AgentResponse(await self._call("revert", key, unit)).get_rows("refused")
+        return not AgentResponse(await self._call("revert", task_id, unit)).get_rows("refused")
 
-    async def require_revertible(self, key: str, unit: str) -> None:
+    async def require_revertible(self, task_id: str, unit: str) -> None:
         """Raise DriverError unless the backup exists and the node's data directories can be emptied. Read-only."""
-        await self._call("revertible", key, unit)
+        await self._call("revertible", task_id, unit)
 
-    async def clean_up(self, key: str) -> None:
-        """Remove the files that were created on the host under the given `key`.
+    async def clean_up(self, task_id: str) -> None:
+        """Remove the files that were created on the host under the given `task_id`.
 
         Staged packages are also removed, unless another task uses them.
         """
-        await self._call("tidy", key)
+        await self._call("tidy", task_id)
         self._selected.command = ()  # the last task on a host removes the agent that we uploaded
 
     async def _run(self, words: Sequence[str], stdin: bytes, timeout_s: float) -> CompletedCommand:

@@ -77,8 +77,8 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         container = await self._services.find_container(self._get_compose_node(node).service)
         return "" if container is None else await explain_container_exit(self._services, container)
 
-    def get_sandbox(self, node: Node, *, key: str) -> Sandbox:
-        del key
+    def get_sandbox(self, node: Node, *, job_id: str) -> Sandbox:
+        del job_id
         spec = self._get_compose_node(node)
 
         async def stage_image(image: Image) -> ServicePlan:
@@ -89,7 +89,7 @@ class ComposeDriver(ComposeInspection, RevertDriver):
 
         return ComposeSandbox(self._services, spec, str(self._get_release(node).engine), stage_image)
 
-    async def check_installation(self, node: Node, image: Image, *, key: str) -> None:
+    async def check_installation(self, node: Node, image: Image, *, task_id: str) -> None:
         """Record the upgrade plan, stage its images, and repeat the pre-upgrade checks.
 
         The checks run again because the Compose files may have changed since the upgrade was requested.
@@ -98,36 +98,36 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         spec = self._get_compose_node(node)
         async with services.planning:
             if not self._has_planned:
-                await self._record_plan(image, key)
+                await self._record_plan(image, task_id)
                 self._has_planned = True
         state = await services.state.read()
         if not state.is_switched(spec.service):
             await verification.verify_node(services, spec, str(self._get_release(node).version))
-        if state.upgrade is not None and state.upgrade.key == key and not state.upgrade.switched:
+        if state.upgrade is not None and state.upgrade.key == task_id and not state.upgrade.switched:
             await verification.verify_dashboards(services, state.upgrade.dashboards, image.version)
         if (plan := state.find_plan(spec.service)) is not None:
             await services.project.rewrite(apply=plan.edits, dry_run=True)
 
-    async def _record_plan(self, image: Image, key: str) -> None:
+    async def _record_plan(self, image: Image, task_id: str) -> None:
         """Plan the upgrade and store the plan.
 
         The plan is recomputed until the first service has been switched, because the user may have edited the files.
         """
         upgrade = (await self._services.state.read()).upgrade
-        if upgrade is not None and upgrade.key == key and upgrade.switched:
+        if upgrade is not None and upgrade.key == task_id and upgrade.switched:
             await self._stage_images(upgrade)
             return
         await self._stage_images(await self._plan_upgrade(image))
-        if (upgrade := await self._plan_upgrade(image, key)) is not None:
+        if (upgrade := await self._plan_upgrade(image, task_id)) is not None:
             for finding in await self._check_images(upgrade, image):
                 if finding.severity is Severity.BLOCK:
                     raise DriverError(f"{finding.reason} ({finding.evidence})", remedy=finding.remedy)
             async with self._services.state.update() as state:
                 state.upgrade = upgrade
 
-    async def confirm_data_paths(self, node: Node, *, key: str, node_id: str) -> None:
+    async def confirm_data_paths(self, node: Node, *, task_id: str, node_id: str) -> None:
         del node_id  # the paths are those of the running engine, and a new container must have the same volumes
-        await (await self._services.open_helper(self._get_compose_node(node))).run_operation("data-paths", key)
+        await (await self._services.open_helper(self._get_compose_node(node))).run_operation("data-paths", task_id)
 
     async def stop_dashboards(self) -> None:
         if (upgrade := (await self._services.state.read()).upgrade) is not None and upgrade.dashboards:
@@ -158,7 +158,7 @@ class ComposeDriver(ComposeInspection, RevertDriver):
             await reattach_sidecars(self._services)
         return EngineProcess(container.pid, container.started_at_s)
 
-    async def back_up_config(self, node: Node, *, key: str) -> Backup:
+    async def back_up_config(self, node: Node, *, task_id: str) -> Backup:
         """Back up the configuration directory if it is mounted.
 
         The backup's plugin list omits plugins that the target image lacks, because the pre-upgrade check has already
@@ -166,7 +166,7 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         """
         services = self._services
         spec = self._get_compose_node(node)
-        saved = await (await services.open_helper(spec)).run_verb("backup", key, timeout_s=300)
+        saved = await (await services.open_helper(spec)).run_verb("backup", task_id, timeout_s=300)
         plan = (await services.state.read()).find_plan(spec.service)
         plugins = await self.list_plugins(node)
         for image in (plan.old_image_id, plan.staged) if plan else ():
@@ -200,27 +200,27 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         image = service.get("image", f"{services.docker.project.name}-{spec.service}")
         return await services.images.read_version(image, spec.home)
 
-    async def switch_image(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
+    async def switch_image(self, node: Node, image: Image, *, task_id: str, fresh_data: bool) -> bool:
         services = self._services
         spec = self._get_compose_node(node)
         helper = services.make_helper(spec, await services.replace_with_placeholder(spec))
         if fresh_data:
             await self._remove_bootstrap_setting(node)
-            await helper.run_operation("empty", key)
+            await helper.run_operation("empty", task_id)
         if self._has_release(node, image):
             return fresh_data
         state = await services.state.read()
-        if state.upgrade is None or state.upgrade.key != key:
+        if state.upgrade is None or state.upgrade.key != task_id:
             raise DriverError("the record of this upgrade is missing on the Docker host", remedy="start a new upgrade")
         if spec.service not in {*state.upgrade.fingerprints, *state.kept}:
-            fingerprint = await helper.run_operation("fingerprint", key)
+            fingerprint = await helper.run_operation("fingerprint", task_id)
             async with services.state.update() as current:
                 (current.upgrade or state.upgrade).fingerprints[spec.service] = fingerprint
         await switch_to_new_image(services, spec.service)
         return not state.is_switched(spec.service)
 
     async def restore_config(
-        self, node: Node, image: Image, *, key: str, zone: str | None = None
+        self, node: Node, image: Image, *, task_id: str, zone: str | None = None
     ) -> ConfigRestoreResult:
         """Return a summary of the node's configuration changes, without modifying any file.
 
@@ -228,7 +228,7 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         """
         del zone
         upgrade = (await self._services.state.read()).upgrade
-        if upgrade is None or upgrade.key != key or self._has_release(node, image):
+        if upgrade is None or upgrade.key != task_id or self._has_release(node, image):
             return ConfigRestoreResult(already_done=False, translated=(), kept=())
         plan = upgrade.nodes[self._get_compose_node(node).service]
         return ConfigRestoreResult(
@@ -247,30 +247,30 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         return tuple(ObservedPlugin(name, contents.release.partition(":")[2]) for name in contents.plugins)
 
     async def run_script(
-        self, node: Node, script: bytes, *, key: str, environment: Mapping[str, str], timeout_s: float
+        self, node: Node, script: bytes, *, task_id: str, environment: Mapping[str, str], timeout_s: float
     ) -> ProgramResult:
         """Run an operator's script on the Docker host."""
-        agent, key = await self._services.open_helper(self._get_compose_node(node)), f"{key}-{node.id}"
-        return await run_script(agent, node.name, script, key=key, environment=environment, timeout_s=timeout_s)
+        agent, run_id = await self._services.open_helper(self._get_compose_node(node)), f"{task_id}-{node.id}"
+        return await run_script(agent, node.name, script, run_id=run_id, environment=environment, timeout_s=timeout_s)
 
-    async def discard_old_data(self, node: Node, *, key: str) -> None:
+    async def discard_old_data(self, node: Node, *, task_id: str) -> None:
         spec = self._get_compose_node(node)
         helper = await self._services.open_helper(spec)
         self._restart_counts.pop(helper.container.id, None)
-        await remove_script_state(helper, f"{key}-{node.id}")
+        await remove_script_state(helper, f"{task_id}-{node.id}")
         if await self._services.docker.find_image(helper.image):  # a restart works without it
-            await helper.run_operation("discard", key)
+            await helper.run_operation("discard", task_id)
         async with self._services.state.update() as state:
             state.data_sources.pop(spec.service, None)
 
-    async def finish_installation(self, *, key: str, timeout_s: float) -> None:
+    async def finish_installation(self, *, task_id: str, timeout_s: float) -> None:
         services = self._services
         async with services.planning:
             await reattach_sidecars(services)
             state = await services.state.read()
             upgrade = state.upgrade
             switched = upgrade.switched & upgrade.nodes.keys() if upgrade else set()
-            is_upgraded = upgrade is not None and upgrade.key == key and switched == upgrade.nodes.keys()
+            is_upgraded = upgrade is not None and upgrade.key == task_id and switched == upgrade.nodes.keys()
             if upgrade is not None and is_upgraded:
                 await self._switch_dashboards(upgrade)
                 await finalize_files(services)
@@ -291,52 +291,52 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         for service in upgrade.dashboards:
             await switch_to_new_image(services, service)
 
-    async def revert(self, node: Node, *, key: str) -> str:
+    async def revert(self, node: Node, *, task_id: str) -> str:
         """Restore the old image, unless the new version has already written the node's metadata."""
         services = self._services
         spec = self._get_compose_node(node)
-        upgrade = await self._require_upgrade_record(key)
+        upgrade = await self._require_upgrade_record(task_id)
         await self.stop(node, timeout_s=_REVERT_STOP_S)
         helper = await services.open_helper(spec)
         before = upgrade.fingerprints.get(spec.service)
-        if spec.service in upgrade.switched and before != await helper.run_operation("fingerprint", key):
+        if spec.service in upgrade.switched and before != await helper.run_operation("fingerprint", task_id):
             raise CannotRevertError("the new version has already upgraded its data")
         helper = services.make_helper(spec, await services.replace_with_placeholder(spec))
-        await helper.run_operation("restore", key)
+        await helper.run_operation("restore", task_id)
         await switch_to_old_image(services, spec.service)
         await self.start(node)
         release = self._get_release(node)
         return f"{release.engine}:{release.version}"
 
-    async def prepare_rejection(self, node: Node, image: Image, *, upgrade: str) -> None:
+    async def prepare_rejection(self, node: Node, image: Image, *, upgrade_id: str) -> None:
         del image
         services = self._services
         service = self._get_compose_node(node).service
-        plan = (await self._require_upgrade_record(upgrade)).nodes[service]
+        plan = (await self._require_upgrade_record(upgrade_id)).nodes[service]
         await services.pull_helper_image()
         await services.images.require_old_image(plan.old_image, plan.old_image_id)
         await services.project.rewrite(apply=plan.edits, dry_run=True)
         await self._plan_bootstrap_removal(node)
         await verification.verify_node_recovery(services, service)
 
-    async def revert_canary(self, node: Node, image: Image, *, key: str, upgrade: str) -> ConfigRestoreResult:
+    async def revert_canary(self, node: Node, image: Image, *, task_id: str, upgrade_id: str) -> ConfigRestoreResult:
         del image
         services = self._services
         spec = self._get_compose_node(node)
         helper = services.make_helper(spec, await services.replace_with_placeholder(spec))
         async with services.state.update() as state:
             state.incomplete.add(spec.service)
-        await helper.run_operation("restore", upgrade)
+        await helper.run_operation("restore", upgrade_id)
         await switch_to_old_image(services, spec.service)
         removed = await self._remove_bootstrap_setting(node)
-        await helper.run_operation("empty", key)
+        await helper.run_operation("empty", task_id)
         async with services.state.update() as state:
             state.incomplete.discard(spec.service)
         return ConfigRestoreResult(
             already_done=False, translated=(), kept=(), diffs=tuple(edit.diff for edit in removed)
         )
 
-    async def clean_up(self, *, key: str, hosts: Collection[str] = ()) -> None:
+    async def clean_up(self, *, task_id: str, hosts: Collection[str] = ()) -> None:
         """Remove the sandbox, temporary files and state that a task left behind.
 
         Pulled images are not deleted; they are treated as if the user had pulled them.
@@ -345,17 +345,17 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         services = self._services
         await NodeCopy(services, self._get_compose_node(self._nodes[0])).remove()
         state = await services.state.read()
-        if key != "no-task":
+        if task_id != "no-task":
             for spec in services.docker.project.nodes.values():
                 container = await services.find_container(spec.service)
                 if container is not None and container.find_mount(spec.config):
-                    await services.make_helper(spec, container).run_operation("tidy", key)
+                    await services.make_helper(spec, container).run_operation("tidy", task_id)
             if not state.incomplete:
                 await self._resume_other_services(state.stopped)
             async with services.state.update() as state:
                 if not state.incomplete:
                     state.stopped, state.sidecars, state.definitions = set(), {}, {}
-                if state.upgrade is not None and state.upgrade.key == key and not state.kept:
+                if state.upgrade is not None and state.upgrade.key == task_id and not state.kept:
                     state.upgrade = None
                 for container in await services.docker.list_services():
                     if container.is_active:
@@ -374,9 +374,9 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         with suppress(PendingEditError):
             await reattach_sidecars(self._services)
 
-    async def _require_upgrade_record(self, key: str) -> Upgrade:
+    async def _require_upgrade_record(self, task_id: str) -> Upgrade:
         upgrade = (await self._services.state.read()).upgrade
-        if upgrade is None or upgrade.key != key:
+        if upgrade is None or upgrade.key != task_id:
             raise CannotRevertError(
                 "the record of the upgrade is missing on the Docker host",
                 remedy=f"restore {self._services.state.path}, if you have a copy",

@@ -48,20 +48,20 @@ class HelperContainer(NodeAgent):
         """Run an agent subcommand and return the value of its "result" line."""
         return (await self.run_verb(verb, *arguments, timeout_s=LONG_TIMEOUT_S)).get_value("result")
 
-    async def save_image(self, key: str, image_id: str) -> str:
+    async def save_image(self, rollback_key: str, image_id: str) -> str:
         """Add an image to the rollback data, and return the digest of the archive."""
-        return (await self._run_pipeline(_SAVE_IMAGE, ("save", image_id), "store-image", key)).decode().strip()
+        return (await self._run_pipeline(_SAVE_IMAGE, ("save", image_id), "store-image", rollback_key)).decode().strip()
 
     async def list_image(self, image_id: str) -> AgentResponse:
         """List the manifest and blobs of an image as Docker exports it, without storing the archive."""
         return AgentResponse(await self._run_pipeline(_SAVE_IMAGE, ("save", image_id), "list-image", "none"))
 
-    async def list_stored_image_contents(self, key: str, digest: str) -> AgentResponse:
+    async def list_stored_image_contents(self, rollback_key: str, digest: str) -> AgentResponse:
         """List the manifest and blobs of the image archive in the rollback data."""
-        return await self.run_verb("list-stored-image", key, digest, timeout_s=LONG_TIMEOUT_S)
+        return await self.run_verb("list-stored-image", rollback_key, digest, timeout_s=LONG_TIMEOUT_S)
 
-    async def load_image(self, key: str, digest: str) -> None:
-        await self._run_pipeline(_LOAD_IMAGE, ("load",), "print-image", key, digest)
+    async def load_image(self, rollback_key: str, digest: str) -> None:
+        await self._run_pipeline(_LOAD_IMAGE, ("load",), "print-image", rollback_key, digest)
 
     async def _run_pipeline(self, script: str, arguments: Sequence[str], *agent_args: str) -> bytes:
         """Run a shell pipeline, passing it `arguments` followed by the helper container's command line."""

@@ -229,14 +229,14 @@ class ComposeInspection(Hosts):
                 )
         return findings
 
-    async def _plan_upgrade(self, image: Image, key: str = "") -> Upgrade | None:
+    async def _plan_upgrade(self, image: Image, task_id: str = "") -> Upgrade | None:
         """Plan the upgrade to `image`, or return None if all nodes already run that release."""
         nodes = {
             self._get_compose_node(node).service: (self._get_compose_node(node), node.image_id, self._get_release(node))
             for node in self._nodes
             if not self._has_release(node, image)
         }
-        return await plan_upgrade(self._services, nodes, image, key) if nodes else None
+        return await plan_upgrade(self._services, nodes, image, task_id) if nodes else None
 
     async def _stage_images(self, upgrade: Upgrade | None) -> None:
         services = self._services

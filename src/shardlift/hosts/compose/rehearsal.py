@@ -68,7 +68,7 @@ class ComposeRehearsal:
         model = await self.services.project.preview(apply=self.plan.edits)
         return await self._start_copy(self.plan.staged, model, files, metadata=metadata)
 
-    async def rehearse_rollback(self, key: str) -> Rehearsal:
+    async def rehearse_rollback(self, rollback_key: str) -> Rehearsal:
         """Test-start a copy of the node with the old version.
 
         If the current version does not start in the sandbox either, a failure is reported as inconclusive.
@@ -81,7 +81,7 @@ class ComposeRehearsal:
         upgrade = (await self.services.state.read()).upgrade
         final = upgrade.final.edits if upgrade is not None and upgrade.is_final else ()
         model = await self.services.project.preview(undo=(*self.plan.edits, *final))
-        result = await self._start_copy(self.plan.old_image_id, model, files, metadata=True, key=key)
+        result = await self._start_copy(self.plan.old_image_id, model, files, metadata=True, rollback_key=rollback_key)
         if result.starts is False and not (await self._start_current_version(metadata=True)).starts:
             return Rehearsal(starts=None, cause=f"{result.cause}; the current version fails in the sandbox too")
         return result
@@ -92,7 +92,7 @@ class ComposeRehearsal:
         )
 
     async def _start_copy(
-        self, image: str, model: Model, files: Mapping[str, bytes], *, metadata: bool, key: str = ""
+        self, image: str, model: Model, files: Mapping[str, bytes], *, metadata: bool, rollback_key: str = ""
     ) -> Rehearsal:
         if self.container.is_placeholder:
             return Rehearsal(starts=None, cause="an earlier task has left the service on hold")
@@ -105,7 +105,9 @@ class ComposeRehearsal:
             settings = parse_settings(content or b"", name) | list_settings(variables)
             await copy.create(self.container, idle_s=_IDLE_S, free_mib=_FREE_MIB)
             filled = await copy.populate_volumes(
-                metadata=metadata, key=key or "-", below=key and f"/shardlift-kept-{key}/tree"
+                metadata=metadata,
+                rollback_key=rollback_key or "-",
+                below=rollback_key and f"/shardlift-kept-{rollback_key}/tree",
             )
             environment = _build_isolation_settings(settings) | build_sandbox_cache_overrides(
                 settings, _list_roles(settings, variables)

@@ -49,40 +49,40 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
                 problems[node.name] = error.explanation.removeprefix(f"{services.docker.host.name}: ")
         return problems
 
-    async def save_rollback_release(self, node: Node, *, key: str) -> None:
+    async def save_rollback_release(self, node: Node, *, task_id: str) -> None:
         """Save the node's release for a rollback.
 
         One node also stores a copy of the image, because `docker system prune` deletes images that no container uses.
         """
         services = self._services
         service = self._get_compose_node(node).service
-        data_key = make_rollback_key(key, node)
+        rollback_key = make_rollback_key(task_id, node)
         helper = await self._open_helper(node)
         async with services.state.update() as state:
-            if any(not other.startswith(key) for other in state.kept.values()):  # of a cluster that was forgotten
+            if any(not other.startswith(task_id) for other in state.kept.values()):  # of a cluster that was forgotten
                 state.kept, state.archives, state.returned = {}, {}, {}
-            state.kept[service] = data_key
-        await helper.run_operation("keep", data_key, "release")
+            state.kept[service] = rollback_key
+        await helper.run_operation("keep", rollback_key, "release")
         async with services.planning:
             image_id = helper.container.image_id
             if image_id not in (await services.state.read()).archives:
-                digest = await helper.save_image(data_key, image_id)
+                digest = await helper.save_image(rollback_key, image_id)
                 require_complete_archive(
-                    helper.container.image, await helper.list_stored_image_contents(data_key, digest)
+                    helper.container.image, await helper.list_stored_image_contents(rollback_key, digest)
                 )
                 async with services.state.update() as state:
                     state.archives[image_id] = service, digest
 
-    async def save_rollback_data(self, node: Node, *, key: str) -> int:
+    async def save_rollback_data(self, node: Node, *, task_id: str) -> int:
         spec = self._get_compose_node(node)
         helper = self._services.make_helper(spec, await self._services.replace_with_placeholder(spec))
         return int(
-            (await helper.run_verb("keep", make_rollback_key(key, node), "data", timeout_s=3600)).get_value("bytes")
+            (await helper.run_verb("keep", make_rollback_key(task_id, node), "data", timeout_s=3600)).get_value("bytes")
         )
 
-    async def verify_rollback_data(self, node: Node, *, key: str) -> Version | None:
-        await (await self._open_helper(node)).run_operation("verify", make_rollback_key(key, node))
-        upgrade = await self._require_upgrade_record(key)
+    async def verify_rollback_data(self, node: Node, *, task_id: str) -> Version | None:
+        await (await self._open_helper(node)).run_operation("verify", make_rollback_key(task_id, node))
+        upgrade = await self._require_upgrade_record(task_id)
         await require_revertible_edits(self._services, upgrade)
         spec = self._get_compose_node(node)
         state = await self._services.state.read()
@@ -92,24 +92,24 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
         plan = state.find_plan(spec.service)
         return None if plan is None else await self._services.images.read_version(plan.old_image_id, spec.home)
 
-    async def rehearse_rollback(self, node: Node, *, key: str) -> Rehearsal:
+    async def rehearse_rollback(self, node: Node, *, task_id: str) -> Rehearsal:
         services = self._services
         spec = self._get_compose_node(node)
-        plan = (await self._require_upgrade_record(key)).nodes[spec.service]
+        plan = (await self._require_upgrade_record(task_id)).nodes[spec.service]
         engine = str(self._get_release(node).engine)
         async with services.planning:
             with track_activity(node.name, "rehearsing the rollback"):
                 rehearsal = ComposeRehearsal(
                     services, spec, await services.require_container(spec.service), plan, engine
                 )
-                return await rehearsal.rehearse_rollback(make_rollback_key(key, node))
+                return await rehearsal.rehearse_rollback(make_rollback_key(task_id, node))
 
-    async def is_data_untouched(self, node: Node, *, key: str) -> bool:
+    async def is_data_untouched(self, node: Node, *, task_id: str) -> bool:
         helper = await self._open_helper(node)
-        response = await helper.run_verb("untouched", make_rollback_key(key, node), timeout_s=3600)
+        response = await helper.run_verb("untouched", make_rollback_key(task_id, node), timeout_s=3600)
         return response.get_value("untouched") == "yes"
 
-    async def restore_rollback_data(self, node: Node, *, key: str, attempt: str) -> None:
+    async def restore_rollback_data(self, node: Node, *, task_id: str, attempt: str) -> None:
         """Restore the node's rollback data, then switch the Compose files back to the old image.
 
         The files must refer to the new image until the data is fully restored.
@@ -117,32 +117,34 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
         services = self._services
         spec = self._get_compose_node(node)
         state = await services.state.read()
-        upgrade = await self._require_upgrade_record(key)
+        upgrade = await self._require_upgrade_record(task_id)
         if state.returned.get(spec.service) == attempt and spec.service not in state.incomplete:
             return
         helper = services.make_helper(spec, await services.replace_with_placeholder(spec))
         await self._load_old_image(state, spec.service)
         async with services.state.update() as state:
             state.incomplete.add(spec.service)
-        await helper.run_operation("return", make_rollback_key(key, node), hashlib.sha256(attempt.encode()).hexdigest())
+        await helper.run_operation(
+            "return", make_rollback_key(task_id, node), hashlib.sha256(attempt.encode()).hexdigest()
+        )
         for service in (*upgrade.dashboards, spec.service):
             await switch_to_old_image(services, service)
         async with services.state.update() as state:
             state.incomplete.discard(spec.service)
             state.returned[spec.service] = attempt
 
-    async def delete_rollback_data(self, node: Node, *, key: str) -> None:
+    async def delete_rollback_data(self, node: Node, *, task_id: str) -> None:
         services = self._services
         service = self._get_compose_node(node).service
-        data_key = make_rollback_key(key, node)
-        await (await self._open_helper(node, create=False)).run_operation("free", data_key)
+        rollback_key = make_rollback_key(task_id, node)
+        await (await self._open_helper(node, create=False)).run_operation("free", rollback_key)
         async with services.state.update() as state:
-            if state.kept.get(service) != data_key:
+            if state.kept.get(service) != rollback_key:
                 return
             del state.kept[service]
             state.returned.pop(service, None)
             state.archives = {image: spec for image, spec in state.archives.items() if spec[0] != service}
-            if not state.kept and state.upgrade is not None and state.upgrade.key == key:
+            if not state.kept and state.upgrade is not None and state.upgrade.key == task_id:
                 state.upgrade, state.definitions = None, {}
         if state.upgrade is None:
             await services.images.remove_staging_tags()
@@ -175,12 +177,12 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
             owner, digest = state.archives[plan.old_image_id]
             node = next(candidate for candidate in self._nodes if self._get_compose_node(candidate).service == owner)
             helper = await self._open_helper(node)
-            data_key = state.kept[owner]
+            rollback_key = state.kept[owner]
             # Earlier releases stored archives without layers. Loading one would create an image that cannot start.
-            if find_archive_defect(await helper.list_stored_image_contents(data_key, digest)):
+            if find_archive_defect(await helper.list_stored_image_contents(rollback_key, digest)):
                 await helper.run_operation(
-                    "verify-image", data_key, digest
+                    "verify-image", rollback_key, digest
                 )  # reports an archive that was damaged later
             else:
-                await helper.load_image(data_key, digest)
+                await helper.load_image(rollback_key, digest)
         await services.images.require_old_image(plan.old_image, plan.old_image_id)

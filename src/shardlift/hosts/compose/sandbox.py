@@ -85,10 +85,10 @@ class NodeCopy:
         await self._docker.run("docker", "exec", "--user=0", self._name, *chown, action="create the sandbox")
 
     async def run_in_supervisor(
-        self, verb: str, *words: str, key: str = "-", stdin: bytes = b"", timeout_s: float = 900
+        self, verb: str, *words: str, rollback_key: str = "-", stdin: bytes = b"", timeout_s: float = 900
     ) -> bytes:
         """Run a subcommand of `shell/container.sh` in the supervisor container."""
-        argv = ("docker", "exec", "--interactive", self._name, *build_agent_command(verb, key, *words))
+        argv = ("docker", "exec", "--interactive", self._name, *build_agent_command(verb, rollback_key, *words))
         result = await self._docker.run_unchecked(argv, stdin=stdin, timeout_s=timeout_s)
         if re.search(r"(?i)no such container|is not running", result.stderr):
             raise DriverError(
@@ -96,8 +96,10 @@ class NodeCopy:
             )
         return require_success(self._docker.host.name, result)
 
-    async def populate_volumes(self, *, metadata: bool, key: str = "-", below: str = "") -> AgentResponse:
-        return AgentResponse(await self.run_in_supervisor("fill", "yes" if metadata else "no", below, key=key))
+    async def populate_volumes(self, *, metadata: bool, rollback_key: str = "-", below: str = "") -> AgentResponse:
+        return AgentResponse(
+            await self.run_in_supervisor("fill", "yes" if metadata else "no", below, rollback_key=rollback_key)
+        )
 
     async def start(self, container: Container, launch: LaunchSpec) -> str | None:
         """Start the sandboxed node and wait for its HTTP port. Return the cause if it exits, otherwise None.

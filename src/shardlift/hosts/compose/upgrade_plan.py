@@ -22,7 +22,7 @@ Nodes = Mapping[str, tuple[ComposeNode, str, EngineRelease]]
 """For each service that needs the upgrade: its node, its `Node.image_id`, and its current release."""
 
 
-async def plan_upgrade(services: Services, nodes: Nodes, target: Image, key: str) -> Upgrade:
+async def plan_upgrade(services: Services, nodes: Nodes, target: Image, task_id: str) -> Upgrade:
     """Plan the upgrade of one or more nodes. Raises DriverError if the user must change something first."""
     sources = await services.project.load()
     version = str(target.version)
@@ -64,7 +64,7 @@ async def plan_upgrade(services: Services, nodes: Nodes, target: Image, key: str
         dashboards[service] = ServicePlan(*old, _get_staged_image_name(services, service, change, version), change)
     final, extended = await plan_final_edits(services, sources, {**plans, **dashboards})
     plans, dashboards = ({service: extended[service] for service in group} for group in (plans, dashboards))
-    return Upgrade(key, target.id, plans, dashboards, skipped, final)
+    return Upgrade(task_id, target.id, plans, dashboards, skipped, final)
 
 
 def _get_staged_image_name(services: Services, service: str, change: ImageChange, version: str) -> str:

@@ -195,8 +195,8 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
 
     # Upgrade steps
 
-    async def back_up_config(self, node: Node, *, key: str) -> Backup:
-        saved = await super().back_up_config(node, key=validate_path_component(key, "key"))
+    async def back_up_config(self, node: Node, *, task_id: str) -> Backup:
+        saved = await super().back_up_config(node, task_id=validate_path_component(task_id, "key"))
         for name in _SETTINGS_FILES.keys() & saved.links:
             raise DriverError(
                 f"{self.get_unit(node)}/config/{name} is a symbolic link, so Shardlift cannot translate its settings",
@@ -218,16 +218,16 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
         relinked = {node.name: problem for node in nodes if await self.fetch_image_id(node) != node.image_id}
         return {**await super().check_rollback_support(nodes), **relinked}
 
-    async def switch_image(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
+    async def switch_image(self, node: Node, image: Image, *, task_id: str, fresh_data: bool) -> bool:
         engine = self._store.load_unpacked_image(image.id).path.absolute()
-        return await self._apply_change("switch", key, node, str(engine), json.dumps(fresh_data))
+        return await self._apply_change("switch", task_id, node, str(engine), json.dumps(fresh_data))
 
-    async def transfer_data(self, source: Node, target: Node, *, key: str) -> bool:
+    async def transfer_data(self, source: Node, target: Node, *, task_id: str) -> bool:
         await self._run_with_node_lock(target, _transfer_old_data)
-        return await self._apply_change("take", key, target, self.get_unit(source))
+        return await self._apply_change("take", task_id, target, self.get_unit(source))
 
     async def restore_config(
-        self, node: Node, image: Image, *, key: str, zone: str | None = None
+        self, node: Node, image: Image, *, task_id: str, zone: str | None = None
     ) -> ConfigRestoreResult:
         """Update the configuration files one at a time.
 
@@ -238,26 +238,26 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
         paths = NodePaths.from_node(self._nodes, node)
         agent = self.get_agent(node)
         unit = self.get_unit(node)
-        report = paths.backups / validate_path_component(key, "key") / "restored.json"
-        done = {"image": image.id, "key": key}
-        await self._run_with_node_lock(node, partial(_prepare_restore, key=key))
+        report = paths.backups / validate_path_component(task_id, "key") / "restored.json"
+        done = {"image": image.id, "key": task_id}
+        await self._run_with_node_lock(node, partial(_prepare_restore, task_id=task_id))
         marker = parse_marker(await self.read_config_file(node, MARKER))
         already = done.items() <= marker.items()
         if not already:
             files, notes, kept = await self._plan_config_changes(
-                node, str(marker.get("image", node.image_id)), image, key, zone
+                node, str(marker.get("image", node.image_id)), image, task_id, zone
             )
             summary = {"translated": [*dict.fromkeys(read_json(report).get("translated", []) + notes)], "kept": kept}
             await run_in_thread(lambda: write_json(report, summary), node.name)
             for name, content in (files | {MARKER: json.dumps(done).encode()}).items():
-                file = key, unit, name
+                file = task_id, unit, name
                 await (agent.run_verb("remove", *file) if content is None else agent.write_config_file(*file, content))
             await run_in_thread(lambda: paths.log_action("restore", **done), node.name)
         summary = read_json(report)
         return ConfigRestoreResult(already, tuple(summary.get("translated", ())), tuple(summary.get("kept", ())))
 
     async def _plan_config_changes(
-        self, node: Node, source_id: str, image: Image, key: str, zone: str | None
+        self, node: Node, source_id: str, image: Image, task_id: str, zone: str | None
     ) -> tuple[dict[str, bytes | None], list[str], list[str]]:
         """Return the result of `plan_default_updates` plus the translated settings.
 
@@ -274,7 +274,7 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
                 java.feature,
             )
 
-        engine, saved = self._store.load_unpacked_image(image.id), await self.back_up_config(node, key=key)
+        engine, saved = self._store.load_unpacked_image(image.id), await self.back_up_config(node, task_id=task_id)
         files, notes, kept = await plan_default_updates(
             partial(self.read_config_file, node), saved, *await self._run_with_node_lock(node, load_defaults)
         )
@@ -282,7 +282,7 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
         target = get_settings_filename(image.engine)
         source = next((name for name in (target, *_SETTINGS_FILES) if name in saved.files), target)
         settings = await self.read_config_file(node, source) or await self.get_agent(node).read_backup_file(
-            key, self.get_unit(node), source
+            task_id, self.get_unit(node), source
         )
         if not settings:
             raise DriverError(
@@ -306,9 +306,9 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
                 kept.remove(name)
         return files, notes, sorted(kept - {target})
 
-    async def prepare_rejection(self, node: Node, image: Image, *, upgrade: str) -> None:
+    async def prepare_rejection(self, node: Node, image: Image, *, upgrade_id: str) -> None:
         if not (
-            backup := NodePaths.from_node(self._nodes, node).backups / validate_path_component(upgrade, "key")
+            backup := NodePaths.from_node(self._nodes, node).backups / validate_path_component(upgrade_id, "key")
         ).is_dir():
             raise DriverError(
                 f"the pre-upgrade configuration backup of {node.name} is missing",
@@ -316,25 +316,25 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
             )
         await self.prepare_image(image)
 
-    async def revert_canary(self, node: Node, image: Image, *, key: str, upgrade: str) -> ConfigRestoreResult:
+    async def revert_canary(self, node: Node, image: Image, *, task_id: str, upgrade_id: str) -> ConfigRestoreResult:
         """Restore the old image and configuration, then empty the data directory.
 
         The directory is emptied last, so that the new version cannot start without data if an earlier step fails.
         """
-        await self.switch_image(node, image, key=key, fresh_data=False)
-        await self._apply_change("restore", upgrade, node)
-        changes = await self.remove_bootstrap_setting(node, image, key=key)
-        await self.switch_image(node, image, key=key, fresh_data=True)
+        await self.switch_image(node, image, task_id=task_id, fresh_data=False)
+        await self._apply_change("restore", upgrade_id, node)
+        changes = await self.remove_bootstrap_setting(node, image, task_id=task_id)
+        await self.switch_image(node, image, task_id=task_id, fresh_data=True)
         return summarize_changes(changes)
 
-    async def confirm_data_paths(self, node: Node, *, key: str, node_id: str) -> None:
-        del key, node_id  # Shardlift has created the directory
+    async def confirm_data_paths(self, node: Node, *, task_id: str, node_id: str) -> None:
+        del task_id, node_id  # Shardlift has created the directory
         await self.get_agent(node).run_verb("data-paths", self.get_unit(node))
 
-    async def discard_old_data(self, node: Node, *, key: str) -> None:
-        await super().discard_old_data(node, key=key)
+    async def discard_old_data(self, node: Node, *, task_id: str) -> None:
+        await super().discard_old_data(node, task_id=task_id)
         await self._run_with_node_lock(node, _transfer_old_data)
-        await self._apply_change("discard", key, node)
+        await self._apply_change("discard", task_id, node)
 
     # Helpers
 
@@ -361,27 +361,27 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
         chosen = jvm.select_jvm(image, jvm.discover_jvms(self._settings))
         return jvm.ensure_jvm_accessible(chosen, user, self._state_dir / "jvms")
 
-    async def _apply_change(self, verb: str, key: str, node: Node, *words: str) -> bool:
+    async def _apply_change(self, verb: str, task_id: str, node: Node, *words: str) -> bool:
         """Run an agent subcommand, and return whether it changed anything."""
         response = await self.get_agent(node).run_verb(
-            verb, validate_path_component(key, "key"), self.get_unit(node), *words, timeout_s=_CHANGE_TIMEOUT_S
+            verb, validate_path_component(task_id, "key"), self.get_unit(node), *words, timeout_s=_CHANGE_TIMEOUT_S
         )
         return bool(response.get_value("changed"))
 
 
-def _prepare_restore(paths: NodePaths, key: str) -> None:
-    """Prepare to restore a node's configuration. Raises DriverError if there is no backup for `key`.
+def _prepare_restore(paths: NodePaths, task_id: str) -> None:
+    """Prepare to restore a node's configuration. Raises DriverError if there is no backup for `task_id`.
 
     If an earlier Shardlift version was interrupted while replacing the configuration directory, the replacement is
     completed.
     """
-    if not (paths.backups / key).is_dir():
+    if not (paths.backups / task_id).is_dir():
         raise DriverError(
-            f"{paths.root.name} has no configuration backup {key}", remedy="abort the task and start a new upgrade"
+            f"{paths.root.name} has no configuration backup {task_id}", remedy="abort the task and start a new upgrade"
         )
-    if not paths.config.exists() and (paths.root / f"config.{key}.new").exists():
-        (paths.root / f"config.{key}.new").rename(paths.config)
-    for leftover in paths.root.glob(f"config.{key}.*"):
+    if not paths.config.exists() and (paths.root / f"config.{task_id}.new").exists():
+        (paths.root / f"config.{task_id}.new").rename(paths.config)
+    for leftover in paths.root.glob(f"config.{task_id}.*"):
         untrusted_dirs.remove_tree(leftover, ignore_errors=True)
 
 

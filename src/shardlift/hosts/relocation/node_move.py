@@ -211,7 +211,7 @@ class NodeMove:
             )
         return findings
 
-    async def install_on_new_host(self, key: str) -> None:
+    async def install_on_new_host(self, task_id: str) -> None:
         """Install the node's release and files on the new host, skipping archives that are already staged."""
         hosts = self.hosts
         model = self.model
@@ -222,7 +222,7 @@ class NodeMove:
         await hosts.stager.stage_package(
             moved, (await hosts.get_agent(model).fetch_installed_package(hosts.get_unit(model))).kind, package, version
         )
-        facts, archives = await hosts.get_agent(model).pack_node_files(key, hosts.get_unit(model))
+        facts, archives = await hosts.get_agent(model).pack_node_files(task_id, hosts.get_unit(model))
         rows = list(facts)
         staged = await hosts.get_agent(moved).list_staged_files(package, version)
         for archive in archives:
@@ -232,7 +232,7 @@ class NodeMove:
             if file not in staged:
                 with TemporaryDirectory(prefix="shardlift-piece-") as directory:  # only this user can enter it
                     downloaded, sanitized = Path(directory, "made"), Path(directory, "sent")
-                    await self._download_archive(key, archive, downloaded)
+                    await self._download_archive(task_id, archive, downloaded)
                     await asyncio.to_thread(sanitize_archive, downloaded, sanitized, replaced)
                     await hosts.stager.upload_file(moved, (package, version, file), sanitized)
         config = next(row[1] for row in facts if row[0] == "config")
@@ -242,16 +242,16 @@ class NodeMove:
             for key_file in key_files
             if key_file.is_relative_to(config) and ".." not in key_file.parts
         ]
-        await hosts.get_agent(moved).install_node(key, hosts.get_unit(self.node), package, version, rows)
+        await hosts.get_agent(moved).install_node(task_id, hosts.get_unit(self.node), package, version, rows)
 
-    async def _download_archive(self, key: str, archive: NodeArchive, path: Path) -> None:
+    async def _download_archive(self, task_id: str, archive: NodeArchive, path: Path) -> None:
         agent = self.hosts.get_agent(self.model)
         unit = self.hosts.get_unit(self.model)
         try:
             with path.open("wb") as target:
                 for part in range(-(-archive.size_bytes // ARCHIVE_PART_BYTES)):
                     await asyncio.to_thread(
-                        target.write, await agent.read_archive_part(key, unit, archive.sha256, part)
+                        target.write, await agent.read_archive_part(task_id, unit, archive.sha256, part)
                     )
         except OSError as error:
             raise DriverError(

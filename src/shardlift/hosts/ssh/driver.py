@@ -132,11 +132,11 @@ class SystemdMachineDriver(SystemdDriver, MachineDriver):
             {move.node.name: _diff_files(move.files, now[move.node.name]) for move, _ in previews},
         )
 
-    async def prepare_new_host(self, node: Node, host: NewHost, *, key: str, zone: str | None) -> None:
+    async def prepare_new_host(self, node: Node, host: NewHost, *, task_id: str, zone: str | None) -> None:
         move = await self._plan_move(node, host, zone)
         release = self.get_release(node)
         with track_activity(node.name, f"installing {release.version} on {host.name}"):
-            await move.install_on_new_host(key)
+            await move.install_on_new_host(task_id)
         with track_activity(node.name, f"starting a copy of {node.name} on {host.name}"):
             rehearsal = await self.make_rehearser(replace_address(node, host.address)).rehearse_start(
                 self.get_unit(node), str(release.engine), str(release.version), {}, metadata=False
@@ -157,22 +157,24 @@ class SystemdMachineDriver(SystemdDriver, MachineDriver):
                 remedy=f"fix the cause on {host.name}, then try again",
             )
 
-    async def update_seed_hosts(self, node: Node, host: NewHost, *, key: str) -> tuple[str, ...]:
+    async def update_seed_hosts(self, node: Node, host: NewHost, *, task_id: str) -> tuple[str, ...]:
         return await self._rewrite_files(
-            self._list_other_nodes(node), key, lambda files: _replace_host_names(files, host.name_map)
+            self._list_other_nodes(node), task_id, lambda files: _replace_host_names(files, host.name_map)
         )
 
-    async def revert_seed_hosts(self, node: Node, host: NewHost, *, key: str) -> None:
+    async def revert_seed_hosts(self, node: Node, host: NewHost, *, task_id: str) -> None:
         await self._rewrite_files(
-            self._list_other_nodes(node), key, lambda files: _replace_host_names(files, host.reverse_name_map)
+            self._list_other_nodes(node), task_id, lambda files: _replace_host_names(files, host.reverse_name_map)
         )
 
     async def write_forced_zones(
-        self, forced: ForcedZones, to_zones: Mapping[str, str], *, key: str
+        self, forced: ForcedZones, to_zones: Mapping[str, str], *, task_id: str
     ) -> tuple[str, ...]:
         async def update_node(node: Node) -> str:
             try:
-                await self._rewrite_files([node], key, lambda files: self._apply_forced_zones(files, forced, to_zones))
+                await self._rewrite_files(
+                    [node], task_id, lambda files: self._apply_forced_zones(files, forced, to_zones)
+                )
             except DriverError as error:
                 return f"the configuration of {node.name} may still have the old {forced.setting}: {error.message}"
             return ""
@@ -201,7 +203,7 @@ class SystemdMachineDriver(SystemdDriver, MachineDriver):
         return {node.name: files for node, files in zip(nodes, files, strict=True)}
 
     async def _rewrite_files(
-        self, nodes: Sequence[Node], key: str, change: Callable[[Files], Files]
+        self, nodes: Sequence[Node], task_id: str, change: Callable[[Files], Files]
     ) -> tuple[str, ...]:
         """Apply the `change` function to each node's configuration files, and return the diffs."""
 
@@ -210,14 +212,14 @@ class SystemdMachineDriver(SystemdDriver, MachineDriver):
             after = change(before)
             for name, content in after.items():
                 if content != before[name]:
-                    await self.get_agent(node).back_up_config(key, self.get_unit(node))
-                    await self.get_agent(node).write_config_file(key, self.get_unit(node), name, content)
+                    await self.get_agent(node).back_up_config(task_id, self.get_unit(node))
+                    await self.get_agent(node).write_config_file(task_id, self.get_unit(node), name, content)
             return _diff_files(before, after)
 
         return tuple(diff for diffs in await map_concurrently(nodes, rewrite_node_files) for diff in diffs)
 
-    async def set_enabled(self, node: Node, *, key: str, enabled: bool) -> None:
-        await self.get_agent(node).set_enabled(key, self.get_unit(node), enabled=enabled)
+    async def set_enabled(self, node: Node, *, task_id: str, enabled: bool) -> None:
+        await self.get_agent(node).set_enabled(task_id, self.get_unit(node), enabled=enabled)
 
     async def find_reboot_problem(self, nodes: Collection[Node]) -> str | None:
         if self.access is not None and self.access.ssh is not None and self.access.ssh.machine:
@@ -227,12 +229,12 @@ class SystemdMachineDriver(SystemdDriver, MachineDriver):
                 return f"other engines are running on the host of {node.name}: {', '.join(others)}"
         return None
 
-    async def reboot(self, node: Node, *, key: str, timeout_s: float) -> None:
+    async def reboot(self, node: Node, *, task_id: str, timeout_s: float) -> None:
         unit = self.get_unit(node)
         deadline = Deadline(timeout_s)
         while True:
             with suppress(HostUnreachableError):
-                if await self.agent_of(node.address).reboot(key, unit):
+                if await self.agent_of(node.address).reboot(task_id, unit):
                     return
             if deadline.has_expired():
                 break

@@ -94,13 +94,13 @@ async def run_upgrade_rehearsal(
     return result
 
 
-async def rehearse_from_rollback_data(rehearser: UnitRehearser, unit: str, key: str) -> Rehearsal:
+async def rehearse_from_rollback_data(rehearser: UnitRehearser, unit: str, rollback_key: str) -> Rehearsal:
     """Test-start a copy of the node from its rollback data.
 
     A failure is reported as inconclusive if the sandbox itself could be the cause. To find out, the installed version
     is started in the sandbox too.
     """
-    result = await rehearser.agent.rehearse_rollback(key, unit, await rehearser.find_overrides(unit, {}))
+    result = await rehearser.agent.rehearse_rollback(rollback_key, unit, await rehearser.find_overrides(unit, {}))
     if result.starts is not False or result.tls_failed:
         return result
     installed = await rehearser.agent.fetch_installed_package(unit)

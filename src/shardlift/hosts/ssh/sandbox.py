@@ -27,17 +27,17 @@ StageRelease = Callable[[Image, str, Collection[str]], Awaitable[Mapping[str, by
 
 @dataclass
 class UnitSandbox(Sandbox):
-    """A comparison sandbox on the host of a systemd unit. `_key` is the comparison ID."""
+    """A comparison sandbox on the host of a systemd unit. `_job_id` is the comparison ID."""
 
     _agent: HostAgent
     _unit: str
-    _key: str
+    _job_id: str
     _stage_release: StageRelease
     _files: dict[str, Mapping[str, bytes]] = field(default_factory=dict)
-    _seen: AgentResponse | None = None
+    _host_info: AgentResponse | None = None
 
     async def fetch_capacity(self) -> SandboxCapacity:
-        report = self._seen = await self._agent.run_verb("sandbox-room", self._unit)
+        report = self._host_info = await self._agent.run_verb("sandbox-room", self._unit)
         total, free = (int(kib or 0) * 1024 for kib in report.get_row("disk_kib", 2))
         memory = int(report.get_value("memory_kib") or 0) * 1024
         beside = bool(report.get_value("beside_data"))
@@ -51,7 +51,7 @@ class UnitSandbox(Sandbox):
         )
 
     async def stage_release(self, image: Image) -> None:
-        report = self._seen or await self._agent.run_verb("sandbox-room", self._unit)
+        report = self._host_info or await self._agent.run_verb("sandbox-room", self._unit)
         if report.get_value("installed") != image.reference:
             self._files[image.reference] = await self._stage_release(
                 image, report.get_value("kind"), report.get_values("edited")
@@ -66,7 +66,7 @@ class UnitSandbox(Sandbox):
         content = files.get(name) or await self._agent.retrying_agent.read_config_file(self._unit, name) or b""
         files[name] = await asyncio.to_thread(select_query_settings, content, name)
         options = (str(heap_mib), str(deadline_s), "yes" if keeps_data else "no", str(free_mib))
-        args = (self._key, self._unit, package, version, *options)
+        args = (self._job_id, self._unit, package, version, *options)
         response = AgentResponse(
             await self._agent.run_sandbox_verb(
                 "sandbox-start", *args, stdin=build_tar_archive(files), timeout_s=_START_TIMEOUT_S
@@ -82,13 +82,13 @@ class UnitSandbox(Sandbox):
 
     async def send_requests(self, requests: Sequence[Request], *, each_s: int) -> list[Reply]:
         async def send_batch(sent: bytes, timeout_s: float) -> bytes:
-            return await self._agent.run_sandbox_verb("ask", self._key, str(each_s), stdin=sent, timeout_s=timeout_s)
+            return await self._agent.run_sandbox_verb("ask", self._job_id, str(each_s), stdin=sent, timeout_s=timeout_s)
 
         return await send_sandbox_requests(self._agent.host.name, requests, each_s, send_batch)
 
     async def remove(self, *, cleanup: bool) -> None:
         await (
-            self._agent.retrying_agent.clean_up(self._key)
+            self._agent.retrying_agent.clean_up(self._job_id)
             if cleanup
             else self._agent.retrying_agent.run_verb("sandbox-end")
         )

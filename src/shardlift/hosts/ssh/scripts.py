@@ -69,36 +69,36 @@ def _normalize_newlines(text: str) -> str:
 
 
 async def run_script(
-    agent: NodeAgent, name: str, script: bytes, *, key: str, environment: Mapping[str, str], timeout_s: float
+    agent: NodeAgent, name: str, script: bytes, *, run_id: str, environment: Mapping[str, str], timeout_s: float
 ) -> ProgramResult:
     """Run the script once for this key, and return its result. After a failure, the next call runs it again.
 
     `name`: the node name, for messages. Raises DriverError if the script was terminated, for example by a reboot.
     """
     variables = [f"{variable}={value}" for variable, value in environment.items()]
-    args = [key, hashlib.sha256(script).hexdigest(), f"{timeout_s:.0f}", *variables]
+    args = [run_id, hashlib.sha256(script).hexdigest(), f"{timeout_s:.0f}", *variables]
     await _run_shell(agent, name, _START, *args, stdin=script)
     while True:  # bounded by `timeout` on the host
-        state, _, output = (await _run_shell(agent, name, _POLL, key)).partition("\n")
+        state, _, output = (await _run_shell(agent, name, _POLL, run_id)).partition("\n")
         if state == "runs":
             await asyncio.sleep(_POLL_INTERVAL_S)
             continue
         if state == "gone":
-            await remove_script_state(agent, key)
+            await remove_script_state(agent, run_id)
             raise DriverError(
                 f"the script on {name} was terminated, possibly by a reboot{format_output_suffix(output)}",
                 remedy="check what it changed on the host, then retry the task, which reruns the script",
             )
         code, took_s = map(int, state.split())
         if code:
-            await remove_script_state(agent, key)
+            await remove_script_state(agent, run_id)
         has_timed_out = code != 0 and took_s >= timeout_s
         return ProgramResult(None if has_timed_out else code, flatten_output(output), float(took_s))
 
 
-async def remove_script_state(agent: NodeAgent, key: str) -> None:
+async def remove_script_state(agent: NodeAgent, run_id: str) -> None:
     """Remove the script's files from the host, so that it can run again."""
-    await agent.run_as_user(["sh", "-c", 'rm -rf "$HOME/.cache/shardlift/$1"', "sh", key])
+    await agent.run_as_user(["sh", "-c", 'rm -rf "$HOME/.cache/shardlift/$1"', "sh", run_id])
 
 
 async def _run_shell(agent: NodeAgent, name: str, program: str, *args: str, stdin: bytes = b"") -> str:

@@ -98,7 +98,7 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
     def make_rehearser(self, node: Node) -> UnitRehearser:
         return UnitRehearser(self.get_agent(node), *self.list_settings_files(node), node.roles)
 
-    def get_sandbox(self, node: Node, *, key: str) -> Sandbox:
+    def get_sandbox(self, node: Node, *, job_id: str) -> Sandbox:
         async def stage_release(image: Image, kind: str, edited: Collection[str]) -> dict[str, bytes]:
             await self.stager.stage_release(image, node)
             return {
@@ -108,7 +108,7 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
                 ).items()
             }
 
-        return UnitSandbox(self.agent_of(node.address), self.get_unit(node), key, stage_release)
+        return UnitSandbox(self.agent_of(node.address), self.get_unit(node), job_id, stage_release)
 
     async def prepare_image(self, image: Image) -> None:
         """Stage the release and plugins on all hosts, so that nothing is missing after a node has stopped.
@@ -171,16 +171,16 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
     async def explain_exit(self, node: Node) -> str:
         return await self.get_agent(node).explain_exit(self.get_unit(node))
 
-    async def leave_note(self, node: Node, lines: Sequence[str], *, key: str) -> None:
-        await self.get_agent(node).write_note(key, self.get_unit(node), lines)
+    async def leave_note(self, node: Node, lines: Sequence[str], *, task_id: str) -> None:
+        await self.get_agent(node).write_note(task_id, self.get_unit(node), lines)
 
-    async def confirm_data_paths(self, node: Node, *, key: str, node_id: str) -> None:
-        await self.get_agent(node).confirm_data_paths(key, self.get_unit(node), node_id)
+    async def confirm_data_paths(self, node: Node, *, task_id: str, node_id: str) -> None:
+        await self.get_agent(node).confirm_data_paths(task_id, self.get_unit(node), node_id)
 
-    async def is_host_maintenance_done(self, node: Node, *, key: str, script: bool, reboot: bool) -> bool:
-        if reboot and not await self.get_agent(node).has_rebooted(key, self.get_unit(node)):
+    async def is_host_maintenance_done(self, node: Node, *, task_id: str, script: bool, reboot: bool) -> bool:
+        if reboot and not await self.get_agent(node).has_rebooted(task_id, self.get_unit(node)):
             return False
-        return await super().is_host_maintenance_done(node, key=key, script=script, reboot=False)
+        return await super().is_host_maintenance_done(node, task_id=task_id, script=script, reboot=False)
 
     async def fetch_image_id(self, node: Node) -> str | None:
         installed = await self.get_agent(node).fetch_installed_package(self.get_unit(node))
@@ -211,27 +211,27 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         release = self.get_release(node)
         return installed.find_next_version(release.engine) not in {None, release.version}
 
-    async def switch_image(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
+    async def switch_image(self, node: Node, image: Image, *, task_id: str, fresh_data: bool) -> bool:
         """Install the staged package, unless the node has this release already."""
         if fresh_data:
-            await self.get_agent(node).move_data_aside(key, self.get_unit(node))
+            await self.get_agent(node).move_data_aside(task_id, self.get_unit(node))
         if self.has_release(node, image):
             return fresh_data
-        install = partial(self._install_package, node, str(image.engine), str(image.version), key)
+        install = partial(self._install_package, node, str(image.engine), str(image.version), task_id)
         async with self._host_locks[node.address]:
             is_new = await install()
             if sum(other.address == node.address for other in self._nodes) > 1:
                 await install()  # after a crash, the first call may only have waited for another node's job
         return is_new
 
-    async def _install_package(self, node: Node, package: str, version: str, key: str) -> bool:
+    async def _install_package(self, node: Node, package: str, version: str, task_id: str) -> bool:
         """Install a staged version, retrying after a reboot. Return False if it was already installed."""
-        install = partial(self.get_agent(node).start_installation, key, self.get_unit(node), package, version)
+        install = partial(self.get_agent(node).start_installation, task_id, self.get_unit(node), package, version)
         is_new = await install()
         deadline = Deadline(_INSTALL_TIMEOUT_S)
         interrupted = 0
         while True:
-            job = await self.get_agent(node).poll_installation(key)
+            job = await self.get_agent(node).poll_installation(task_id)
             if job.state is JobState.DONE:
                 return is_new
             if job.state is JobState.INTERRUPTED and interrupted < _REBOOTS_MAX:
@@ -246,7 +246,7 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
             await asyncio.sleep(POLL_INTERVAL_S)
 
     async def restore_config(
-        self, node: Node, image: Image, *, key: str, zone: str | None = None
+        self, node: Node, image: Image, *, task_id: str, zone: str | None = None
     ) -> ConfigRestoreResult:
         """Update the operator-edited configuration files for the target release.
 
@@ -254,46 +254,46 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         finishes.
         """
         try:
-            changes = await self._write_config_changes(node, image, key)
+            changes = await self._write_config_changes(node, image, task_id)
         finally:  # also if a file needs the operator's decision, because they must be able to start the engine
-            outcome = await self.get_agent(node).finish_configuration(key, self.get_unit(node))
+            outcome = await self.get_agent(node).finish_configuration(task_id, self.get_unit(node))
         kept = tuple(
             name.removesuffix(end) for name in outcome.proposed for end in _NEW_CONFIG_SUFFIXES if name.endswith(end)
         )
         return replace(summarize_changes(changes, kept), notes=outcome.notes)
 
-    async def _write_config_changes(self, node: Node, image: Image, key: str) -> list[ConfigChange]:
+    async def _write_config_changes(self, node: Node, image: Image, task_id: str) -> list[ConfigChange]:
         """Write all files that need a change, and return the changes."""
         unit = self.get_unit(node)
         if self.has_release(node, image):
-            return await self.remove_bootstrap_setting(node, image, key=key)
+            return await self.remove_bootstrap_setting(node, image, task_id=task_id)
         keeps: tuple[str, ...] = DEFAULT_FILES
         if (
             self.stager.package_kinds.get(node.name) or (await self.get_agent(node).fetch_installed_package(unit)).kind
         ) != "archive":
             # The package manager has replaced this file, unless an operator had edited it. It may append lines.
-            saved = await self.get_agent(node).read_backup_file(key, unit, JVM_OPTIONS_FILE)  # empty for a link
+            saved = await self.get_agent(node).read_backup_file(task_id, unit, JVM_OPTIONS_FILE)  # empty for a link
             current = await self.read_config_file(node, JVM_OPTIONS_FILE)
             keeps = (JVM_OPTIONS_FILE,) if saved is not None and current and current.startswith(saved) else ()
         changes = await self._config_planner.plan_config_changes(node, image, keeps)
         for name, change in changes.items():
-            await self.get_agent(node).write_config_file(key, unit, name, change.content)
+            await self.get_agent(node).write_config_file(task_id, unit, name, change.content)
         return list(changes.values())
 
-    async def check_installation(self, node: Node, image: Image, *, key: str) -> None:
+    async def check_installation(self, node: Node, image: Image, *, task_id: str) -> None:
         if not self.has_release(node, image):
             await self.get_agent(node).run_preflight_check(
-                key, self.get_unit(node), str(image.engine), str(image.version)
+                task_id, self.get_unit(node), str(image.engine), str(image.version)
             )
 
-    async def is_unchanged(self, node: Node, *, key: str) -> bool:
-        job = await self.get_agent(node).poll_installation(key)
+    async def is_unchanged(self, node: Node, *, task_id: str) -> bool:
+        job = await self.get_agent(node).poll_installation(task_id)
         if job.incomplete or job.state not in {JobState.NONE, JobState.FAILED}:
             return False
         installed = await self.get_agent(node).fetch_installed_package(self.get_unit(node))
         return (installed.version, installed.state) == (str(self.get_release(node).version), "installed")
 
-    async def _prepare_restore(self, node: Node, package: str, version: str, key: str) -> None:
+    async def _prepare_restore(self, node: Node, package: str, version: str, task_id: str) -> None:
         """Stage the old release and check that it can be installed, without modifying the node."""
         installed = await self.get_agent(node).fetch_installed_package(self.get_unit(node))
         try:
@@ -302,50 +302,50 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         except DriverError:
             if (installed.version, installed.state) != (version, "installed"):  # otherwise only a repair needs it
                 raise
-        await self.get_agent(node).run_preflight_check(key, self.get_unit(node), package, version)
+        await self.get_agent(node).run_preflight_check(task_id, self.get_unit(node), package, version)
 
-    async def revert(self, node: Node, *, key: str) -> str:
+    async def revert(self, node: Node, *, task_id: str) -> str:
         """Restore the old release and its configuration. The node keeps its data."""
         release = self.get_release(node)
         package = str(release.engine)
         version = str(release.version)
         try:
-            await self._prepare_restore(node, package, version, key)
+            await self._prepare_restore(node, package, version, task_id)
         except HostUnreachableError:
             raise
         except DriverError as error:
             raise CannotRevertError(error.message, remedy=error.remedy) from None
-        if not await self.get_agent(node).start_revert(key, self.get_unit(node)):
+        if not await self.get_agent(node).start_revert(task_id, self.get_unit(node)):
             raise CannotRevertError("it also failed to start before")
         await self.stop(node, timeout_s=_REVERT_STOP_S)
-        await self._install_package(node, package, version, key)
+        await self._install_package(node, package, version, task_id)
         await self.start(node)
         return f"{package}:{version}"
 
-    async def prepare_rejection(self, node: Node, image: Image, *, upgrade: str) -> None:
+    async def prepare_rejection(self, node: Node, image: Image, *, upgrade_id: str) -> None:
         await self.get_agent(node).require_programs(Purpose.INSTALL)
-        await self.get_agent(node).require_revertible(upgrade, self.get_unit(node))
-        await self._prepare_restore(node, str(image.engine), str(image.version), upgrade)
+        await self.get_agent(node).require_revertible(upgrade_id, self.get_unit(node))
+        await self._prepare_restore(node, str(image.engine), str(image.version), upgrade_id)
 
-    async def revert_canary(self, node: Node, image: Image, *, key: str, upgrade: str) -> ConfigRestoreResult:
+    async def revert_canary(self, node: Node, image: Image, *, task_id: str, upgrade_id: str) -> ConfigRestoreResult:
         """Restore the pre-upgrade backup, then empty the data directories.
 
         If an error occurs before the restore begins, the node is left unchanged.
         """
         agent = self.get_agent(node)
         unit = self.get_unit(node)
-        await self._install_package(node, str(image.engine), str(image.version), upgrade)
-        changes = await self.remove_bootstrap_setting(node, image, key=upgrade)
-        await agent.move_data_aside(key, unit)
-        await agent.finish_configuration(upgrade, unit)
+        await self._install_package(node, str(image.engine), str(image.version), upgrade_id)
+        changes = await self.remove_bootstrap_setting(node, image, task_id=upgrade_id)
+        await agent.move_data_aside(task_id, unit)
+        await agent.finish_configuration(upgrade_id, unit)
         return summarize_changes(changes)
 
-    async def rehearse_rollback(self, node: Node, *, key: str) -> Rehearsal:
+    async def rehearse_rollback(self, node: Node, *, task_id: str) -> Rehearsal:
         async with self._host_locks[node.address]:
             try:
                 with track_activity(node.name, "rehearsing the rollback"):
                     return await rehearse_from_rollback_data(
-                        self.make_rehearser(node), self.get_unit(node), make_rollback_key(key, node)
+                        self.make_rehearser(node), self.get_unit(node), make_rollback_key(task_id, node)
                     )
             finally:
                 with suppress(DriverError):
@@ -362,24 +362,29 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
                     ),
                 )
 
-    async def save_rollback_release(self, node: Node, *, key: str) -> None:
+    async def save_rollback_release(self, node: Node, *, task_id: str) -> None:
         """Save the running release for a rollback, first staging its package if the host no longer has it."""
         async with self._host_locks[node.address]:
             keep = partial(
-                self._run_rollback_verb, "keep", key, node, "release", running=await self.find_replaced_version(node)
+                self._run_rollback_verb,
+                "keep",
+                task_id,
+                node,
+                "release",
+                running=await self.find_replaced_version(node),
             )
             for kind, package, version in (await keep()).get_rows("lacks"):
                 await self.stager.stage_package(node, kind, package, version)
                 if (await keep()).get_rows("lacks"):
                     raise DriverError(f"{package}:{version} has disappeared from {node.name}", remedy="retry")
 
-    async def verify_rollback_data(self, node: Node, *, key: str) -> Version | None:
+    async def verify_rollback_data(self, node: Node, *, task_id: str) -> Version | None:
         await self.get_agent(node).require_programs(Purpose.ROLLBACK)
-        return await super().verify_rollback_data(node, key=key)
+        return await super().verify_rollback_data(node, task_id=task_id)
 
-    async def restore_rollback_data(self, node: Node, *, key: str, attempt: str) -> None:
+    async def restore_rollback_data(self, node: Node, *, task_id: str, attempt: str) -> None:
         async with self._host_locks[node.address]:
-            await super().restore_rollback_data(node, key=key, attempt=attempt)
+            await super().restore_rollback_data(node, task_id=task_id, attempt=attempt)
 
     def has_release(self, node: Node, image: Image) -> bool:
         """Return whether the node already ran this release before the task, so that no package needs to change."""
@@ -396,17 +401,17 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
             engine, _, version = node.image_id.partition(":")
             return EngineRelease(EngineKind(engine), Version.parse(version), secured=True)
 
-    async def discard_old_data(self, node: Node, *, key: str) -> None:
-        await super().discard_old_data(node, key=key)
-        await self.get_agent(node).discard_old_data(key, self.get_unit(node))
+    async def discard_old_data(self, node: Node, *, task_id: str) -> None:
+        await super().discard_old_data(node, task_id=task_id)
+        await self.get_agent(node).discard_old_data(task_id, self.get_unit(node))
 
-    async def clean_up(self, *, key: str, hosts: Collection[str] = ()) -> None:
-        await map_concurrently(self._hosts.values(), lambda node: self.get_agent(node).clean_up(key))
+    async def clean_up(self, *, task_id: str, hosts: Collection[str] = ()) -> None:
+        await map_concurrently(self._hosts.values(), lambda node: self.get_agent(node).clean_up(task_id))
         for address in {*hosts} - {*self._hosts}:
             # The host may be gone for good. No engine starts there until it has been cleaned up.
             with suppress(HostUnreachableError, OutdatedAgentError):
                 await self.agent_of(address).require_safe_protocol("clean up a spare host safely")
-                await self.agent_of(address).clean_up(key)
+                await self.agent_of(address).clean_up(task_id)
 
     def get_agent(self, node: Node) -> HostAgent:
         return self.agent_of(node.address).retrying_agent

@@ -182,7 +182,7 @@ class Comparisons:
 
         async def fetch_resources(node: Node) -> SandboxCapacity:
             try:
-                room = await hosts.get_sandbox(node, key="no-task").fetch_capacity()
+                room = await hosts.get_sandbox(node, job_id="no-task").fetch_capacity()
             except DriverError as error:
                 return SandboxCapacity(error.message)
             other = f"it has the package {room.installed}, and the node runs {source}" * (room.installed != source)

@@ -39,7 +39,7 @@ class RejectionService:
         if not task.policy.is_operator_managed:
             try:
                 driver = require_capability(self._backend.get_cluster_driver(cluster), Driver, "work")
-                await driver.prepare_rejection(cluster.get_node(canary.name), old, upgrade=task.id)
+                await driver.prepare_rejection(cluster.get_node(canary.name), old, upgrade_id=task.id)
             except DriverError as error:
                 raise _make_rejection_error(
                     canary, f"its host cannot restore {old.reference}: {error.message}", error.remedy

@@ -31,7 +31,7 @@ async def rehearse_rollback(
     async def rehearse_node(node: Node) -> tuple[str, Rehearsal]:
         try:
             async with active_timeout(timeout_s - stopwatch.elapsed_s()):
-                return node.name, await driver.rehearse_rollback(node, key=kept.task_id)
+                return node.name, await driver.rehearse_rollback(node, task_id=kept.task_id)
         except DriverError as error:
             return node.name, Rehearsal(starts=None, cause=error.message)
         except TimeoutError:
