@@ -56,7 +56,7 @@ def measure_check(nodes: int, *, aware: bool, runs: int) -> dict[str, Any]:
         rows.append(
             {
                 "nodes": nodes,
-                "copies": len(rule_input.seen.shards),
+                "copies": len(rule_input.observation.shards),
                 "aware of zones": "yes" if aware else "no",
                 "check, s": round(done_s - start_s, 3),
                 "rules and plan, s": round(planned_s - start_s, 3),

@@ -224,9 +224,9 @@ class PathTrial(TriggeredFaultTrial):
         else:
             await service.upgrades.start(request, kind=UpgradeKind.PATH)
 
-    async def _unblock_path(self, service: Service, path: UpgradePath, waits: Wait) -> None:
-        if "index_compatible" not in waits.rules or path.reindex:
-            self._handle_failure("the path", f"{waits.reason} {waits.evidence.get('findings', '')}")
+    async def _unblock_path(self, service: Service, path: UpgradePath, wait: Wait) -> None:
+        if "index_compatible" not in wait.rules or path.reindex:
+            self._handle_failure("the path", f"{wait.reason} {wait.evidence.get('findings', '')}")
             for name, snapshot in list(self.world.snapshots.items()):
                 if snapshot.state is SnapshotState.PARTIAL:
                     del self.world.snapshots[name]

@@ -88,13 +88,13 @@ class AuditLog:
         self._retention = timedelta(days=days)
 
     @needs_permission(Permission.SIGN_IN)  # failed sign-ins are recorded too
-    async def record(self, act: AuditEntry, outcome: str, code: str = "") -> None:
+    async def record(self, audit_entry: AuditEntry, outcome: str, code: str = "") -> None:
         """Write an audit record, occasionally pruning old and excess records in the same transaction."""
         now = self._clock.now()
         # The links and sessions of read-only callers count against the sign-in quota, so that they cannot evict records
         # of accepted changes.
-        signin = act.action == SIGN_IN or (outcome == ACCEPTED and not has_permission(Permission.RUN_TASKS))
-        row = AuditRow(id=0, at=now, signin=signin, outcome=outcome, code=code, **asdict(act))
+        signin = audit_entry.action == SIGN_IN or (outcome == ACCEPTED and not has_permission(Permission.RUN_TASKS))
+        row = AuditRow(id=0, at=now, signin=signin, outcome=outcome, code=code, **asdict(audit_entry))
         await self._store.add(row, records_max=self._records_max, before=now - self._retention)
 
     @needs_permission(Permission.SEE)  # the task page shows who performed each action

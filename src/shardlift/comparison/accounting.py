@@ -38,7 +38,7 @@ class ComparisonTracker:
                 self._add_case_without_baseline(case, _describe_failure(case.query, case.old, "current version", names))
             elif not any(run.known for run in case.new.runs):
                 self.add_not_compared(case.query, _describe_failure(case.query, case.new, "target", names))
-            elif case.seen or not case.query.is_validation_only:
+            elif case.differences or not case.query.is_validation_only:
                 self._add_compared_case(case)
 
     def add_not_compared(self, query: Query, reason: str) -> None:
@@ -94,11 +94,11 @@ class ComparisonTracker:
         self.compared[query.origin] += 1
         counts["compared"] += 1
         counts["different"] += any(
-            difference.change.alters_results and not difference.is_score_change for difference in case.seen
+            difference.change.alters_results and not difference.is_score_change for difference in case.differences
         )
-        counts["rescored"] += any(difference.is_score_change for difference in case.seen)
-        counts["warned"] += any(difference.change in {Change.WARNING, Change.SLOWER} for difference in case.seen)
-        if query.line and not case.seen and case.old.runs[0].total == 0 and "suggest" not in query.body:
+        counts["rescored"] += any(difference.is_score_change for difference in case.differences)
+        counts["warned"] += any(difference.change in {Change.WARNING, Change.SLOWER} for difference in case.differences)
+        if query.line and not case.differences and case.old.runs[0].total == 0 and "suggest" not in query.body:
             self._without_hits.append(query.line)
         if not query.is_validation_only:
             self._used.update(query.objects)

@@ -21,14 +21,14 @@ _UNCOUNTED = (
 class ComparisonScope:
     """The indices that a comparison should cover, and the disk space for them. See `select_indices` for the fields."""
 
-    seen: Observation
+    observation: Observation
     catalog: IndexCatalog
     patterns: Sequence[str]
     queried: Collection[str]
     disk_bytes: int
 
     def select_indices(self) -> IndexSelection:
-        return select_indices(self.seen, self.catalog, self.patterns, self.queried, self.disk_bytes)
+        return select_indices(self.observation, self.catalog, self.patterns, self.queried, self.disk_bytes)
 
     def measure_coverage(
         self, copied: Sequence[CopiedIndex], failures: Mapping[str, str], snapshot_problem: str
@@ -68,11 +68,13 @@ class ComparisonScope:
 
     def _select_after_snapshot(self, patterns: Sequence[str]) -> set[str]:
         """Return the indices that a comparison would restore if all of them were in a snapshot."""
-        seen = replace(self.seen, backups=dict.fromkeys(self.catalog.shapes, ObservedBackup("", None)))
-        return set(replace(self, seen=seen, patterns=patterns).select_indices().whole)
+        observation = replace(self.observation, backups=dict.fromkeys(self.catalog.shapes, ObservedBackup("", None)))
+        return set(replace(self, observation=observation, patterns=patterns).select_indices().whole)
 
     def _explain_unrestorable_indices(self, wanted: set[str]) -> str:
-        if unknown := wanted & {copy.index for copy in self.seen.shards if copy.primary and copy.size_bytes is None}:
+        if unknown := wanted & {
+            copy.index for copy in self.observation.shards if copy.primary and copy.size_bytes is None
+        }:
             return f"the cluster did not report the size of {format_names(sorted(unknown))}"
         return (
             f"the sandbox holds at most {describe_sandbox_limits(self.disk_bytes)} on this host. "

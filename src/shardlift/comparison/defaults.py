@@ -64,19 +64,19 @@ def _normalize(value: str) -> object:
 
 
 def list_changed_defaults(
-    old: Mapping[str, str], new: Mapping[str, str], seen: Observation, target: Image
+    old: Mapping[str, str], new: Mapping[str, str], observation: Observation, target: Image
 ) -> tuple[ChangedDefault, ...]:
     """Return the changed defaults of the settings that the cluster does not set. Those with a known effect come first.
 
     A setting that only the target has is listed only if it is known to change the behavior.
     """
     differing = {change.setting: change for change in diff_defaults(old, new)}
-    oldest = min(seen.nodes, key=lambda node: node.release)
+    oldest = min(observation.nodes, key=lambda node: node.release)
     noticeable = []
     for entry in load_reviewed_defaults():
         known = entry.find_change((oldest.engine, oldest.version), (target.engine, target.version))
         is_added = entry.setting in new and entry.setting not in old
-        if known and (entry.setting in differing or is_added) and is_affected(seen, entry):
+        if known and (entry.setting in differing or is_added) and is_affected(observation, entry):
             differing.pop(entry.setting, None)
             noticeable.append(replace(known, old=old.get(entry.setting), new=new[entry.setting]))
-    return *noticeable, *(change for change in differing.values() if uses_default(seen, change.setting))
+    return *noticeable, *(change for change in differing.values() if uses_default(observation, change.setting))

@@ -73,7 +73,7 @@ class ComparisonCase:
     query: Query
     old: VersionResults = field(default_factory=VersionResults)
     new: VersionResults = field(default_factory=VersionResults)
-    seen: list[QueryDifference] = field(default_factory=list)
+    differences: list[QueryDifference] = field(default_factory=list)
 
 
 def has_baseline(old: VersionResults) -> bool:
@@ -88,14 +88,14 @@ def compare_results(query: Query, old: VersionResults, new: VersionResults) -> l
     """
     first = old.runs[0]
     known = [run for run in new.runs if run.known]
-    noise = {seen.change for rerun in old.runs[1:] for seen in _compare_runs(query, first, rerun)}
+    noise = {difference.change for rerun in old.runs[1:] for difference in _compare_runs(query, first, rerun)}
     if query.volatile or noise & {Change.TOTAL, Change.MATCHES}:
         noise |= _CONTENT
     if noise & _RANKING:
         noise |= _RANKING
-    differences = [seen for run in known for seen in _compare_runs(query, first, run)]
+    differences = [difference for run in known for difference in _compare_runs(query, first, run)]
     differences += _compare_match_summaries(old.matches, new.matches)
-    differences += [seen for run in known for seen in _compare_pipeline_output(old.runs, run)]
+    differences += [difference for run in known for difference in _compare_pipeline_output(old.runs, run)]
     differences = sorted(
         (difference for difference in differences if difference.change not in noise),
         key=lambda difference: difference.change.rank,

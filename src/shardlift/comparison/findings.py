@@ -59,10 +59,10 @@ class _Cause:
 
 
 def build_findings(
-    seen: Iterable[tuple[Query, QueryDifference]], names: Collection[str]
+    differences: Iterable[tuple[Query, QueryDifference]], names: Collection[str]
 ) -> list[tuple[Difference, Example]]:
     """Return one finding per cause. Those that affect the application come first, sorted by severity."""
-    pairs = sorted(seen, key=lambda pair: (list(Source).index(pair[0].source), pair[1].change.rank))
+    pairs = sorted(differences, key=lambda pair: (list(Source).index(pair[0].source), pair[1].change.rank))
     scoring = _summarize_score_changes([(query, diff) for query, diff in pairs if diff.is_score_change])
     causes = [
         (scoring if diff.is_score_change else _identify_cause(query, diff, names), query, diff) for query, diff in pairs
@@ -77,31 +77,31 @@ def build_findings(
     return sorted(findings, key=lambda x: (not x[0].affects_application, not x[0].alters_results, x[0].change.rank))
 
 
-def _identify_cause(query: Query, seen: QueryDifference, names: Collection[str]) -> _Cause:
-    change = seen.change
+def _identify_cause(query: Query, difference: QueryDifference, names: Collection[str]) -> _Cause:
+    change = difference.change
     text = json.dumps([query.body, query.params]) + query.scripts
-    if seen.message:
-        of_date = change is Change.WRITE and "could not be parsed at index" in seen.message
+    if difference.message:
+        of_date = change is Change.WRITE and "could not be parsed at index" in difference.message
         remedy = (_DATE_PROCESSOR_REMEDY if query.is_pipeline_simulation else _DATE_REMEDY) * bool(
-            of_date or _MONTH_NAME.search(seen.message)
+            of_date or _MONTH_NAME.search(difference.message)
         )
-        return _Cause((change, privacy.normalize_error(seen.message, query, names)), remedy=remedy)
+        return _Cause((change, privacy.normalize_error(difference.message, query, names)), remedy=remedy)
     if change in {Change.TOTAL, Change.MATCHES, Change.BUCKETS} and (known := _find_match_change_cause(text)):
         return known
-    if change is Change.FORMAT and seen.kind == "text":
-        return _Cause((change, seen.kind), "Dates or numbers are formatted differently", _DATE_REMEDY)
-    return _Cause((change, seen.kind, _describe_query(query, names)))
+    if change is Change.FORMAT and difference.kind == "text":
+        return _Cause((change, difference.kind), "Dates or numbers are formatted differently", _DATE_REMEDY)
+    return _Cause((change, difference.kind, _describe_query(query, names)))
 
 
-def _get_rejection_key(query: Query, seen: QueryDifference, names: Collection[str]) -> tuple[str, ...]:
+def _get_rejection_key(query: Query, difference: QueryDifference, names: Collection[str]) -> tuple[str, ...]:
     """Return a key that groups failed generated queries by cause.
 
     The key consists of the query's label and the keywords in the error message, and is empty if there are no keywords.
     The full message is not used because it varies for the same cause, for example with the number of shards.
     """
-    if seen.change is not Change.FAILS or not query.label or query.objects:
+    if difference.change is not Change.FAILS or not query.label or query.objects:
         return ()
-    words = set(_BRACKETED_WORD.findall(privacy.normalize_error(seen.message, query, names)))
+    words = set(_BRACKETED_WORD.findall(privacy.normalize_error(difference.message, query, names)))
     return (query.label, *sorted(words)) if words else ()
 
 
@@ -155,11 +155,11 @@ def _describe_query(query: Query, names: Collection[str]) -> str:
     return f"a search with {', '.join(parts[:4])}" if parts else "a search"
 
 
-def _list_affected_fields(query: Query, seen: QueryDifference, names: Collection[str]) -> list[str]:
+def _list_affected_fields(query: Query, difference: QueryDifference, names: Collection[str]) -> list[str]:
     if query.field:
         return [query.field]
     candidates = (
-        re.findall(r"field \[([^\[\]]{1,200})\]", seen.message)
+        re.findall(r"field \[([^\[\]]{1,200})\]", difference.message)
         if query.is_write
         else privacy.iter_json_keys(extract_query_shape(query))
     )
@@ -169,9 +169,9 @@ def _list_affected_fields(query: Query, seen: QueryDifference, names: Collection
 def _build_finding(
     cause: _Cause, group: Sequence[tuple[Query, QueryDifference]], names: Collection[str]
 ) -> tuple[Difference, Example]:
-    query, seen = group[0]
-    message, remedy = _CHANGE_MESSAGES.get(seen.change, ("", ""))
-    if seen.change.breaks and (query.is_pipeline_simulation or query.creates_index):
+    query, query_difference = group[0]
+    message, remedy = _CHANGE_MESSAGES.get(query_difference.change, ("", ""))
+    if query_difference.change.breaks and (query.is_pipeline_simulation or query.creates_index):
         message, remedy = _PIPELINE_FAILURE if query.is_pipeline_simulation else _TEMPLATE_FAILURE
     labels = (member.label for member, _ in group if member.source is Source.GENERATED and not query.objects)
     subject = next(labels, "") or _describe_query(query, names)
@@ -180,8 +180,8 @@ def _build_finding(
     difference = Difference(
         min((diff.change for _, diff in group), key=lambda change: change.rank),
         cause.title or f"{subject if named else subject[0].upper() + subject[1:]} {message}",
-        seen.old,
-        ": ".join(filter(None, (seen.new, privacy.mask_values(seen.message, query, names)))),
+        query_difference.old,
+        ": ".join(filter(None, (query_difference.new, privacy.mask_values(query_difference.message, query, names)))),
         cause.remedy or remedy,
         format_query_shape(query),
         dict(Counter(member.origin for member, _ in group)),
@@ -192,8 +192,11 @@ def _build_finding(
         tuple(sorted({member.line for member, _ in group if member.line}))[:_LINES_MAX],
         tuple(dict.fromkeys(label for member, _ in group for label in member.objects))[:_LINES_MAX],
         dict(Counter(member.source for member, _ in group)),
-        seen.is_score_change,
+        query_difference.is_score_change,
     )
-    old, new = seen.values or (seen.old, ": ".join(filter(None, (seen.new, seen.message))))
+    old, new = query_difference.values or (
+        query_difference.old,
+        ": ".join(filter(None, (query_difference.new, query_difference.message))),
+    )
     body = json.dumps(query.body, ensure_ascii=False)[:_REQUEST_MAX]
     return difference, Example(" ".join((build_query_request(query).method, build_query_path(query), body)), old, new)

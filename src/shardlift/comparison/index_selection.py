@@ -174,7 +174,7 @@ class IndexSelection:
 
 
 def select_indices(
-    seen: Observation, catalog: IndexCatalog, patterns: Sequence[str], queried: Collection[str], disk_bytes: int
+    observation: Observation, catalog: IndexCatalog, patterns: Sequence[str], queried: Collection[str], disk_bytes: int
 ) -> IndexSelection:
     """Select the indices to copy to the sandbox.
 
@@ -182,13 +182,13 @@ def select_indices(
     mappings and search settings. `queried` lists the indices that the operator's queries use, which take priority.
     """
     sizes = defaultdict[str, int](int)
-    for copy in seen.shards:
+    for copy in observation.shards:
         sizes[copy.index] += (copy.size_bytes or 0) * copy.primary
     matched = catalog.resolve_patterns(patterns)
     left_out = (
         {}
         if patterns
-        else {index.name: reason for index in seen.indices if (reason := describe_index_exclusion(index))}
+        else {index.name: reason for index in observation.indices if (reason := describe_index_exclusion(index))}
     )
     groups = defaultdict[str, list[str]](list)
     for name in sorted(matched, reverse=True):
@@ -197,7 +197,7 @@ def select_indices(
     share = room // max(1, min(len(groups), INDICES_MAX))
 
     def rank_index(name: str) -> tuple[bool, bool, int]:
-        return name in queried, name in seen.backups and sizes[name] <= share, min(sizes[name], share)
+        return name in queried, name in observation.backups and sizes[name] <= share, min(sizes[name], share)
 
     best = [max(names, key=rank_index) for names in groups.values()]
     left_out |= dict.fromkeys(matched.difference(best), "another index has the same shape")
@@ -210,9 +210,9 @@ def select_indices(
             left_out[name] = "the size budget is used up"
     whole = set()
     shards = _SHARDS_MAX
-    primaries = {index.name: index.primaries for index in seen.indices}
-    unknown = {copy.index for copy in seen.shards if copy.primary and copy.size_bytes is None}
-    for name in sorted((seen.backups.keys() & chosen) - unknown, key=sizes.__getitem__):
+    primaries = {index.name: index.primaries for index in observation.indices}
+    unknown = {copy.index for copy in observation.shards if copy.primary and copy.size_bytes is None}
+    for name in sorted((observation.backups.keys() & chosen) - unknown, key=sizes.__getitem__):
         extra_bytes = max(0, sizes[name] - SAMPLE_BYTES)
         if extra_bytes <= room and primaries[name] <= shards:
             whole.add(name)

@@ -189,9 +189,9 @@ async def _remove_cluster(service: Service, cluster: Cluster) -> None:
 
 
 async def run_under_load(
-    stage: DemoEnvironment, act: Callable[[], Awaitable[T]], echo: Echo, rates: Rates | None = None
+    stage: DemoEnvironment, action: Callable[[], Awaitable[T]], echo: Echo, rates: Rates | None = None
 ) -> LoadTestResult[T]:
-    """Run the `act` callback under write and search load, then verify the written documents.
+    """Run the `action` callback under write and search load, then verify the written documents.
 
     Exceptions from the callback propagate to the caller.
     """
@@ -203,7 +203,7 @@ async def run_under_load(
         try:
             await _wait_for_warmup(probe)
             start = time.monotonic()
-            result = await act()
+            result = await action()
             wall_s = time.monotonic() - start
         finally:
             stop.set()
@@ -237,5 +237,5 @@ async def fetch_node_versions(client: ClusterClient, cluster: Cluster) -> dict[s
             node.url, ClientRequest("GET", "/_nodes/_local?filter_path=nodes.*.version")
         )
         known = outcome.body.get("nodes", {}) if outcome.ok else {}
-        versions[node.name] = next((str(seen["version"]) for seen in known.values()), "no response")
+        versions[node.name] = next((str(info["version"]) for info in known.values()), "no response")
     return versions

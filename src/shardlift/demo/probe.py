@@ -115,10 +115,10 @@ class Probe:
             group.create_task(self._send_at_rate(self._rates.searches, self.searches, self._search, stop))
 
     async def _send_at_rate(
-        self, per_s: float, tally: RequestStats, act: Callable[[int], Awaitable[RequestResult]], stop: asyncio.Event
+        self, per_s: float, tally: RequestStats, action: Callable[[int], Awaitable[RequestResult]], stop: asyncio.Event
     ) -> None:
         async def send_and_record(number: int, due: float) -> None:
-            outcome = await act(number)
+            outcome = await action(number)
             tally.record_result(outcome, due, time.monotonic())
 
         start = time.monotonic()

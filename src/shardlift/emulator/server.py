@@ -261,7 +261,7 @@ async def _ensure_snapshot(service: Service, cluster: Cluster) -> None:
     clock = service.backend.get_clock(cluster, service.clock)
     if not await service.snapshots.list(cluster):
         await service.snapshots.create(cluster, _SNAPSHOT_NAME)
-    while any(snapshot.seen.state is SnapshotState.RUNNING for snapshot in await service.snapshots.list(cluster)):
+    while any(snapshot.observed.state is SnapshotState.RUNNING for snapshot in await service.snapshots.list(cluster)):
         await clock.sleep(1)
 
 

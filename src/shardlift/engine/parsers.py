@@ -162,9 +162,11 @@ def apply_reported_versions(
 
     A version of None means that the node did not respond. Such nodes are omitted.
     """
-    seen = ((node, reported.get(node.name, node.version)) for node in nodes)
+    node_versions = ((node, reported.get(node.name, node.version)) for node in nodes)
     return tuple(
-        replace(node, version=version, engine=infer_engine(version)) for node, version in seen if version is not None
+        replace(node, version=version, engine=infer_engine(version))
+        for node, version in node_versions
+        if version is not None
     )
 
 

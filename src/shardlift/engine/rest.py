@@ -122,13 +122,13 @@ class RestEngine(RestSnapshots, Engine):
         indices = await asyncio.to_thread(_parse_response, state_call, parsers.parse_indices, metadata)
         sizes = await asyncio.to_thread(_parse_response, calls.STATS_WITH_SIZES, parsers.parse_shard_sizes, stats)
         dangling = None if members.unresponsive else await self._fetch_dangling_indices(nodes)  # it waits for all
-        ready = None
+        readiness_data = None
         if readiness:
-            ready = await self._fetch_readiness(nodes, state_call, metadata, stats)
+            readiness_data = await self._fetch_readiness(nodes, state_call, metadata, stats)
             settings = parsers.merge_master_awareness_settings(
-                settings, next((host.settings for host in ready.hosts if host.node == elected), {})
+                settings, next((host.settings for host in readiness_data.hosts if host.node == elected), {})
             )
-        seen = Observation(
+        observation = Observation(
             at=at,
             health=health,
             nodes=_parse_response(calls.STATS, lambda body: parsers.add_load_stats(nodes, body), stats),
@@ -148,21 +148,21 @@ class RestEngine(RestSnapshots, Engine):
             ),
             jobs=_parse_response(state_call, parsers.parse_active_features, metadata)
             & _get_pausable_features(node.version for node in nodes),
-            readiness=ready,
+            readiness=readiness_data,
             unresponsive=members.unresponsive_names,
         )
-        return await self._add_backups(seen, abandoned, verifications) if backups else seen
+        return await self._add_backups(observation, abandoned, verifications) if backups else observation
 
     async def _fetch_readiness(
         self, nodes: tuple[ObservedNode, ...], state_call: Call, metadata: Any, stats: Any
     ) -> Readiness:
-        ready, served, searches = await asyncio.gather(
+        readiness, served, searches = await asyncio.gather(
             fetch_readiness(self._fetch, nodes, _parse_response(state_call, parse_templates, metadata)),
             self._transport.fetch_certificate_expiry(),
             self._fetch_optional(count_long_lived_searches(self._fetch, nodes, stats)),
         )
         return replace(
-            ready,
+            readiness,
             served=served,
             open_searches=searches or {},
             endpoints=len(self._transport.list_endpoints()),

@@ -106,7 +106,9 @@ class RestRestores:
             raise error
 
     async def set_closed(self, index: str, *, closed: bool) -> None:
-        call = build_open_or_close_call(index, closed=closed, waits=not closed or await self._supports_closed_indices())
+        call = build_open_or_close_call(
+            index, closed=closed, waits_for_shards=not closed or await self._supports_closed_indices()
+        )
         # Closing flushes each shard. A corrupt one fails at that point, so only a second request can succeed.
         if not (await self._fetch(call, is_acknowledged) or (closed and await self._fetch(call, is_acknowledged))):
             raise EngineError(f"the engine did not confirm {call.method} {call.path}")
@@ -186,15 +188,19 @@ def build_restore_call(order: RestoreSpec) -> Call:
     )
 
 
-def build_open_or_close_call(index: str, *, closed: bool, waits: bool) -> Call:
+def build_open_or_close_call(index: str, *, closed: bool, waits_for_shards: bool) -> Call:
     """Build the request that opens or closes an index.
 
-    Pass `waits=True` if the engine waits for active shards by default. The request then disables that wait, because the
-    shards of a damaged index never become active.
+    Pass `waits_for_shards=True` if the engine waits for active shards by default. The request then disables that wait,
+    because the shards of a damaged index never become active.
     """
     path = f"/{quote(index, safe='')}/{'_close' if closed else '_open'}"
     return Call(
-        "POST", path, {"wait_for_active_shards": "0"} if waits else {}, extra_timeout_s=STATE_TIMEOUT_S, master=True
+        "POST",
+        path,
+        {"wait_for_active_shards": "0"} if waits_for_shards else {},
+        extra_timeout_s=STATE_TIMEOUT_S,
+        master=True,
     )
 
 

@@ -256,14 +256,14 @@ class RestSnapshots(ABC):
         await self._transport.request(build_delete_snapshot_call(repository, name))
 
     async def _add_backups(
-        self, seen: Observation, abandoned: tuple[AbandonedHistory, ...], verifications: Verifications
+        self, observation: Observation, abandoned: tuple[AbandonedHistory, ...], verifications: Verifications
     ) -> Observation:
         """Add each index's backup to the observation. Repositories time out and fail independently."""
         repositories = await self._fetch_optional(self.list_repositories())
         needs_locations = repositories and (abandoned or verifications.results)
         defined = await self._fetch_optional(self.fetch_repository_definitions()) if needs_locations else {}
         if repositories is None or defined is None:
-            return seen
+            return observation
         cluster_uuid = await self._transport.identity.fetch_cluster_uuid()
         listings = {
             repository.name: _RepositoryListing(
@@ -277,13 +277,13 @@ class RestSnapshots(ABC):
             if not repository.read_only
         }
         restored = (await self._fetch_optional(self._fetch_restores()) if listings else None) or {}
-        await asyncio.gather(*(self._scan_repository(listing, seen, restored) for listing in listings.values()))
+        await asyncio.gather(*(self._scan_repository(listing, observation, restored) for listing in listings.values()))
         evaluated = [
             listings[repository.name].to_repository() if repository.name in listings else repository
             for repository in repositories
         ]
         proven = {listing.name: listing.get_usable_snapshots() for listing in listings.values()}
-        return await asyncio.to_thread(add_backups, seen, evaluated, proven, restored)
+        return await asyncio.to_thread(add_backups, observation, evaluated, proven, restored)
 
     async def _fetch_restores(self) -> dict[str, Restore]:
         return await self._fetch(
@@ -292,12 +292,12 @@ class RestSnapshots(ABC):
         )
 
     async def _scan_repository(
-        self, listing: _RepositoryListing, seen: Observation, restored: Mapping[str, Restore]
+        self, listing: _RepositoryListing, observation: Observation, restored: Mapping[str, Restore]
     ) -> None:
         """Read a repository within the timeout, and record the reason if the listing is incomplete."""
         try:
             async with active_timeout(self.repository_s):
-                await self._find_latest_snapshots(listing, seen, restored)
+                await self._find_latest_snapshots(listing, observation, restored)
         except TimeoutError:
             detail = (
                 f"only {len(listing.fresh)} of its {pluralize(len(listing.snapshots), 'snapshot')}"
@@ -311,14 +311,14 @@ class RestSnapshots(ABC):
                 self.refused.append(error.message)
 
     async def _find_latest_snapshots(
-        self, listing: _RepositoryListing, seen: Observation, restored: Mapping[str, Restore]
+        self, listing: _RepositoryListing, observation: Observation, restored: Mapping[str, Restore]
     ) -> None:
         """Load the timestamps of all snapshots that contain an existing index.
 
         Snapshots selected as backups are always fetched again, to confirm that they are still readable.
         """
         await self._fetch_listing(listing)
-        existing = {index.name for index in seen.indices}
+        existing = {index.name for index in observation.indices}
         listing.snapshots = {
             name: snapshot for name, snapshot in listing.snapshots.items() if not existing.isdisjoint(snapshot.indices)
         }
@@ -326,7 +326,7 @@ class RestSnapshots(ABC):
         unknown = finished.intersection(listing.load_cached_details())
         while True:  # terminates because each iteration fetches new snapshots
             evaluated = await asyncio.to_thread(
-                add_backups, seen, (), {listing.name: listing.annotate_snapshots()}, restored
+                add_backups, observation, (), {listing.name: listing.annotate_snapshots()}, restored
             )
             pending = {
                 backup.snapshot for backup in evaluated.backups.values()

@@ -43,9 +43,9 @@ class ClusterStateGuard:
         return await self._unguarded_engine.fetch_shards()
 
     async def observe(self, **options: Any) -> Observation:
-        seen = await self._unguarded_engine.observe(**options)
-        _require_recovered_state(seen.health)  # an observation reads the health first
-        return seen
+        observation = await self._unguarded_engine.observe(**options)
+        _require_recovered_state(observation.health)  # an observation reads the health first
+        return observation
 
 
 def _require_recovered_state(health: ObservedHealth) -> None:

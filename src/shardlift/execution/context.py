@@ -86,9 +86,9 @@ class SuspendedError(ShardliftError):
 
     code = "suspended"
 
-    def __init__(self, waits: Wait, *, pause: bool = False) -> None:
-        super().__init__(str(waits))
-        self.waits = waits
+    def __init__(self, wait: Wait, *, pause: bool = False) -> None:
+        super().__init__(str(wait))
+        self.wait = wait
         self.pause = pause
 
 
@@ -258,11 +258,11 @@ class StepContext:
         before = frozenset(name for batch in self.upgraded_batches for name in batch)
         return (before | (running if len(running) < len(observation.nodes) else frozenset())) - self.down_nodes
 
-    async def build_rule_input(self, seen: Observation) -> RuleInput:
+    async def build_rule_input(self, observation: Observation) -> RuleInput:
         own_exclusions = await self.undo_log.load_own_exclusions()
         return RuleInput(
             **asdict(self.rule_options),
-            seen=seen,
+            observation=observation,
             cluster=self.cluster,
             image=self.image,
             strategy=self.strategy,

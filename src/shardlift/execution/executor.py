@@ -157,8 +157,8 @@ class Executor:
         hosts respond.
         """
         journal = self._context.journal
-        waits = self._task.between_nodes
-        was_unreachable = not self._task.at_rest and waits is not None and waits.kind is WaitKind.OTHER
+        wait = self._task.between_nodes
+        was_unreachable = not self._task.at_rest and wait is not None and wait.kind is WaitKind.OTHER
         if not was_unreachable:
             await journal.mark_active(self._task.id)
         await self._run_between_steps(self._prepare_cluster_and_hosts)
@@ -291,7 +291,9 @@ class Executor:
         context = self._context
         task_id = self._task.id
         ctx = self._procedure.create_context(plan, step)
-        await context.journal.start_step(task_id, plan.name, step, context.clock.now(), kept=ctx.inherited_progress)
+        await context.journal.start_step(
+            task_id, plan.name, step, context.clock.now(), inherited_progress=ctx.inherited_progress
+        )
         row = self._run.rows[plan.name, step]
         begin = self._procedure.get_start_time(row)
         self._run.rows[plan.name, step] = replace(row, status=StepStatus.RUNNING, begin=begin)

@@ -112,10 +112,10 @@ class NextNodeGate:
         reason = f"its gates to open ({details}); the task pauses if they stay closed for {gates.wait_timeout_s:.0f} s"
         await self._report_wait(Wait(WaitKind.GATES, reason, evidence))
 
-    async def _report_wait(self, waits: Wait | None) -> None:
-        if waits != self.reported:
-            self.reported = waits
-            await self.context.journal.record_wait(self.task.id, waits)
+    async def _report_wait(self, wait: Wait | None) -> None:
+        if wait != self.reported:
+            self.reported = wait
+            await self.context.journal.record_wait(self.task.id, wait)
 
 
 def _find_unmet_gate_conditions(

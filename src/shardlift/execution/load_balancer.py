@@ -108,16 +108,16 @@ class ClusterLoadBalancer:
     async def count_sessions(self, node: Node) -> int | None:
         return await self._require_client().count_sessions(node)
 
-    async def _retry(self, act: Callable[[], Awaitable[T]]) -> T:
+    async def _retry(self, action: Callable[[], Awaitable[T]]) -> T:
         """Retry a hook call a few times, because a load balancer can be unavailable for a second while it reloads."""
         for _ in range(_TRIES - 1):
             self.journal.lease.check()
             try:
-                return await act()
+                return await action()
             except HookError:
                 await self.clock.sleep(_PAUSE_S)
         self.journal.lease.check()
-        return await act()
+        return await action()
 
     def _require_client(self) -> LoadBalancer:
         if self.client is None:

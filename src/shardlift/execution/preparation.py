@@ -74,7 +74,9 @@ async def add_discovery_configs(hosts: Hosts, rule_input: RuleInput) -> RuleInpu
         except DriverError as error:
             return DiscoveryConfig({}, read_error=error.message)
 
-    nodes = [node for node in rule_input.nodes_to_stop if hosts.inspects and node.name in rule_input.seen.members]
+    nodes = [
+        node for node in rule_input.nodes_to_stop if hosts.inspects and node.name in rule_input.observation.members
+    ]
     configs = zip(nodes, await map_concurrently(nodes, read_config), strict=True)
     return replace(rule_input, discovery={node.name: config for node, config in configs if config})
 
@@ -91,7 +93,7 @@ async def prepare_task(context: ClusterContext, task: Task) -> None:
     reports = await run_with_host_progress(context, task, prepare_hosts(hosts, cluster, image, intent))
     rule_input = RuleInput(
         **asdict(task.plan.rule_options),
-        seen=await context.engine.observe(readiness=True),
+        observation=await context.engine.observe(readiness=True),
         cluster=cluster,
         image=image,
         strategy=task.strategy,
@@ -121,9 +123,9 @@ async def run_with_host_progress(context: ClusterContext, task: Task, work: Coro
         nonlocal reported
         if (await journal.load_control_state(task.id)).aborting:
             raise AbortedError("an operator aborted the task while its hosts were being prepared")
-        if (waits := describe_preparation_wait(activities.list_for_cluster(task.cluster_id))) != reported:
-            await journal.record_wait(task.id, waits)
-            reported = waits
+        if (wait := describe_preparation_wait(activities.list_for_cluster(task.cluster_id))) != reported:
+            await journal.record_wait(task.id, wait)
+            reported = wait
 
     with activities.record(task.cluster_id):
         result = await run_supervised(work, report_progress)

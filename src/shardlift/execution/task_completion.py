@@ -122,9 +122,9 @@ class TaskFinisher:
         await self._run.undo_log.resume_jobs()
         journal = self._context.journal
         task_id = self._task.id
-        await journal.mark_idle(task_id, suspended.waits, pause=suspended.pause)
+        await journal.mark_idle(task_id, suspended.wait, pause=suspended.pause)
         windows = (await journal.load_control_state(task_id)).policy.windows
-        if suspended.waits.kind is WaitKind.WINDOW and is_window_open(windows, self._context.clock.now()):
+        if suspended.wait.kind is WaitKind.WINDOW and is_window_open(windows, self._context.clock.now()):
             await journal.mark_active(task_id)  # the windows were changed in the meantime
         return TaskStatus.RUNNING
 

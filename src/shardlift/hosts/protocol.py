@@ -108,14 +108,14 @@ class ConfigRestoreResult:
 
     `already_done`: whether an earlier call had already restored the configuration.
     `translated`: one message for each setting that was renamed or removed for the target release.
-    `kept`: the operator-modified files that were not replaced with the image's defaults.
+    `preserved_files`: the operator-modified files that were not replaced with the image's defaults.
     `diffs`: the changes to the operator's files, with passwords masked.
     `notes`: what became of the operator's files in the engine's home directory.
     """
 
     already_done: bool
     translated: tuple[str, ...]
-    kept: tuple[str, ...]
+    preserved_files: tuple[str, ...]
     diffs: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
 
@@ -411,7 +411,7 @@ class Driver(Hosts):
         """
         changed = await self.switch_image(node, image, task_id=task_id, fresh_data=False)
         changed |= await self.switch_image(node, image, task_id=task_id, fresh_data=True)
-        return ConfigRestoreResult(already_done=not changed, translated=(), kept=())
+        return ConfigRestoreResult(already_done=not changed, translated=(), preserved_files=())
 
 
 class MachineDriver(Driver):

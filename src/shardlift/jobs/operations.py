@@ -120,7 +120,7 @@ def convert_job_to_operation(job: Job, subject: str) -> Operation:
 
 def build_job(cluster: Cluster, kind: JobKind, image_id: str, now: datetime) -> Job:
     """Build a job for the current request, which clients can track as an operation."""
-    act = get_audit_entry()
+    audit_entry = get_audit_entry()
     return Job(
         id=str(uuid.uuid4()),
         cluster_id=cluster.id,
@@ -129,7 +129,7 @@ def build_job(cluster: Cluster, kind: JobKind, image_id: str, now: datetime) -> 
         request=UpgradeRequest(cluster.id, image_id),
         created_at=now,
         progress={"stage": _FIRST_STAGES[kind]},
-        act={} if act is None else asdict(act),
+        act={} if audit_entry is None else asdict(audit_entry),
     )
 
 
@@ -163,8 +163,10 @@ class Operations:
             raise BusyError(f"{running} operations are already running on this server", remedy="wait for one to finish")
         progress = Progress(Operation(str(uuid.uuid4()), action, subject, self._clock.now()))
         self._progress_by_id[progress.operation.id] = progress
-        act = get_audit_entry()
-        progress.task = asyncio.create_task(self._run(progress, work, None if act is None else replace(act)))
+        audit_entry = get_audit_entry()
+        progress.task = asyncio.create_task(
+            self._run(progress, work, None if audit_entry is None else replace(audit_entry))
+        )
         ended = [key for key, entry in self._progress_by_id.items() if entry.ended.is_set()]
         for old in ended[: max(0, len(self._progress_by_id) - _HISTORY_MAX)]:
             del self._progress_by_id[old]
@@ -232,7 +234,7 @@ class Operations:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _run(self, progress: Progress, work: Work, act: AuditEntry | None) -> None:
+    async def _run(self, progress: Progress, work: Work, audit_entry: AuditEntry | None) -> None:
         """Run an operation and record its result.
 
         The request that started the operation already has an audit record, so another is added only on failure.
@@ -241,7 +243,7 @@ class Operations:
             "the server stopped before the operation finished", remedy="repeat the request"
         )
         try:
-            with nullcontext() if act is None else use_audit_entry(act):
+            with nullcontext() if audit_entry is None else use_audit_entry(audit_entry):
                 await work(progress)
             error = None
         except asyncio.CancelledError:  # Canceled by `abort` or `close`, which wait for the result below.
@@ -257,8 +259,14 @@ class Operations:
             status = OperationStatus.SUCCESS if error is None else OperationStatus.FAILED
             progress.operation = replace(progress.operation, status=status, error=error, ended_at=self._clock.now())
             progress.ended.set()
-        if error is not None and act is not None:
+        if error is not None and audit_entry is not None:
             try:
-                await self._audit.record(act, FAILED, error.code)
+                await self._audit.record(audit_entry, FAILED, error.code)
             except ShardliftError as lost:
-                _log.error("audit_record_lost", action=act.action, actor=act.actor, outcome=FAILED, error=lost.message)
+                _log.error(
+                    "audit_record_lost",
+                    action=audit_entry.action,
+                    actor=audit_entry.actor,
+                    outcome=FAILED,
+                    error=lost.message,
+                )

@@ -31,16 +31,16 @@ async def take_initial_snapshot(ctx: JobContext, job: Job) -> Wait | None:
     if job.task_ids or not job.request.snapshot or (image := ctx.find_next_image(job)) is None:
         return None
     name = _get_initial_name(job, 1)
-    if waits := _check_maintenance_window(ctx, job) or await _ensure_snapshot(ctx, name, image):
-        return waits
+    if wait := _check_maintenance_window(ctx, job) or await _ensure_snapshot(ctx, name, image):
+        return wait
     existing = await _list_initial_snapshots(ctx, job)
-    return await _ensure_snapshot(ctx, existing[-1].seen.name, image) if len(existing) > 1 else None
+    return await _ensure_snapshot(ctx, existing[-1].observed.name, image) if len(existing) > 1 else None
 
 
 async def choose_fresh_snapshot_name(ctx: JobContext, job: Job) -> str | None:
     """Return the name for another snapshot if the first hop was blocked for so long that the last one is outdated."""
     existing = [] if job.task_ids or not job.request.snapshot else await _list_initial_snapshots(ctx, job)
-    ended_at = existing[-1].seen.ended_at if 0 < len(existing) < _INITIAL_MAX else None
+    ended_at = existing[-1].observed.ended_at if 0 < len(existing) < _INITIAL_MAX else None
     is_outdated = ended_at is not None and ctx.get_time_from_now(0) - ended_at > _MAX_AGE
     return _get_initial_name(job, len(existing) + 1) if is_outdated else None
 
@@ -131,9 +131,9 @@ async def _ensure_snapshot(ctx: JobContext, name: str, image: Image) -> Wait | N
         return ctx.make_blocked_hop_wait(
             image, "its snapshot cannot start: " + format_error_with_remedy(error), RETRY_DELAY_S
         )
-    if snapshot.seen.state is SnapshotState.RUNNING:
+    if snapshot.observed.state is SnapshotState.RUNNING:
         return replace(_make_snapshot_wait(ctx, name), until=soon)
-    if snapshot.seen.unsafe:
+    if snapshot.observed.unsafe:
         return ctx.make_blocked_hop_wait(
             image,
             advise(
@@ -144,13 +144,13 @@ async def _ensure_snapshot(ctx: JobContext, name: str, image: Image) -> Wait | N
             ),
             RETRY_DELAY_S,
         )
-    discounted = snapshot.seen.verification is VerificationStatus.FAILED
-    if snapshot.seen.state is SnapshotState.SUCCESS and not discounted:
+    discounted = snapshot.observed.verification is VerificationStatus.FAILED
+    if snapshot.observed.state is SnapshotState.SUCCESS and not discounted:
         return None
     reason = advise(
         "its snapshot {} is {}; remedy: fix the cause, then run `shardlift snapshot delete {} {}` to take a new one",
         name,
-        "in a repository that failed verification" if discounted else snapshot.seen.state,
+        "in a repository that failed verification" if discounted else snapshot.observed.state,
         ctx.cluster.name,
         name,
     )

@@ -73,7 +73,7 @@ def choose_default_repository(repositories: Sequence[ObservedRepository], bucket
 
 
 def add_backups(
-    seen: Observation,
+    observation: Observation,
     repositories: Sequence[ObservedRepository],
     snapshots: Mapping[str, Iterable[ObservedSnapshot]],
     restores: Mapping[str, Restore],
@@ -82,7 +82,7 @@ def add_backups(
 
     `snapshots` is keyed by repository, and `restores` by index.
     """
-    remaining = {index.name: index for index in seen.indices}
+    remaining = {index.name: index for index in observation.indices}
     backups: dict[str, ObservedBackup] = {}
     uncounted: dict[str, str] = {}
     partial: dict[str, str] = {}
@@ -103,7 +103,7 @@ def add_backups(
                 partial.setdefault(name, snapshot.name)
             uncounted.setdefault(name, f"{snapshot.name} {problem or f'is {snapshot.state}'}")
     return replace(
-        seen,
+        observation,
         snapshotted=frozenset(backups),
         backups=backups,
         uncounted={name: reason for name, reason in uncounted.items() if name in remaining},

@@ -99,7 +99,7 @@ class Job:
     def as_path(self) -> UpgradePath:
         """Convert an UPGRADE job to the upgrade path that is shown to clients."""
         status = UpgradePathStatus.ABORTED if self.aborting else UpgradePathStatus(self.status)
-        waits = self._get_displayed_wait() if status is UpgradePathStatus.RUNNING else None
+        wait = self._get_displayed_wait() if status is UpgradePathStatus.RUNNING else None
         tasks = dict(enumerate(self.task_ids))
         return UpgradePath(
             id=self.id,
@@ -111,7 +111,7 @@ class Job:
             policy=self.request.policy,
             created_at=self.created_at,
             ended_at=self.ended_at,
-            waits=waits,
+            waits=wait,
             reindex=self.request.reindex,
             snapshot=self.request.snapshot,
             group_id=self.group_id,

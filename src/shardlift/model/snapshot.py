@@ -103,7 +103,7 @@ class Snapshot:
     id: str
     description: str
     automatic: bool
-    seen: ObservedSnapshot
+    observed: ObservedSnapshot
     skipped: tuple[str, ...] = ()
     verification_error: str = ""
 

@@ -249,9 +249,9 @@ class Task:
         if self.at_rest and self.paused:
             return self.between_nodes or make_pause_wait(self.id)
         running = (row for row in self.steps if row.status is _RUNNING)
-        waits = self.between_nodes or next((waits for row in running if (waits := row.waits)), None)
+        wait = self.between_nodes or next((wait for row in running if (wait := row.waits)), None)
         # The sub-step only notices an approval or rejection at its next poll.
-        return None if waits and waits.kind is WaitKind.APPROVAL and (self.approved or self.rejected) else waits
+        return None if wait and wait.kind is WaitKind.APPROVAL and (self.approved or self.rejected) else wait
 
     @property
     def warnings(self) -> tuple[str, ...]:
@@ -316,7 +316,7 @@ class Task:
     @property
     def blocked_by(self) -> str | None:
         """A description of what the task is waiting for, with the commands that can end the wait."""
-        return str(waits) if (waits := self.waits) else None
+        return str(wait) if (wait := self.waits) else None
 
     @property
     def waiting_for(self) -> str | None:

@@ -112,8 +112,8 @@ class TimeSeries:
         A gap that is short relative to the bucket length (`step_s`) may go undetected.
         """
         steps = (later.at - earlier.at for earlier, later in pairwise(self.points))
-        seen = all(point.load is not None for point in self.points)
-        return seen and all(step.total_seconds() <= GAP_STEPS * self.step_s for step in steps)
+        has_load = all(point.load is not None for point in self.points)
+        return has_load and all(step.total_seconds() <= GAP_STEPS * self.step_s for step in steps)
 
     @property
     def total(self) -> LoadCounters | None:

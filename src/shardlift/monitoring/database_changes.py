@@ -35,13 +35,13 @@ class _Waiter:
     woken: asyncio.Event = field(default_factory=asyncio.Event)
     error: Exception | None = None
 
-    def notify(self, seen: Revisions, now: datetime) -> None:
+    def notify(self, revisions: Revisions, now: datetime) -> None:
         """Wake the client if the awaited change has occurred or its token is no longer valid."""
-        if self.wanted not in seen.wanted:
+        if self.wanted not in revisions.wanted:
             return  # the client registered after this read, so it gets the next one
-        if not seen.is_token_valid(self.wanted.token, now):
+        if not revisions.is_token_valid(self.wanted.token, now):
             self.fail(SignedOutError("the key is no longer valid", remedy="sign in with a valid key"))
-        elif self.has_changed(seen):
+        elif self.has_changed(revisions):
             self.woken.set()
 
     def fail(self, error: Exception) -> None:
@@ -59,7 +59,7 @@ class DatabaseWatcher:
         self._watch_task: asyncio.Task[None] | None = None
         self._read_lock = asyncio.Lock()
         self._mark: int | None = None
-        self._seen = Revisions()
+        self._revisions = Revisions()
 
     async def wait_until(self, predicate: Callable[[Revisions], bool], wanted: Subscription, timeout_s: float) -> None:
         """Wait until `predicate` returns true for the database's revisions, or until the timeout expires.
@@ -90,9 +90,9 @@ class DatabaseWatcher:
         try:
             while True:  # canceled when the last client leaves
                 mark = await self._database.wait_for_change(mark, _POLL_INTERVAL_S)
-                seen, now = await self._load_revisions(), self._clock.now()
+                revisions, now = await self._load_revisions(), self._clock.now()
                 for client in self._clients:
-                    client.notify(seen, now)
+                    client.notify(revisions, now)
         except Exception as error:  # noqa: BLE001  (nobody awaits this task: the waiting clients report the error)
             self._watch_task = None
             for client in self._clients:
@@ -106,7 +106,9 @@ class DatabaseWatcher:
         """
         async with self._read_lock:
             mark = self._database.get_change_counter()  # taken before the query, so that a later change is not missed
-            if mark != self._mark or (wanted is not None and wanted not in self._seen.wanted):
-                self._seen = await read_revisions(self._database, frozenset(client.wanted for client in self._clients))
+            if mark != self._mark or (wanted is not None and wanted not in self._revisions.wanted):
+                self._revisions = await read_revisions(
+                    self._database, frozenset(client.wanted for client in self._clients)
+                )
                 self._mark = mark
-            return self._seen
+            return self._revisions

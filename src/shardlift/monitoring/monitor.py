@@ -148,19 +148,19 @@ class Monitor:
             self._watermarks = {key: watermarks for key, watermarks in self._watermarks.items() if key in self._cache}
             self._evicted_s = now_s
 
-    async def _refresh_entry(self, kept: _CacheEntry, fetch: Callable[[Any], Awaitable[object]]) -> None:
+    async def _refresh_entry(self, entry: _CacheEntry, fetch: Callable[[Any], Awaitable[object]]) -> None:
         async with self._semaphore:
             started_s = self._clock.elapsed_s()
             try:
-                kept.value = await fetch(kept.value)
+                entry.value = await fetch(entry.value)
             except ShardliftError:
-                kept.value = None
+                entry.value = None
             except Exception:  # noqa: BLE001  (nobody awaits this task)
-                kept.value = None
+                entry.value = None
                 _log.exception("cluster_not_read")
             finally:
                 rest_s = (1 + _BACKOFF_FACTOR) * (self._clock.elapsed_s() - started_s)
-                kept.requested_s, kept.rest_s, kept.work = started_s, min(rest_s, STALE_S / 2), None
+                entry.requested_s, entry.rest_s, entry.work = started_s, min(rest_s, STALE_S / 2), None
 
     async def _read_cluster(self, cluster: Cluster, last: ClusterReading | None) -> ClusterReading:
         at = self._clock.now()

@@ -86,24 +86,24 @@ class TimeSeriesRecorder:
             return None
         now = self._clock.now()
         should_query = get_cluster_type(cluster.driver).real and not is_in_downtime(task)
-        seen = await self._monitor.read(cluster, fresh_s=STEP_S / 3) if should_query else ClusterReading(now)
+        reading = await self._monitor.read(cluster, fresh_s=STEP_S / 3) if should_query else ClusterReading(now)
         series, last = self._known.get(task.id) or (
             await load_series(self._store.database, task.id),
             ClusterReading(now),
         )
         load = (
             None
-            if last.health is None or seen.health is None
-            else LoadCounters.from_samples(last.nodes, seen.nodes, last.at)
+            if last.health is None or reading.health is None
+            else LoadCounters.from_samples(last.nodes, reading.nodes, last.at)
         )
         if not series.points:
             assert task.begun_at is not None, "only started tasks have a time series"
             in_time = now - task.begun_at <= _START_TOLERANCE
             series, load = (
-                TimeSeries(self._get_baseline_load(task, seen if in_time else None)),
-                seen.load if in_time else None,
+                TimeSeries(self._get_baseline_load(task, reading if in_time else None)),
+                reading.load if in_time else None,
             )
-        return series.add_point(Point(min(now, task.ended_at or now), load, count_bytes_moved(task))), seen
+        return series.add_point(Point(min(now, task.ended_at or now), load, count_bytes_moved(task))), reading
 
     def _get_baseline_load(self, task: Task, first: ClusterReading | None) -> LoadCounters | None:
         """Return the cluster's load before the task started.

@@ -49,9 +49,9 @@ class TaskChangeFeed:
         """
         now: int | None = None
 
-        def has_changed(seen: Revisions) -> bool:
+        def has_changed(revisions: Revisions) -> bool:
             nonlocal now
-            now = seen.revisions.get(task_id)
+            now = revisions.revisions.get(task_id)
             return now is None or now > revision
 
         await self._watcher.wait_until(has_changed, Subscription(task=task_id, token=token), timeout_s)
@@ -60,19 +60,20 @@ class TaskChangeFeed:
         return await self.load_task(task_id, now) if now > revision else None
 
     async def wait_for_cluster_tasks(
-        self, cluster_id: str, seen: TaskRevisions | None, timeout_s: float, token: str = ""
+        self, cluster_id: str, known_revisions: TaskRevisions | None, timeout_s: float, token: str = ""
     ) -> TaskRevisions:
         """Wait for a cluster's latest tasks to change, and return their revisions.
 
-        `seen` holds the revisions that the caller already knows. If it is None, the method returns immediately. After
-        `timeout_s` seconds, the unchanged revisions are returned. Raises NotFoundError if the cluster was deleted.
+        `known_revisions` holds the revisions that the caller already knows. If it is None, the method returns
+        immediately. After `timeout_s` seconds, the unchanged revisions are returned. Raises NotFoundError if the
+        cluster was deleted.
         """
         revisions: TaskRevisions | None = None
 
         def has_changed(now: Revisions) -> bool:
             nonlocal revisions
             revisions = tuple(now.newest[cluster_id]) if cluster_id in now.newest else None
-            return revisions is None or revisions != seen
+            return revisions is None or revisions != known_revisions
 
         await self._watcher.wait_until(has_changed, Subscription(cluster=cluster_id, token=token), timeout_s)
         if revisions is None:

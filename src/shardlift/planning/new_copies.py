@@ -13,14 +13,14 @@ _RECENT_S = 60.0
 _SETTLED = frozenset({CopyState.STARTED, CopyState.RELOCATING})
 
 
-def should_observe_again(seen: Observation) -> bool:
+def should_observe_again(observation: Observation) -> bool:
     """Return whether the cluster should be observed again because shard copies are starting.
 
     Cluster health and the shard list come from separate requests, so they can disagree while copies start.
     """
-    return bool(seen.health.initializing) or any(
+    return bool(observation.health.initializing) or any(
         copy.state is CopyState.INITIALIZING or copy.unassigned_reason == _NEW
-        for copy in seen.shards
+        for copy in observation.shards
         if copy.state not in _SETTLED
     )
 
@@ -44,21 +44,23 @@ def exclude_new_indices(before: Observation, now: Observation) -> Observation:
     return replace(now, indices=indices, shards=shards, health=health)
 
 
-def _find_starting_indices(seen: Observation) -> set[str]:
+def _find_starting_indices(observation: Observation) -> set[str]:
     """Return the recently created indices whose copies can all be allocated but have not all started."""
-    unsettled = [copy for copy in seen.shards if copy.state not in _SETTLED]
-    names = {copy.index for copy in unsettled} & {index.name for index in seen.indices if _is_recent(index, seen)}
+    unsettled = [copy for copy in observation.shards if copy.state not in _SETTLED]
+    names = {copy.index for copy in unsettled} & {
+        index.name for index in observation.indices if _is_recent(index, observation)
+    }
     names -= {copy.index for copy in unsettled if copy.node is None and copy.unassigned_reason != _NEW}
-    if not names or not seen.nodes:
+    if not names or not observation.nodes:
         return set()
-    state = build_allocation_state(seen, (), max(node.release for node in seen.nodes))
+    state = build_allocation_state(observation, (), max(node.release for node in observation.nodes))
     selector = NodeSelector(state)
     return {name for name in sorted(names) if _try_allocate_index(state, selector, state.indices[name])}
 
 
-def _is_recent(index: ObservedIndex, seen: Observation) -> bool:
+def _is_recent(index: ObservedIndex, observation: Observation) -> bool:
     created_ms = index.settings.get("index.creation_date", "")
-    return created_ms.isdecimal() and abs(seen.at.timestamp() - int(created_ms) / 1000) < _RECENT_S
+    return created_ms.isdecimal() and abs(observation.at.timestamp() - int(created_ms) / 1000) < _RECENT_S
 
 
 def _try_allocate_index(state: AllocationState, selector: NodeSelector, index: AllocationIndex) -> bool:

@@ -48,8 +48,8 @@ def choose_recovery_method(
 
 def _can_revert(rule_input: RuleInput, canary: str) -> bool:
     """Return whether the observed cluster would allow a rejection of this canary."""
-    member = rule_input.seen.find_node(canary)
-    others = [node for node in rule_input.seen.nodes if node.name != canary]
+    member = rule_input.observation.find_node(canary)
+    others = [node for node in rule_input.observation.nodes if node.name != canary]
     if member is None or list_closed_indices_at_risk(canary, rule_input):
         return False
     return find_version_obstacle(others, member.engine, member.version, str(rule_input.image.version)) is None

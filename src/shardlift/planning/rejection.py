@@ -61,15 +61,15 @@ class RejectionContext:
 
 
 def find_rejection_obstacle(
-    cluster: Cluster, canary: str, old: Image, new_version: str, seen: RejectionContext
+    cluster: Cluster, canary: str, old: Image, new_version: str, context: RejectionContext
 ) -> RejectionObstacle | None:
     """Return the first reason why the canary cannot be reverted to the image `old`, or None."""
-    others = [member for member in seen.members if member.name != canary]
+    others = [member for member in context.members if member.name != canary]
     return (
         find_version_obstacle(others, old.engine, old.version, new_version)
         or _find_missing_node_obstacle(cluster, canary, others)
-        or _find_data_loss_obstacle(canary, seen)
-        or _find_closed_index_obstacle(cluster, canary, seen)
+        or _find_data_loss_obstacle(canary, context)
+        or _find_closed_index_obstacle(cluster, canary, context)
     )
 
 
@@ -113,14 +113,14 @@ def _find_missing_node_obstacle(
     )
 
 
-def _find_data_loss_obstacle(canary: str, seen: RejectionContext) -> RejectionObstacle | None:
-    if shard_names := format_shard_names({copy.group for copy in seen.shards if copy.node == canary}):
+def _find_data_loss_obstacle(canary: str, context: RejectionContext) -> RejectionObstacle | None:
+    if shard_names := format_shard_names({copy.group for copy in context.shards if copy.node == canary}):
         return RejectionObstacle(
             f"the canary holds {pluralize(len(shard_names), 'shard copy', 'shard copies')} "
             f"({format_names(shard_names)})",
             f"if GET _cluster/allocation/explain shows that no old node can hold them, {FINISH_UPGRADE_REMEDY}",
         )
-    if seen.health is Health.RED:
+    if context.health is Health.RED:
         return RejectionObstacle(
             "the cluster is red, and a missing primary may be on the canary's disk",
             "find out why a primary is missing with GET _cluster/allocation/explain, and recover it",
@@ -128,9 +128,9 @@ def _find_data_loss_obstacle(canary: str, seen: RejectionContext) -> RejectionOb
     return None
 
 
-def _find_closed_index_obstacle(cluster: Cluster, canary: str, seen: RejectionContext) -> RejectionObstacle | None:
-    member = next((node for node in seen.members if node.name == canary), None)
-    unrouted = list_closed_indices_without_routing(seen.closed, seen.shards)
+def _find_closed_index_obstacle(cluster: Cluster, canary: str, context: RejectionContext) -> RejectionObstacle | None:
+    member = next((node for node in context.members if node.name == canary), None)
+    unrouted = list_closed_indices_without_routing(context.closed, context.shards)
     if not unrouted or not is_data_node(cluster.get_node(canary), member):
         return None
     suffix = (
@@ -146,15 +146,15 @@ def _find_closed_index_obstacle(cluster: Cluster, canary: str, seen: RejectionCo
     )
 
 
-def is_bootstrap_impossible(seen: Observation, canary: str) -> bool:
+def is_bootstrap_impossible(observation: Observation, canary: str) -> bool:
     """Return whether it is certain that the canary cannot bootstrap a separate cluster.
 
     This uses the running canary's roles and settings to predict a start with an empty data path. A node without any
     discovery setting also bootstraps a cluster if it finds no master within three seconds.
     """
-    if (member := seen.find_node(canary)) is not None and not member.is_master_eligible:
+    if (member := observation.find_node(canary)) is not None and not member.is_master_eligible:
         return True
-    hosts = () if seen.readiness is None else seen.readiness.hosts
+    hosts = () if observation.readiness is None else observation.readiness.hosts
     settings = next((host.settings for host in hosts if host.node == canary), {})
     return BOOTSTRAP.isdisjoint(settings) and not SEED_SETTINGS.isdisjoint(settings)
 

@@ -45,11 +45,11 @@ def get_tier_rank(node: Node, member: ObservedNode | None) -> int:
 
 def get_expected_data_nodes(rule_input: RuleInput) -> frozenset[str]:
     """Return the names of all data nodes, including those that are down or not managed by Shardlift."""
-    present = {member.name for member in rule_input.seen.nodes if member.is_data_node}
+    present = {member.name for member in rule_input.observation.nodes if member.is_data_node}
     return frozenset(present | {node.name for node in rule_input.missing_nodes if is_data_node(node, None)})
 
 
 def get_expected_masters(rule_input: RuleInput) -> frozenset[str]:
     """Return the names of all master-eligible nodes, including those that are down or not managed by Shardlift."""
-    present = {member.name for member in rule_input.seen.nodes if member.is_master_eligible}
+    present = {member.name for member in rule_input.observation.nodes if member.is_master_eligible}
     return frozenset(present | {node.name for node in rule_input.missing_nodes if is_master_eligible(node, None)})

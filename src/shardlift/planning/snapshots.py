@@ -28,24 +28,24 @@ class SnapshotCoverage:
     unverified: tuple[str, ...] = ()
 
 
-def summarize_snapshot_coverage(seen: Observation) -> SnapshotCoverage:
+def summarize_snapshot_coverage(observation: Observation) -> SnapshotCoverage:
     """Summarize the snapshots that the cluster could be restored from."""
-    names = {index.name for index in seen.indices}
-    unread = any(repository.problem for repository in seen.repositories)
-    if seen.snapshotted is None or (unread and not names <= seen.snapshotted):
+    names = {index.name for index in observation.indices}
+    unread = any(repository.problem for repository in observation.repositories)
+    if observation.snapshotted is None or (unread and not names <= observation.snapshotted):
         return SnapshotCoverage(len(names), None)
     ended = [
         (backup.ended_at, name)
-        for name, backup in seen.backups.items()
+        for name, backup in observation.backups.items()
         if backup.ended_at is not None and name in names
     ]
     at, oldest = min(ended, default=(None, None))
     return SnapshotCoverage(
         len(names),
-        tuple(sorted(names - seen.snapshotted)),
+        tuple(sorted(names - observation.snapshotted)),
         oldest,
         at,
-        unsafe=any(repository.unsafe for repository in seen.repositories),
-        failed=tuple(repository.name for repository in seen.repositories if repository.has_failed_verification),
-        unverified=tuple(repository.name for repository in seen.repositories if repository.unverified),
+        unsafe=any(repository.unsafe for repository in observation.repositories),
+        failed=tuple(repository.name for repository in observation.repositories if repository.has_failed_verification),
+        unverified=tuple(repository.name for repository in observation.repositories if repository.unverified),
     )

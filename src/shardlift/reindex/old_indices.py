@@ -140,18 +140,18 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
         reason = f"indices to be rebuilt, because {image.reference} cannot open the old ones: {progress['stage']}"
         await ctx.journal.record_job_wait(job.id, Wait(WaitKind.OTHER, reason))
 
-    waits = None
+    wait = None
     try:
         await _run_rebuilds(ctx, job, rebuilds, report_progress)
     except (FencedError, StoreError, AbortedError):
         raise
     except ShardliftError as error:
         reason = f"Shardlift could not rebuild indices for {image.reference}: " + format_error_with_remedy(error)
-        waits = ctx.make_blocked_hop_wait(image, reason, LONG_RETRY_DELAY_S)
+        wait = ctx.make_blocked_hop_wait(image, reason, LONG_RETRY_DELAY_S)
         await cancel_rebuilds(ctx, job)
     if not await ctx.journal.record_job_rebuilds(job.id, ()):
         raise AbortedError("an operator aborted the job")
-    return waits or await _explain_refusal(ctx, job, image, plan)
+    return wait or await _explain_refusal(ctx, job, image, plan)
 
 
 async def cancel_rebuilds(ctx: JobContext, job: Job) -> None:

@@ -141,8 +141,10 @@ class RestoreFinisher:
         user_indices = {
             name: name for name in sorted(existing) if name in backing or not name.startswith(SYSTEM_PREFIXES)
         }
-        seen = await self.engine.restores.fetch_progress()
-        return user_indices, {index.index: index.index for index in seen.restored if index.snapshot == self.snapshot}
+        progress = await self.engine.restores.fetch_progress()
+        return user_indices, {
+            index.index: index.index for index in progress.restored if index.snapshot == self.snapshot
+        }
 
     async def _suspend_policy(self, assignment: PolicyAssignment) -> EngineError | None:
         """Detach a lifecycle policy so that it cannot delete the restored index. Returns the error, if any."""

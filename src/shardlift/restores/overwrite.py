@@ -44,9 +44,9 @@ _UNRELIABLE = "the safety snapshot may fail to restore, because its repository f
 
 def list_safety_snapshot_warnings(snapshot: Snapshot | None) -> tuple[str, ...]:
     """Return a warning if the safety snapshot's repository did not pass verification. That never blocks a restore."""
-    if snapshot is None or snapshot.seen.verification is VerificationStatus.PASSED:
+    if snapshot is None or snapshot.observed.verification is VerificationStatus.PASSED:
         return ()
-    failed = snapshot.seen.verification is VerificationStatus.FAILED
+    failed = snapshot.observed.verification is VerificationStatus.FAILED
     problem = _UNRELIABLE if failed else "the safety snapshot's repository could not be verified"
     return (f"{problem}: {snapshot.verification_error}",)
 

@@ -147,11 +147,11 @@ class RestoreService:
     async def list_restores(self, cluster: Cluster) -> RestoreOverview:
         """Return the status of all restores into the cluster, whoever started them. Raises EngineError."""
         async with self._backend.open_engine(cluster) as engine:
-            seen = await engine.restores.fetch_progress()
-            failed = any(index.node_id for index in seen.restored)
+            progress = await engine.restores.fetch_progress()
+            failed = any(index.node_id for index in progress.restored)
             nodes = {node.id: node.name for node in await engine.fetch_nodes()} if failed else {}
         return RestoreOverview(
-            _group_by_snapshot(_add_failure_details(index, nodes) for index in seen.restored), seen.indices
+            _group_by_snapshot(_add_failure_details(index, nodes) for index in progress.restored), progress.indices
         )
 
     @needs_permission(Permission.TAKE_SNAPSHOTS)
@@ -219,7 +219,7 @@ class RestoreService:
             completion = RestoreFinisher(engine, lease, target, snapshot.name, saved, oldest, elsewhere)
 
             async def restore() -> StartedRestore:
-                safety_name = safety.snapshot.seen.name if safety.snapshot else None
+                safety_name = safety.snapshot.observed.name if safety.snapshot else None
                 with _mention_safety_snapshot(safety_name):
                     async with overwrite.close_replaced_indices():
                         applied = await _submit_restore(engine, lease, order, plan, target)

@@ -74,8 +74,8 @@ class JobProcessor:
             return await self._abandon_job(ctx, job)
         try:
             for stage in STAGES[job.kind]:
-                if (waits := await stage(ctx, job)) is not None:
-                    return await _record_wait(ctx, job, waits)
+                if (wait := await stage(ctx, job)) is not None:
+                    return await _record_wait(ctx, job, wait)
         except AbortedError:
             return await self._abandon_job(ctx, job)
         except (FencedError, StoreError):
@@ -127,7 +127,7 @@ async def _end_job(ctx: JobContext, job: Job, status: JobStatus) -> None:
     _log.info("job ended", job=job.id, kind=str(job.kind), cluster=ctx.cluster.name, status=str(status))
 
 
-async def _record_wait(ctx: JobContext, job: Job, waits: Wait) -> None:
-    await ctx.journal.record_job_wait(job.id, waits)
-    if job.waits is None or job.waits.reason != waits.reason:
-        _log.warning("upgrade path waits", upgrade_path=job.id, reason=str(waits))
+async def _record_wait(ctx: JobContext, job: Job, wait: Wait) -> None:
+    await ctx.journal.record_job_wait(job.id, wait)
+    if job.waits is None or job.waits.reason != wait.reason:
+        _log.warning("upgrade path waits", upgrade_path=job.id, reason=str(wait))

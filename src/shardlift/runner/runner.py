@@ -162,8 +162,8 @@ class Runner:
             leased.set()
 
     def _can_claim(self, cluster_id: str) -> bool:
-        waits = self.clock.elapsed_s() < self._not_before_s.get(cluster_id, 0)
-        return cluster_id not in self._workers and not waits and self.can_lease(cluster_id)
+        is_waiting = self.clock.elapsed_s() < self._not_before_s.get(cluster_id, 0)
+        return cluster_id not in self._workers and not is_waiting and self.can_lease(cluster_id)
 
     async def finish_pending_work(self) -> None:
         """Run all work that is possible now, such as cleanup after finished tasks, and wait for it."""

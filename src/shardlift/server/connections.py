@@ -162,17 +162,17 @@ class _Connection:
     client: socket.socket
     protocol: LimitedHttpProtocol
     since_s: float
-    waits: bool = True
+    is_waiting: bool = True
     request: object = None
     unsent: int = 0
 
     def update_progress(self, now_s: float) -> None:
         """Reset the idle timer if the client has sent a request or read response data since the last call."""
-        waits = self.protocol.is_waiting_for_client()
+        is_waiting = self.protocol.is_waiting_for_client()
         unsent = self.protocol.count_unsent_bytes()
-        if waits != self.waits or self.protocol.cycle is not self.request or 0 < unsent < self.unsent:
+        if is_waiting != self.is_waiting or self.protocol.cycle is not self.request or 0 < unsent < self.unsent:
             self.since_s = now_s
-        self.waits, self.request, self.unsent = waits, self.protocol.cycle, unsent
+        self.is_waiting, self.request, self.unsent = is_waiting, self.protocol.cycle, unsent
 
     def abort(self) -> None:
         transport: asyncio.Transport | None = self.protocol.transport
@@ -295,7 +295,7 @@ class ConnectionLimiter:
                 connection = site.waiting.popleft()
                 since_s = connection.since_s
                 connection.update_progress(now_s)
-                if connection not in self._connections or not connection.waits:
+                if connection not in self._connections or not connection.is_waiting:
                     continue
                 if connection.since_s != since_s:
                     site.waiting.append(connection)  # it just made progress, so evict the others first
@@ -322,10 +322,10 @@ class ConnectionLimiter:
         for connection in tuple(self._connections):
             connection.update_progress(now_s)
             # Allow extra time for the API to send its own error response when a body is late.
-            if connection.waits and now_s - connection.since_s > self._timeout_s + self._sweep_s:
+            if connection.is_waiting and now_s - connection.since_s > self._timeout_s + self._sweep_s:
                 connection.abort()
         for connection in sorted(self._connections, key=lambda candidate: candidate.since_s):
-            if connection.waits:
+            if connection.is_waiting:
                 self._sites[connection.site].waiting.append(connection)
         if self._closed:
             self._log_overload(

@@ -67,22 +67,22 @@ def get_data_size_bytes(cluster: SimClusterState, node: SimNode) -> int:
     return sum(cluster.indices[index].copy_bytes for index, _ in node.disk if index in cluster.indices)
 
 
-def save_rollback_data(cluster: SimClusterState, node: SimNode, kept: SimRollbackData) -> None:
+def save_rollback_data(cluster: SimClusterState, node: SimNode, rollback_data: SimRollbackData) -> None:
     """Save a copy of a stopped node's data directory for rollback."""
     state = node.folder.state or (_capture_metadata(cluster) if node.is_master_eligible else None)
-    kept.tree = deepcopy(
+    rollback_data.tree = deepcopy(
         SavedDataDirectory(node.node_id, list(node.disk.items()), SimDataDirectory(node.folder.opened_by, state))
     )
-    kept.touched = kept.damaged = False
+    rollback_data.touched = rollback_data.damaged = False
 
 
-def restore_rollback_data(node: SimNode, kept: SimRollbackData, tree: SavedDataDirectory) -> None:
+def restore_rollback_data(node: SimNode, rollback_data: SimRollbackData, tree: SavedDataDirectory) -> None:
     """Restore a stopped node's old version and a copy of its saved data directory."""
     tree = deepcopy(tree)
-    node.image_id, node.engine, node.version = kept.image_id, kept.engine, kept.version
+    node.image_id, node.engine, node.version = rollback_data.image_id, rollback_data.engine, rollback_data.version
     node.disk, node.folder = dict(tree.disk), tree.folder
     node.folder.returned = True
-    kept.touched = False
+    rollback_data.touched = False
 
 
 def _capture_metadata(cluster: SimClusterState) -> PersistedMetadata:

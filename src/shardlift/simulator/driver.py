@@ -160,7 +160,7 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
             async with self._simulate_host_change("restore", node):
                 simulated.restored.add(task_id)
                 simulated.zone = zone or simulated.zone
-        return ConfigRestoreResult(already_done=already, translated=(), kept=())
+        return ConfigRestoreResult(already_done=already, translated=(), preserved_files=())
 
     async def list_plugins(self, node: Node) -> tuple[ObservedPlugin, ...]:
         return ()

@@ -94,7 +94,7 @@ class _BaseSimEngine(Engine):
     ) -> Observation:
         del backups  # Always included, because they are cheap to simulate.
         async with self._simulate_call("observe") as world:
-            seen = Observation(
+            observation = Observation(
                 at=world.clock.now(),
                 health=compute_health(world, timed_out=False),
                 nodes=list_nodes(world),
@@ -111,9 +111,9 @@ class _BaseSimEngine(Engine):
                 jobs=frozenset(world.jobs - world.upgrade_modes),
                 readiness=_READY if readiness else None,
             )
-            if not seen.nodes:
-                raise UnresponsiveMemberError(seen.unresponsive)
-            return snapshots.add_backup_status(world, seen, abandoned, verifications)
+            if not observation.nodes:
+                raise UnresponsiveMemberError(observation.unresponsive)
+            return snapshots.add_backup_status(world, observation, abandoned, verifications)
 
     async def fetch_members(self) -> Members:
         async with self._simulate_call("nodes") as world:

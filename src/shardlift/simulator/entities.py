@@ -182,7 +182,7 @@ class SimShardCopy:
     `documents`: the number of operations that it contains.
     `aid`: its allocation ID.
     `number`: its position in the routing table.
-    `seen`, `sized`: its cached `ShardCopy`, without and with the size.
+    `observed`, `observed_with_size`: its cached `ShardCopy`, without and with the size.
     """
 
     index: str
@@ -196,8 +196,8 @@ class SimShardCopy:
     delayed_until_s: float = 0.0
     reason: str | None = None
     number: int = field(init=False, default=0)
-    seen: ShardCopy | None = field(init=False, default=None)
-    sized: ShardCopy | None = field(init=False, default=None)
+    observed: ShardCopy | None = field(init=False, default=None)
+    observed_with_size: ShardCopy | None = field(init=False, default=None)
 
     @property
     def group(self) -> ShardId:

@@ -41,8 +41,8 @@ class RoutingTable:
         self._observed: dict[bool, tuple[ShardCopy, ...]] = {}
         for number, copy in enumerate(copies):
             copy.number = number
-            copy.seen = None
-            copy.sized = None
+            copy.observed = None
+            copy.observed_with_size = None
             self._groups.setdefault(copy.group, []).append(copy)
             self._add_to_lookup_tables(copy)
 
@@ -132,7 +132,7 @@ class RoutingTable:
                 self._tallies.pop(name, None)
 
     def _invalidate_cache(self, copy: SimShardCopy) -> None:
-        copy.seen = copy.sized = None
+        copy.observed = copy.observed_with_size = None
         self._observed.clear()
 
 
@@ -141,15 +141,15 @@ def _sort_by_position(copies: Iterable[SimShardCopy]) -> list[SimShardCopy]:
 
 
 def _get_shard_copy_without_size(copy: SimShardCopy, _indices: Mapping[str, SimIndex]) -> ShardCopy:
-    if copy.seen is None:
-        copy.seen = _build_shard_copy(copy, None)
-    return copy.seen
+    if copy.observed is None:
+        copy.observed = _build_shard_copy(copy, None)
+    return copy.observed
 
 
 def _get_shard_copy_with_size(copy: SimShardCopy, indices: Mapping[str, SimIndex]) -> ShardCopy:
-    if copy.sized is None:
-        copy.sized = _build_shard_copy(copy, indices[copy.index].copy_bytes if copy.node else None)
-    return copy.sized
+    if copy.observed_with_size is None:
+        copy.observed_with_size = _build_shard_copy(copy, indices[copy.index].copy_bytes if copy.node else None)
+    return copy.observed_with_size
 
 
 def _build_shard_copy(copy: SimShardCopy, size_bytes: int | None) -> ShardCopy:

@@ -104,7 +104,10 @@ def get_stored_snapshots(cluster: SimClusterState, repository: str) -> dict[str,
 
 
 def add_backup_status(
-    cluster: SimClusterState, seen: Observation, abandoned: tuple[AbandonedHistory, ...], verifications: Verifications
+    cluster: SimClusterState,
+    observation: Observation,
+    abandoned: tuple[AbandonedHistory, ...],
+    verifications: Verifications,
 ) -> Observation:
     """Return the observation with the backup status of each index added."""
     location = cluster.repository_location
@@ -117,7 +120,9 @@ def add_backup_status(
     marked = verifications.mark_snapshots(
         repository.name, location, mark_unsafe_snapshots(abandoned, location, snapshots)
     )
-    return backups.add_backups(seen, (repository, *list_read_only_repositories(cluster)), {repository.name: marked}, {})
+    return backups.add_backups(
+        observation, (repository, *list_read_only_repositories(cluster)), {repository.name: marked}, {}
+    )
 
 
 def verify_repository(cluster: SimClusterState) -> str:

@@ -45,7 +45,11 @@ class SnapshotLister:
 
     async def find_snapshot(self, cluster: Cluster, engine: Engine, name: str) -> Snapshot | None:
         return next(
-            (snapshot for snapshot in await self.list_snapshots(cluster, engine, {name}) if snapshot.seen.name == name),
+            (
+                snapshot
+                for snapshot in await self.list_snapshots(cluster, engine, {name})
+                if snapshot.observed.name == name
+            ),
             None,
         )
 
@@ -56,16 +60,16 @@ class SnapshotLister:
             repository = await resolve_repository(cluster, engine)
         except NoRepositoryError:
             return ()
-        seen, notes = await asyncio.gather(
+        observed, notes = await asyncio.gather(
             engine.list_snapshots(repository, detailed), self._snapshot_store.load_snapshot_metadata(cluster.id)
         )
         current = await self._store.load_cluster(cluster.id)
         error = ""
         if current.abandoned or current.verifications.results:
             location = await fetch_repository_location(cluster, engine)
-            seen = tuple(
+            observed = tuple(
                 current.verifications.mark_snapshots(
-                    repository, location, mark_unsafe_snapshots(current.abandoned, location, seen)
+                    repository, location, mark_unsafe_snapshots(current.abandoned, location, observed)
                 )
             )
             if result := current.verifications.find_result(repository, location):
@@ -73,7 +77,7 @@ class SnapshotLister:
         none = SnapshotNote()
         snapshots = [
             _build_snapshot(cluster, snapshot, none if snapshot.foreign else notes.get(snapshot.name, none), error)
-            for snapshot in seen
+            for snapshot in observed
         ]
         return tuple(sorted(snapshots, key=_get_start_timestamp, reverse=True))
 
@@ -90,13 +94,13 @@ async def fetch_cluster_snapshot(cluster: Cluster, engine: Engine, ref: str) -> 
             _build_snapshot(cluster, snapshot, SnapshotNote())
             for snapshot in await engine.list_snapshots(repository, detailed)
         ]
-        return select_snapshot(cluster, known, ref).seen
+        return select_snapshot(cluster, known, ref).observed
 
     return repository, await fetch_snapshot({(await fetch_snapshot(())).name})
 
 
 def select_snapshot(cluster: Cluster, known: Sequence[Snapshot], ref: str) -> Snapshot:
-    matches = [snapshot for snapshot in known if ref in {snapshot.id, snapshot.seen.name}] or [
+    matches = [snapshot for snapshot in known if ref in {snapshot.id, snapshot.observed.name}] or [
         snapshot for snapshot in known if snapshot.id == normalize_keyword(ref)
     ]
     if not matches:
@@ -105,7 +109,7 @@ def select_snapshot(cluster: Cluster, known: Sequence[Snapshot], ref: str) -> Sn
 
 
 def _make_not_found_error(cluster: Cluster, known: Sequence[Snapshot], ref: str) -> NotFoundError:
-    hint = format_name_suggestion(ref, [snapshot.seen.name for snapshot in known])
+    hint = format_name_suggestion(ref, [snapshot.observed.name for snapshot in known])
     return NotFoundError(
         f"cluster {cluster.name} has no snapshot {ref!r}",
         field="snapshot",
@@ -115,16 +119,18 @@ def _make_not_found_error(cluster: Cluster, known: Sequence[Snapshot], ref: str)
 
 
 def _build_snapshot(
-    cluster: Cluster, seen: ObservedSnapshot, metadata: SnapshotNote, verification_error: str = ""
+    cluster: Cluster, observed: ObservedSnapshot, metadata: SnapshotNote, verification_error: str = ""
 ) -> Snapshot:
     """Combine the engine's snapshot details with Shardlift's metadata.
 
     The ID is derived from the name, which is unique in a repository, so it does not need to be stored.
     """
-    snapshot_id = str(uuid.uuid5(uuid.UUID(cluster.id), seen.name))
-    return Snapshot(snapshot_id, metadata.description, metadata.automatic, seen, verification_error=verification_error)
+    snapshot_id = str(uuid.uuid5(uuid.UUID(cluster.id), observed.name))
+    return Snapshot(
+        snapshot_id, metadata.description, metadata.automatic, observed, verification_error=verification_error
+    )
 
 
 def _get_start_timestamp(snapshot: Snapshot) -> float:
-    at = snapshot.seen.started_at
+    at = snapshot.observed.started_at
     return at.timestamp() if at else 0

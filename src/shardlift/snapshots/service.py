@@ -85,7 +85,7 @@ class SnapshotService:
 
     def __init__(
         self,
-        kept: SnapshotStore,
+        snapshot_store: SnapshotStore,
         objects: SnapshotObjectStore,
         store: Store,
         backend: ClusterBackend,
@@ -93,13 +93,13 @@ class SnapshotService:
         *,
         held: LeaseAcquirer,
     ) -> None:
-        self._snapshot_store = kept
+        self._snapshot_store = snapshot_store
         self._objects = objects
         self._store = store
         self._backend = backend
         self._clock = clock
         self._hold_lease = held
-        self._lister = SnapshotLister(store, kept)
+        self._lister = SnapshotLister(store, snapshot_store)
         self._logged_errors: dict[str, str] = {}
 
     @needs_permission(Permission.READ)
@@ -193,13 +193,13 @@ class SnapshotService:
         set_audit_action("snapshot.delete", project_id=cluster.project_id, cluster_id=cluster.id)
         async with self._lock_cluster(cluster) as (engine, lease):
             snapshot = select_snapshot(cluster, await self._lister.list_snapshots(cluster, engine, ()), ref)
-            set_audit_action("snapshot.delete", subject=snapshot.seen.name)
+            set_audit_action("snapshot.delete", subject=snapshot.observed.name)
             repository = await resolve_repository(cluster, engine)
             await verify_repositories(
                 engine, self._create_journal(lease), repository
             )  # while the snapshot is still evidence
             await self._delete_snapshots(lease, cluster, engine, [snapshot])
-            with report_completed([f"the snapshot {snapshot.seen.name} was deleted"]):
+            with report_completed([f"the snapshot {snapshot.observed.name} was deleted"]):
                 await verify_repositories(engine, self._create_journal(lease), repository)
 
     @needs_permission(Permission.ROLL_BACK)
@@ -280,17 +280,17 @@ class SnapshotService:
         async with self._lock_cluster(cluster) as (engine, lease):
             listed = await self._lister.list_snapshots_with_selected_details(cluster, engine, name)
             # If another cluster's snapshot has this name, this one fails and the error is logged.
-            if name in {entry.seen.name for entry in listed if not entry.seen.foreign}:
+            if name in {entry.observed.name for entry in listed if not entry.observed.foreign}:
                 return  # the process crashed after taking the snapshot, but before recording it
             await self._delete_expired_snapshots(lease, cluster, engine, listed)
             snapshot = await self._create_snapshot(
                 lease, cluster, engine, name, SnapshotNote(automatic=True), indices=schedule.settings.indices
             )
-            if snapshot.seen.unsafe:
+            if snapshot.observed.unsafe:
                 _log.warning(
                     "automatic snapshot may not restore", snapshot=name, remedy=advise_repository_rotation(cluster.name)
                 )
-            if snapshot.seen.verification is VerificationStatus.FAILED:
+            if snapshot.observed.verification is VerificationStatus.FAILED:
                 _log.warning(
                     "automatic snapshot may not restore, because its repository failed verification",
                     snapshot=name,
@@ -308,11 +308,15 @@ class SnapshotService:
         """
         before = self._clock.now() - timedelta(days=cluster.snapshots.keep_days)
         automatic = [entry for entry in listed if entry.automatic]
-        complete = [entry for entry in automatic if entry.seen.state is SnapshotState.SUCCESS]
-        safe = [entry for entry in complete if not (entry.seen.unsafe or cluster.verifications.is_suspect(entry.seen))]
+        complete = [entry for entry in automatic if entry.observed.state is SnapshotState.SUCCESS]
+        safe = [
+            entry
+            for entry in complete
+            if not (entry.observed.unsafe or cluster.verifications.is_suspect(entry.observed))
+        ]
         newest = complete[:1] + safe[:1]
         for snapshot in automatic:
-            if snapshot in newest or snapshot.seen.started_at is None or snapshot.seen.started_at >= before:
+            if snapshot in newest or snapshot.observed.started_at is None or snapshot.observed.started_at >= before:
                 continue
             try:
                 await self._delete_snapshots(lease, cluster, engine, [snapshot])
@@ -320,7 +324,7 @@ class SnapshotService:
                 _log.warning(
                     "could not delete an old snapshot",
                     cluster=cluster.name,
-                    snapshot=snapshot.seen.name,
+                    snapshot=snapshot.observed.name,
                     error=error.message,
                 )
 
@@ -378,12 +382,12 @@ class SnapshotService:
         started = await self._lister.find_snapshot(cluster, engine, name)
         if started is None:
             raise EngineError(f"the engine accepted snapshot {name}, but does not list it", remedy="try again")
-        skipped = await self._save_objects(cluster, started.seen, objects, listed)
+        skipped = await self._save_objects(cluster, started.observed, objects, listed)
         recorded = await self._snapshot_store.update_verifications(
-            cluster.id, lambda known: known.add_snapshot(repository, started.seen)
+            cluster.id, lambda known: known.add_snapshot(repository, started.observed)
         )
-        (seen,) = recorded.mark_snapshots(repository, verification.location, [started.seen])
-        return replace(started, seen=seen, skipped=skipped)
+        (observed,) = recorded.mark_snapshots(repository, verification.location, [started.observed])
+        return replace(started, observed=observed, skipped=skipped)
 
     async def _save_objects(
         self,
@@ -420,15 +424,15 @@ class SnapshotService:
             return
         mounts = await engine.list_mounted_indices()
         for snapshot in snapshots:
-            _require_not_mounted(snapshot.seen, mounts)
+            _require_not_mounted(snapshot.observed, mounts)
         repository = await resolve_repository(cluster, engine)
         done: list[str] = []
         with report_completed(done):
             for snapshot in snapshots:
                 lease.check()
-                await engine.delete_snapshot(repository, snapshot.seen.name)
-                done.append(f"the snapshot {snapshot.seen.name} was deleted")
-                await self._objects.delete(cluster.project_id, snapshot.seen.uuid)
+                await engine.delete_snapshot(repository, snapshot.observed.name)
+                done.append(f"the snapshot {snapshot.observed.name} was deleted")
+                await self._objects.delete(cluster.project_id, snapshot.observed.uuid)
 
     def _create_journal(self, lease: Lease) -> RollbackJournal:
         return RollbackJournal(self._store.database, lease)

@@ -105,20 +105,20 @@ def decode_task(row: Row[Any], steps: tuple[StepRow, ...], plan: Plan | None = N
     """Build a task from a row whose plan is JSON text. Pass `plan` to avoid parsing it again."""
     plan = plan or decode_plan(json.loads(row.plan))
     policy = decode_policy(row.policy)
-    waits = decode_wait(row.waiting_for, row.hold_until)
-    return replace(from_row(Task, row, plan=plan, policy=policy, between_nodes=waits), steps=steps)
+    wait = decode_wait(row.waiting_for, row.hold_until)
+    return replace(from_row(Task, row, plan=plan, policy=policy, between_nodes=wait), steps=steps)
 
 
-def encode_wait(waits: Wait | None) -> str | None:
-    return None if waits is None else json.dumps(waits.as_progress())
+def encode_wait(wait: Wait | None) -> str | None:
+    return None if wait is None else json.dumps(wait.as_progress())
 
 
 def decode_wait(text: str | None, until: datetime | None) -> Wait | None:
     """Parse the stored wait reason of a task or job, either JSON or the plain text of earlier releases."""
     if text is None:
         return None
-    waits = Wait.from_progress(json.loads(text)) if text.startswith("{") else _parse_legacy_wait(text)
-    return None if waits is None else replace(waits, until=until)
+    wait = Wait.from_progress(json.loads(text)) if text.startswith("{") else _parse_legacy_wait(text)
+    return None if wait is None else replace(wait, until=until)
 
 
 def _parse_legacy_wait(text: str) -> Wait | None:

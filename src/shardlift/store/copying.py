@@ -124,8 +124,14 @@ def pause_restored_tasks(connection: Connection, now: datetime) -> tuple[str, ..
     ids = tuple(connection.execute(select(task.c.id).where(running).order_by(task.c.sequence)).scalars())
     for task_id in ids:
         reason = "an operator to check it against the cluster, because it was restored from a backup"
-        waits = encode_wait(Wait(WaitKind.PAUSE, reason, {"task_id": task_id}))
-        paused_values = {"paused": True, "at_rest": True, "aborting": False, "hold_until": None, "waiting_for": waits}
+        encoded_wait = encode_wait(Wait(WaitKind.PAUSE, reason, {"task_id": task_id}))
+        paused_values = {
+            "paused": True,
+            "at_rest": True,
+            "aborting": False,
+            "hold_until": None,
+            "waiting_for": encoded_wait,
+        }
         connection.execute(
             update(task).where(task.c.id == task_id).values(**paused_values, revision=task.c.revision + 1)
         )

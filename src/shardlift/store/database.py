@@ -58,8 +58,8 @@ class Database(ABC):
         With `exclusive=False`, the caller must use `with_for_update` to lock the rows that it relies on.
         """
 
-    async def wait_for_change(self, seen: int | None, timeout_s: float) -> int:
-        """Wait until the change counter differs from `seen` or the timeout expires, and return the counter.
+    async def wait_for_change(self, known_mark: int | None, timeout_s: float) -> int:
+        """Wait until the change counter differs from `known_mark` or the timeout expires, and return the counter.
 
         Writes from this process end the wait immediately. Writes from other processes are detected by polling with
         backoff.
@@ -67,7 +67,7 @@ class Database(ABC):
         pause_s = _POLL_INITIAL_S
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):  # One overall deadline, because wakeups can be spurious.
-                while self.get_change_counter() == seen:
+                while self.get_change_counter() == known_mark:
                     with suppress(TimeoutError):
                         async with asyncio.timeout(pause_s), self._changed:
                             await self._changed.wait()

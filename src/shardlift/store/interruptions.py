@@ -32,16 +32,16 @@ async def add_failure(
     await connection.execute(insert(interruption).values(task_id=task_id, **values))
 
 
-async def record_wait_interruption(connection: AsyncConnection, task_id: str, waits: Wait | None, at: datetime) -> None:
+async def record_wait_interruption(connection: AsyncConnection, task_id: str, wait: Wait | None, at: datetime) -> None:
     """Mark the task's ongoing interruptions as ended, and record its new wait.
 
     If a wait of the same kind is already ongoing, its record stays open and no new one is added.
     """
-    kind = str(waits.kind) if waits is not None and waits.kind in RECORDED_WAITS else ""
+    kind = str(wait.kind) if wait is not None and wait.kind in RECORDED_WAITS else ""
     is_open: tuple[ColumnElement[bool], ...] = (interruption.c.task_id == task_id, interruption.c.until.is_(None))
     await connection.execute(update(interruption).where(*is_open, interruption.c.kind != kind).values(until=at))
-    if waits is not None and kind and await connection.scalar(select(interruption.c.id).where(*is_open)) is None:
-        values = {"kind": kind, "reason": to_printable(waits.reason), "at": at}
+    if wait is not None and kind and await connection.scalar(select(interruption.c.id).where(*is_open)) is None:
+        values = {"kind": kind, "reason": to_printable(wait.reason), "at": at}
         await connection.execute(insert(interruption).values(task_id=task_id, **values))
 
 

@@ -119,12 +119,12 @@ class JobStore:
 class JobJournal(Journal):
     """The runner's job updates. Like task updates, they require the cluster lease."""
 
-    async def record_job_wait(self, job_id: str, waits: Wait | None) -> None:
+    async def record_job_wait(self, job_id: str, wait: Wait | None) -> None:
         """Record the reason that a job is waiting.
 
-        The job can run again at `waits.until`, or immediately if no time is set.
+        The job can run again at `wait.until`, or immediately if no time is set.
         """
-        await self._update_active_job(job_id, waiting_for=encode_wait(waits), look_at=waits.until if waits else None)
+        await self._update_active_job(job_id, waiting_for=encode_wait(wait), look_at=wait.until if wait else None)
 
     async def record_job_progress(self, job_id: str, progress: Mapping[str, object]) -> None:
         await self._update_active_job(job_id, progress=dict(progress))
@@ -222,9 +222,9 @@ async def _insert_job(connection: AsyncConnection, new: Job) -> None:
 
 def _decode_job(row: Row[Any]) -> Job:
     hop = None if row.hop_status is None else LastHop(TaskStatus(row.hop_status), row.hop_aborting, row.fail_message)
-    waits = decode_wait(row.waiting_for, row.look_at)
+    wait = decode_wait(row.waiting_for, row.look_at)
     comparison = row.comparison and from_json(Comparison, row.comparison)
     reindex = row.reindex or row.request.get("system_indices", False)
     request = decode_request({**row.request, "snapshot": row.snapshot, "reindex": reindex})
     rebuilds = tuple(map(decode_rebuild, row.rebuilds))
-    return from_row(Job, row, request=request, last_hop=hop, waits=waits, comparison=comparison, rebuilds=rebuilds)
+    return from_row(Job, row, request=request, last_hop=hop, waits=wait, comparison=comparison, rebuilds=rebuilds)

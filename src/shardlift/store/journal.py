@@ -144,14 +144,20 @@ class Journal:
             return (await connection.execute(statement)).rowcount
 
     async def start_step(
-        self, task_id: str, name: str, order: int, at: datetime, *, kept: Mapping[str, object] | None = None
+        self,
+        task_id: str,
+        name: str,
+        order: int,
+        at: datetime,
+        *,
+        inherited_progress: Mapping[str, object] | None = None,
     ) -> None:
         """Set a sub-step to RUNNING and count an attempt. The start time is preserved when resuming after a crash.
 
-        `kept`: the progress to carry over from an interrupted attempt.
+        `inherited_progress`: the progress to carry over from an interrupted attempt.
         """
         await self._update_steps(
-            _START_STEP, task_id, of_node=name, of_order=order, at=at, new_progress=dict(kept or {})
+            _START_STEP, task_id, of_node=name, of_order=order, at=at, new_progress=dict(inherited_progress or {})
         )
 
     async def reopen_steps(self, task_id: str, names: Sequence[str], *, last: int) -> None:
@@ -251,23 +257,23 @@ class Journal:
         """Record that all hosts are prepared and have passed their checks."""
         await self._update_wait_state(task_id, None, to_prepare=None)
 
-    async def record_wait(self, task_id: str, waits: Wait | None) -> None:
+    async def record_wait(self, task_id: str, wait: Wait | None) -> None:
         """Record why the task is waiting before the next node."""
-        await self._update_wait_state(task_id, waits)
+        await self._update_wait_state(task_id, wait)
 
-    async def mark_idle(self, task_id: str, waits: Wait, *, pause: bool) -> None:
+    async def mark_idle(self, task_id: str, wait: Wait, *, pause: bool) -> None:
         """Record that the task is idle before starting on its next node.
 
         If `pause` is true, the task is also paused until an operator resumes it.
         """
         paused = {"paused": True} if pause else {}
-        await self._update_wait_state(task_id, waits, at_rest=True, hold_until=waits.until, **paused)
+        await self._update_wait_state(task_id, wait, at_rest=True, hold_until=wait.until, **paused)
 
-    async def _update_wait_state(self, task_id: str, waits: Wait | None, **values: object) -> None:
-        values |= {"waiting_for": encode_wait(waits), "revision": task.c.revision + 1}
+    async def _update_wait_state(self, task_id: str, wait: Wait | None, **values: object) -> None:
+        values |= {"waiting_for": encode_wait(wait), "revision": task.c.revision + 1}
         async with self._open_fenced_transaction() as connection:
             await connection.execute(update(task).where(task.c.id == task_id).values(values))
-            await record_wait_interruption(connection, task_id, waits, self.lease.clock.now())
+            await record_wait_interruption(connection, task_id, wait, self.lease.clock.now())
 
     async def list_restored_settings(self, task_id: str) -> tuple[str, ...]:
         """Return the sorted names of the settings that the task changed and Shardlift has since reverted.
@@ -286,7 +292,7 @@ class Journal:
         )
         return tuple(sorted(set(await fetch_column(self._database, query))))
 
-    async def record_shard_recovery_bytes(self, task_id: str, seen: Iterable[tuple[str, int]]) -> None:
+    async def record_shard_recovery_bytes(self, task_id: str, recoveries: Iterable[tuple[str, int]]) -> None:
         """Record the bytes copied by shard recoveries, keeping the largest value reported for each key.
 
         The engine reports all recoveries on every poll. Stored values are read only once per lease, because no other
@@ -299,7 +305,7 @@ class Journal:
                     select(recovery.c.key, recovery.c.bytes).where(recovery.c.task_id == task_id)
                 )
                 known = {row.key: row.bytes for row in rows}
-            sizes = {key: size for key, size in dict(seen).items() if size > known.get(key, -1)}
+            sizes = {key: size for key, size in dict(recoveries).items() if size > known.get(key, -1)}
             new = [{"task_id": task_id, "key": key, "bytes": size} for key, size in sizes.items() if key not in known]
             if new:
                 await connection.execute(insert(recovery), new)

@@ -293,11 +293,11 @@ class Leases:
             return True
         if row.id in self._held_leases:  # This process still holds it; the renewal is just late.
             return False
-        seen = self._observations.get(row.id)
-        if seen is None:
+        observed = self._observations.get(row.id)
+        if observed is None:
             return not self._database.shared and row.lease_until + self._lease_s < self._clock.now().timestamp()
-        same = seen.mark == (row.lease_owner, row.epoch, row.lease_until)
-        return same and self._clock.elapsed_s() - seen.since_s >= self._lease_s
+        same = observed.mark == (row.lease_owner, row.epoch, row.lease_until)
+        return same and self._clock.elapsed_s() - observed.since_s >= self._lease_s
 
     async def renew(self, *leases: Lease) -> None:
         """Renew leases in one transaction. A lease whose epoch or owner has changed is marked as lost."""

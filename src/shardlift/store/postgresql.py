@@ -199,11 +199,11 @@ class PostgresqlDatabase(Database):
             self._change_counter += 1
             await self._notify_waiters()
 
-    async def wait_for_change(self, seen: int | None, timeout_s: float) -> int:
+    async def wait_for_change(self, known_mark: int | None, timeout_s: float) -> int:
         async with defer_pause():
             if not self._sees_all_changes:
                 await asyncio.sleep(min(_FALLBACK_POLL_S, timeout_s))
-            return await super().wait_for_change(seen, timeout_s)
+            return await super().wait_for_change(known_mark, timeout_s)
 
     def get_change_counter(self) -> int:
         """Return the number of database changes that this process has detected.

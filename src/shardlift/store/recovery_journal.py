@@ -31,21 +31,21 @@ class RollbackJournal(Journal):
     def from_journal(cls, journal: Journal) -> Self:
         return cls(journal._database, journal.lease)  # noqa: SLF001  (attribute of the base class)
 
-    async def record_rollback_data(self, kept: RollbackData) -> None:
+    async def record_rollback_data(self, rollback_data: RollbackData) -> None:
         """Record that the hosts have rollback data. Call this before the first host saves its data.
 
         This sets `Cluster.kept` and adds an undo log entry. After `Cluster.kept` is cleared, the entry stays open until
         every host has deleted its data.
         """
         conditions = (
-            setting_change.c.task_id == kept.task_id,
+            setting_change.c.task_id == rollback_data.task_id,
             setting_change.c.kind == ROLLBACK_DATA,
             ~setting_change.c.restored,
         )
         async with self._open_fenced_transaction() as connection:
             if await connection.scalar(select(setting_change.c.id).where(*conditions)) is None:
-                await connection.execute(self._build_change(kept.task_id, ROLLBACK_DATA))
-            await self._set_rollback_data(connection, to_json(kept))
+                await connection.execute(self._build_change(rollback_data.task_id, ROLLBACK_DATA))
+            await self._set_rollback_data(connection, to_json(rollback_data))
 
     async def load_rollback_data(self) -> RollbackData | None:
         """Return the cluster's current rollback data record, or None."""

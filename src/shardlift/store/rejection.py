@@ -21,8 +21,8 @@ async def request_rejection(database: Database, task_id: str) -> bool:
     A paused task is resumed, and bypasses the queue.
     """
     resumed = {"paused": False, "at_rest": False, "hold_until": None, "waiting_for": None}
-    waits = select(step.c.node).where(step.c.task_id == task_id, step.c.status == str(StepStatus.RUNNING)).exists()
-    rejected = update(task).where(*_build_running_task_filter(task_id), ~task.c.approved, waits)
+    is_running = select(step.c.node).where(step.c.task_id == task_id, step.c.status == str(StepStatus.RUNNING)).exists()
+    rejected = update(task).where(*_build_running_task_filter(task_id), ~task.c.approved, is_running)
     rejected = rejected.values(rejected=True, revision=task.c.revision + 1, **resumed)
     return await write_rows(database, rejected) == 1
 
@@ -49,14 +49,14 @@ class RejectionJournal(RollbackJournal):
         revision = select(task.c.revision).where(task.c.id == upgrade).scalar_subquery()
         image = select(task.c.image_id).where(task.c.id == upgrade).scalar_subquery()
         failed = {"status": str(StepStatus.FAILED), "desc": message, "evidence": {"error": message}, "progress": {}}
-        waits = (step.c.task_id == upgrade, step.c.status == str(StepStatus.RUNNING))
+        is_running = (step.c.task_id == upgrade, step.c.status == str(StepStatus.RUNNING))
         unrestored = (setting_change.c.task_id == upgrade, ~setting_change.c.restored)
         async with self._open_fenced_transaction() as connection:
             if (await connection.execute(end_upgrade)).rowcount != 1:
                 return False
             await record_wait_interruption(connection, upgrade, None, at)
             if (
-                await connection.execute(update(step).where(*waits).values(**failed, end=at, revision=revision))
+                await connection.execute(update(step).where(*is_running).values(**failed, end=at, revision=revision))
             ).rowcount:
                 await add_failure(connection, upgrade, canary.name, SubStep.CLUSTER_REJOIN, cause=message, at=at)
             await connection.execute(update(node).where(node.c.id == canary.node_id).values(image_id=image))

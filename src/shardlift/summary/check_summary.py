@@ -142,10 +142,12 @@ def build_url_check_verdict(report: UrlCheckReport, *, named: bool = True) -> Su
     cluster = report.cluster
     range_s = None if report.low_s is None or report.high_s is None else (report.low_s, report.high_s)
     cost_facts = estimate_plan_costs(cluster, [report.check], None, range_s)
-    summary = build_upgrade_verdict(cluster, report.image, [report.check], report.seen.at, cost_facts, named=named)
+    summary = build_upgrade_verdict(
+        cluster, report.image, [report.check], report.observation.at, cost_facts, named=named
+    )
     if all(node.image_id == report.image.id for node in cluster.nodes):
         return summary
-    if (restart := detect_ongoing_restart(report.seen)) is not None:
+    if (restart := detect_ongoing_restart(report.observation)) is not None:
         headline = text("The nodes of {} appear to be restarting: {}", cluster.name, restart)
         remedy = "Wait until all nodes have rejoined and shard allocation is enabled, then check again."
         detail = f"{remedy} If no restart is in progress, fix the following issues."
@@ -163,7 +165,7 @@ def build_url_upgrade_path_verdict(report: UrlCheckReport) -> Summary:
     assert report.path is not None, "checked by the caller"
     checks = [hop.check for hop in report.path.hops]
     return build_upgrade_verdict(
-        report.cluster, report.image, checks, report.seen.at, estimate_plan_costs(report.cluster, checks, None)
+        report.cluster, report.image, checks, report.observation.at, estimate_plan_costs(report.cluster, checks, None)
     )
 
 

@@ -79,7 +79,7 @@ class ClusterState:
     """
 
     cluster: Cluster
-    seen: ClusterReading
+    reading: ClusterReading
     now: datetime
     task: Task | None = None
     target: Image | None = None
@@ -124,21 +124,27 @@ class ClusterState:
 
     @cached_property
     def problem(self) -> ClusterProblem | None:
-        seen = self.seen
-        if self.phase is Phase.INCOMPLETE or self._is_rolling_back or (seen.health is None and seen.since is None):
+        reading = self.reading
+        if (
+            self.phase is Phase.INCOMPLETE
+            or self._is_rolling_back
+            or (reading.health is None and reading.since is None)
+        ):
             return None
-        if seen.health is None:
-            is_recent = seen.since and self.now - seen.since < _ELECTION_GRACE
-            may_be_election = self.expected_down_nodes and is_recent and seen.connection_problem not in ACCESS_PROBLEMS
+        if reading.health is None:
+            is_recent = reading.since and self.now - reading.since < _ELECTION_GRACE
+            may_be_election = (
+                self.expected_down_nodes and is_recent and reading.connection_problem not in ACCESS_PROBLEMS
+            )
             return None if may_be_election else ClusterProblem.SILENT
-        if seen.health.status is Health.RED and seen.lost:
+        if reading.health.status is Health.RED and reading.lost:
             return ClusterProblem.RED
         if self.down_nodes or self.unresponsive_nodes:
             return ClusterProblem.DOWN if self.down_nodes else ClusterProblem.UNRESPONSIVE
         needs_operator = (
             _STATES.get(self.phase) is SummaryState.NEEDS_OPERATOR
         )  # the wait takes priority; the facts report the disk
-        return ClusterProblem.FLOODED if seen.flooded and not needs_operator else None
+        return ClusterProblem.FLOODED if reading.flooded and not needs_operator else None
 
     @cached_property
     def state(self) -> SummaryState:
@@ -148,7 +154,7 @@ class ClusterState:
             return SummaryState.NEEDS_OPERATOR
         if self.phase in _STATES:
             return _STATES[self.phase]
-        if self.seen.health is None:
+        if self.reading.health is None:
             return SummaryState.UNKNOWN
         return SummaryState.OK if self.newer is None else SummaryState.UPGRADABLE
 
@@ -168,8 +174,8 @@ class ClusterState:
         This is False while its upgrade path is queued behind another cluster's upgrade.
         """
         if self.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
-            waits = self.path.waits if self.path else None
-            return waits is None or waits.kind is not WaitKind.QUEUE
+            wait = self.path.waits if self.path else None
+            return wait is None or wait.kind is not WaitKind.QUEUE
         return self.task is not None and self.task.status is TaskStatus.RUNNING
 
     @property
@@ -188,7 +194,7 @@ class ClusterState:
         if not self.unattended or task is None:
             return ()
         down = [name for name in task.total if name in self.expected_down_nodes]
-        if self.seen.health is None:  # rely on the journal alone
+        if self.reading.health is None:  # rely on the journal alone
             return tuple(
                 name for name in down if get_absent_nodes(task).get(name) not in {Absence.DUE, Absence.JOINING}
             )
@@ -196,7 +202,7 @@ class ClusterState:
 
     @cached_property
     def _member_names(self) -> frozenset[str]:
-        return frozenset((*(node.name for node in self.seen.nodes), *self.seen.unresponsive))
+        return frozenset((*(node.name for node in self.reading.nodes), *self.reading.unresponsive))
 
     @cached_property
     def _approval_step(self) -> StepRow | None:
@@ -217,11 +223,11 @@ class ClusterState:
         if row is None or row.waits is None:
             return None
         recorded = row.waits.canary_problem
-        if self.seen.health is None or self.seen.at < _get_rejoin_change_time(row):
+        if self.reading.health is None or self.reading.at < _get_rejoin_change_time(row):
             return recorded
-        canary = next((node for node in self.seen.nodes if node.name == row.node), None)
+        canary = next((node for node in self.reading.nodes if node.name == row.node), None)
         if canary is None:
-            return CanaryProblem.UNRESPONSIVE if row.node in self.seen.unresponsive else CanaryProblem.DOWN
+            return CanaryProblem.UNRESPONSIVE if row.node in self.reading.unresponsive else CanaryProblem.DOWN
         if row.progress.get(CANARY_PROCESS, canary.ephemeral_id) != canary.ephemeral_id:
             return CanaryProblem.RESTARTED
         return CanaryProblem.REJOINED if CANARY_INCIDENTS in row.progress else None
@@ -233,7 +239,7 @@ class ClusterState:
     @cached_property
     def unresponsive_nodes(self) -> tuple[str, ...]:
         """The members that do not respond although no task is working on them."""
-        return tuple(name for name in self.seen.unresponsive if name not in self.expected_down_nodes)
+        return tuple(name for name in self.reading.unresponsive if name not in self.expected_down_nodes)
 
     @cached_property
     def is_in_downtime(self) -> bool:
@@ -243,8 +249,8 @@ class ClusterState:
     @property
     def is_serving_without_data(self) -> bool:
         """Whether the task is waiting because a node has formed a new, empty cluster."""
-        waits = self.task.waits if self.task else None
-        return waits is not None and WITHOUT_DATA in waits.evidence
+        wait = self.task.waits if self.task else None
+        return wait is not None and WITHOUT_DATA in wait.evidence
 
     @property
     def has_recent_auto_rollback(self) -> bool:
@@ -255,7 +261,7 @@ class ClusterState:
 
     @property
     def has_mixed_versions(self) -> bool:
-        return len({node.release for node in self.seen.nodes}) > 1
+        return len({node.release for node in self.reading.nodes}) > 1
 
     @cached_property
     def expected_down_nodes(self) -> frozenset[str]:
@@ -278,7 +284,7 @@ class ClusterState:
     @cached_property
     def down_nodes(self) -> tuple[str, ...]:
         """The nodes that are missing from the cluster although no task is working on them."""
-        if self.seen.health is None or self.phase is Phase.INCOMPLETE:
+        if self.reading.health is None or self.phase is Phase.INCOMPLETE:
             return ()
         missing = (
             node.name
@@ -293,12 +299,12 @@ class ClusterState:
     def systemd_unit(self) -> str | None:
         """The systemd unit of the nodes that are down, or None if it is unknown or differs between them."""
         units = {unit for name, unit in self.units.items() if name in self.down_nodes or not self.down_nodes}
-        return _get_single_value(units or set(map(find_systemd_unit, self.seen.nodes or self.seen.earlier)))
+        return _get_single_value(units or set(map(find_systemd_unit, self.reading.nodes or self.reading.earlier)))
 
     @property
     def config_dir(self) -> str | None:
         """The nodes' configuration directory, or None if it is unknown or differs between them."""
-        return _get_single_value(set(map(find_config_dir, self.seen.nodes or self.seen.earlier)))
+        return _get_single_value(set(map(find_config_dir, self.reading.nodes or self.reading.earlier)))
 
     def _has_rejoined_since_last_poll(self, node: str) -> bool:
         if self.task is None:
@@ -312,7 +318,7 @@ class ClusterState:
             if rejoin_step.status is StepStatus.SUCCESS
             else None
         )
-        return at is not None and self.seen.at < at
+        return at is not None and self.reading.at < at
 
     @cached_property
     def eta(self) -> Eta | None:

@@ -49,7 +49,7 @@ _JOURNAL_COMMAND = "sudo journalctl --unit '*search*' --unit wazuh-indexer --uni
 def summarize_idle_cluster(cluster_state: ClusterState, *more: Fact) -> Summary:
     """Summarize a cluster that has no active task and no problem."""
     cluster = cluster_state.cluster
-    health = cluster_state.seen.health
+    health = cluster_state.reading.health
     newer = cluster_state.newer
     if cluster_state.phase is Phase.INCOMPLETE:
         return _summarize_incomplete_cluster(cluster_state)
@@ -57,7 +57,7 @@ def summarize_idle_cluster(cluster_state: ClusterState, *more: Fact) -> Summary:
         return _summarize_pending_cluster(cluster)
     how = "is healthy" if health.status is Health.GREEN else f"is {health.status}"
     missing = f"{format_count(health.unassigned, 'copy is', 'copies are')} missing" if health.unassigned else ""
-    load = cluster_state.seen.load
+    load = cluster_state.reading.load
     mixed = cluster_state.has_mixed_versions
     speed = Fact("Latency", "No searches", "in the last few seconds") if load else Fact("Latency", "Not measured yet")
     if load is not None and load.search_ms is not None:
@@ -100,7 +100,7 @@ def summarize_idle_cluster(cluster_state: ClusterState, *more: Fact) -> Summary:
 
 def add_archived_settings_step(summary: Summary, cluster_state: ClusterState) -> Summary:
     """Add the remedy for archived settings, if the cluster has any."""
-    if not (archived := cluster_state.seen.archived):
+    if not (archived := cluster_state.reading.archived):
         return summary
     reason = f"The cluster rejects every settings update while it has {format_names(archived)}."
     step = Step("Remove the archived settings", as_message(reason), format_archived_settings_removal())
@@ -151,7 +151,7 @@ def _summarize_incomplete_cluster(cluster_state: ClusterState) -> Summary:
 def summarize_cluster_problem(cluster_state: ClusterState, *, may_act: bool) -> Summary:
     """Summarize a cluster that is unreachable, red, missing nodes or out of disk space."""
     cluster = cluster_state.cluster
-    seen = cluster_state.seen
+    reading = cluster_state.reading
     down = text("{} down", format_nodes_with_verb(cluster_state.down_nodes))
     failure = (
         cluster_state.failure
@@ -162,22 +162,24 @@ def summarize_cluster_problem(cluster_state: ClusterState, *, may_act: bool) -> 
         headline, detail = connection.sentence, connection.detail
     elif cluster_state.problem is ClusterProblem.SILENT:
         headline = text(
-            "{} has been unreachable since {}", cluster.name, format_time(seen.since or seen.at, cluster_state.now)
+            "{} has been unreachable since {}",
+            cluster.name,
+            format_time(reading.since or reading.at, cluster_state.now),
         )
-        detail = as_message(to_sentence(truncate_cause(seen.problem)))
+        detail = as_message(to_sentence(truncate_cause(reading.problem)))
     elif cluster_state.problem is ClusterProblem.RED:
         headline = text("{} is red: {}", cluster.name, describe_lost_shards(cluster_state))
         also = text(" {}.", down) if cluster_state.down_nodes else ""
         detail = text("Searches on the affected indices fail. All other indices are available.{}", also)
     elif cluster_state.problem is ClusterProblem.FLOODED:
-        headline = text("{}: {} above the flood-stage watermark", cluster.name, format_nodes_with_verb(seen.flooded))
+        headline = text("{}: {} above the flood-stage watermark", cluster.name, format_nodes_with_verb(reading.flooded))
         detail = "The engine blocks writes to every index with a shard on a full disk. Searches still work."
     else:
         cause = (
             text(". {}", as_message(to_sentence(get_short_failure_cause(failure)).removesuffix("."))) if failure else ""
         )
         headline = text("{}: {}{}", cluster.name, down, cause)
-        detail = f"The other {format_count(len(seen.nodes), 'node is', 'nodes are')} serving all searches."
+        detail = f"The other {format_count(len(reading.nodes), 'node is', 'nodes are')} serving all searches."
     if failure is not None and cluster_state.problem is not ClusterProblem.DOWN:
         detail = join_text((detail, _describe_last_failure(cluster_state)))
     if (
@@ -211,12 +213,12 @@ def summarize_cluster_problem(cluster_state: ClusterState, *, may_act: bool) -> 
 
 
 def describe_lost_shards(cluster_state: ClusterState) -> str:
-    return f"{format_count(sum(cluster_state.seen.lost.values()), 'shard has', 'shards have')} no started copy"
+    return f"{format_count(sum(cluster_state.reading.lost.values()), 'shard has', 'shards have')} no started copy"
 
 
 def _iter_disk_space_steps(cluster_state: ClusterState) -> Iterator[Step]:
     yield Step(
-        text("Free up disk space on {}", format_node_list(cluster_state.seen.flooded)),
+        text("Free up disk space on {}", format_node_list(cluster_state.reading.flooded)),
         "Enlarge the disk, add a data node, or delete unneeded indices.",
     )
     if (
@@ -328,8 +330,8 @@ def create_finding_step(finding: Mapping[str, Any]) -> Step:
 
 def is_blocked_by_old_indices(cluster_state: ClusterState) -> bool:
     """Return whether old indices are the only thing blocking the upgrade path's next hop."""
-    waits = cluster_state.path.waits if cluster_state.path else None
-    return waits is not None and cluster_state.phase is Phase.PATH_BLOCKED and waits.rules == ("index_compatible",)
+    wait = cluster_state.path.waits if cluster_state.path else None
+    return wait is not None and cluster_state.phase is Phase.PATH_BLOCKED and wait.rules == ("index_compatible",)
 
 
 def summarize_upgrade_path(
@@ -342,7 +344,7 @@ def summarize_upgrade_path(
     cluster = cluster_state.cluster
     path = cluster_state.path
     assert path is not None, "checked by the caller"
-    waits = path.waits
+    wait = path.waits
     audience = "you" if may_act else "an operator"
     target = "its next version" if goal is None else format_engine_version(goal.engine, goal.version)
     so_far = f"Hop {path.begun} of {len(path.hops)} is done. " if path.begun else "No node has been changed. "
@@ -356,20 +358,20 @@ def summarize_upgrade_path(
         return Summary(
             SummaryState.WAITING, *_describe_waiting_upgrade_path(cluster_state, path, target, so_far), facts=facts
         )
-    act = build_action_required_fact(
+    required_action = build_action_required_fact(
         cluster_state, may_act=may_act, answer="Yes", reason="The upgrade can wait indefinitely"
     )
-    facts = (act, describe_client_impact(cluster_state), version)
+    facts = (required_action, describe_client_impact(cluster_state), version)
     resume = command("shardlift route resume {}", cluster.name)
     retry = SummaryAction(ActionKind.RESUME_PATH, "Try again", resume, main=True, cluster_id=cluster.id)
     summary = Summary(SummaryState.NEEDS_OPERATOR, "", actions=(retry,), facts=facts)
-    assert waits is not None, "a blocked path has a wait reason"
+    assert wait is not None, "a blocked path has a wait reason"
     if path.begun and cluster.kept is not None:
         headline = text("{} is waiting for {}: finalize this hop to continue to {}", cluster.name, audience, target)
         return replace(
             summary, sentence=headline, detail=f"{so_far}A rollback ends the whole upgrade path.", actions=()
         )
-    findings = waits.evidence.get("findings")
+    findings = wait.evidence.get("findings")
     finding_list = findings if isinstance(findings, list) else []
     if old and old.findings and not path.reindex:  # a rebuild alone would not let the path continue
         refused = {finding.subject for finding in old.findings}
@@ -401,10 +403,10 @@ def summarize_upgrade_path(
         summary,
         sentence=text("{} is waiting for {}: it cannot be upgraded to {} yet", cluster.name, audience, target),
         detail=text(
-            "{}{}{}", so_far, "" if finding_list else text("{} ", as_message(to_sentence(waits.reason))), retry_note
+            "{}{}{}", so_far, "" if finding_list else text("{} ", as_message(to_sentence(wait.reason))), retry_note
         ),
         steps=todo[:_MAX_SUGGESTIONS],
-        detail_commands=() if finding_list else tuple(cmd for cmd in waits.commands if cmd in waits.reason),
+        detail_commands=() if finding_list else tuple(cmd for cmd in wait.commands if cmd in wait.reason),
     )
 
 
@@ -413,19 +415,19 @@ def _describe_waiting_upgrade_path(
 ) -> tuple[str, str]:
     """Return the headline and the detail text for a waiting upgrade path that continues automatically."""
     name = cluster_state.cluster.name
-    waits = path.waits
-    if waits is None:
+    wait = path.waits
+    if wait is None:
         return text("{} is about to be upgraded to {}", name, target), f"{so_far}Shardlift checks it first."
-    if waits.kind is WaitKind.QUEUE:
+    if wait.kind is WaitKind.QUEUE:
         headline = text(
-            "{} will be upgraded to {} after {}", name, target, waits.evidence.get("before", "another cluster")
+            "{} will be upgraded to {} after {}", name, target, wait.evidence.get("before", "another cluster")
         )
         return (
             headline,
             "It starts automatically when that upgrade succeeds. Aborting that upgrade also aborts this one.",
         )
     headline = text("{} will be upgraded to {} automatically", name, target)
-    if path.look_at is not None and "window_opens" in waits.evidence:
+    if path.look_at is not None and "window_opens" in wait.evidence:
         opens = format_time_phrase(path.look_at, cluster_state.now)
         return headline, text("{}Its maintenance window opens {}. The snapshot is taken then.", so_far, opens)
-    return headline, text("{}Waiting for {}.", so_far, as_message(waits.reason))
+    return headline, text("{}Waiting for {}.", so_far, as_message(wait.reason))

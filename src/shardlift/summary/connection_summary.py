@@ -35,11 +35,11 @@ def summarize_connection_problem(cluster_state: ClusterState) -> Summary | None:
     if cluster_state.problem is ClusterProblem.UNRESPONSIVE:
         return _summarize_unresponsive_members(cluster_state)
     cluster = cluster_state.cluster
-    problem = cluster_state.seen.connection_problem
+    problem = cluster_state.reading.connection_problem
     if problem is None or problem is ConnectionProblem.NO_RESPONSE:
         return None
     headline = text("{} {}", cluster.name, CONNECTION_PHRASES[problem])
-    detail = as_message(to_sentence(truncate_cause(cluster_state.seen.problem)))
+    detail = as_message(to_sentence(truncate_cause(cluster_state.reading.problem)))
     if problem is ConnectionProblem.NO_MASTER:  # the steps are those for nodes that are down
         return Summary(
             SummaryState.TROUBLE,

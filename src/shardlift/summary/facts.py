@@ -40,18 +40,18 @@ def build_action_required_fact(
     label = "Action required" if may_act else "Operator action required"
     if cluster_state.problem is ClusterProblem.SILENT:
         return Fact(
-            label, "Yes", CONNECTION_LABELS.get(cluster_state.seen.connection_problem, "The cluster is unreachable")
+            label, "Yes", CONNECTION_LABELS.get(cluster_state.reading.connection_problem, "The cluster is unreachable")
         )
     if cluster_state.down_nodes:
         return Fact(label, "Yes", text("{} down", format_nodes_with_verb(cluster_state.down_nodes)))
     if cluster_state.problem is ClusterProblem.RED:
         return Fact(label, "Yes", "The cluster is red")
-    if cluster_state.seen.flooded:
-        return Fact(label, "Yes", text("{} out of disk space", format_nodes_with_verb(cluster_state.seen.flooded)))
+    if cluster_state.reading.flooded:
+        return Fact(label, "Yes", text("{} out of disk space", format_nodes_with_verb(cluster_state.reading.flooded)))
     if names := cluster_state.unresponsive_nodes:
         answer, reason = "If this persists", text("{} not responding", format_nodes_with_verb(names))
     if (
-        cluster_state.seen.health is None
+        cluster_state.reading.health is None
         and answer == "No"
         and not (cluster_state.expected_down_nodes or cluster_state.is_in_downtime)
     ):
@@ -62,42 +62,42 @@ def build_action_required_fact(
 def describe_client_impact(cluster_state: ClusterState) -> Fact:
     """Return the fact that reports whether the cluster's clients are affected."""
     label = "Clients affected"
-    seen = cluster_state.seen
+    reading = cluster_state.reading
     if cluster_state.is_serving_without_data:
         return Fact(label, "Yes", "They can reach an empty node, and their writes to it will be lost")
-    if seen.health is None:
+    if reading.health is None:
         return Fact(label, *_describe_unreachable_impact(cluster_state))
-    if cluster_state.problem is ClusterProblem.RED or seen.flooded:
-        lost = f"Searches fail on {format_count(len(seen.lost), 'index', 'indices')}"
+    if cluster_state.problem is ClusterProblem.RED or reading.flooded:
+        lost = f"Searches fail on {format_count(len(reading.lost), 'index', 'indices')}"
         full = Fact(label, "Possibly", "Writes fail on every index with a shard on a full disk")
-        return Fact(label, "Yes", lost) if seen.lost else full
+        return Fact(label, "Yes", lost) if reading.lost else full
     before = None if cluster_state.is_idle else cluster_state.series.before
     slow = "Requests that involve an unresponsive node can be delayed" if cluster_state.unresponsive_nodes else ""
     if (
         concern := slow
         or _describe_load_balancer_risk(cluster_state)
-        or (seen.load is not None and _describe_slowdown(seen.load, before))
+        or (reading.load is not None and _describe_slowdown(reading.load, before))
     ):
         return Fact(label, "Possibly", concern)
-    if cluster_state.down_nodes and seen.health.unassigned:
+    if cluster_state.down_nodes and reading.health.unassigned:
         return Fact(
             label,
             "No",
-            f"{format_count(seen.health.unassigned, 'copy is', 'copies are')} missing: do not stop another node",
+            f"{format_count(reading.health.unassigned, 'copy is', 'copies are')} missing: do not stop another node",
         )
-    return Fact(label, "No", _describe_search_latency(seen.load, before))
+    return Fact(label, "No", _describe_search_latency(reading.load, before))
 
 
 def _describe_unreachable_impact(cluster_state: ClusterState) -> tuple[str, str]:
     if cluster_state.is_in_downtime:
         return "Yes", "They get no response until the cluster is back"
-    if cluster_state.seen.since is None:
+    if cluster_state.reading.since is None:
         return "Unknown", "Querying the cluster"
     if cluster_state.task is not None and has_left_cluster_down(cluster_state.task) and not cluster_state.superseded:
         return "Yes", "They get no response"
-    if cluster_state.seen.connection_problem is ConnectionProblem.NO_MASTER:
+    if cluster_state.reading.connection_problem is ConnectionProblem.NO_MASTER:
         return "Yes", "Writes fail without a master"
-    if cluster_state.seen.connection_problem in ACCESS_PROBLEMS:
+    if cluster_state.reading.connection_problem in ACCESS_PROBLEMS:
         return "Unknown", "The nodes are running, but Shardlift has no access"
     return "Unknown", "Shardlift cannot reach the cluster, so clients may not be able to either"
 
@@ -160,8 +160,10 @@ def build_version_fact(cluster_state: ClusterState) -> Fact:
 
 def describe_node_versions(cluster_state: ClusterState) -> str:
     """Describe the versions that the nodes report, such as "2 nodes run 3.8.0, and 4 nodes run 2.19.4"."""
-    releases = sorted({node.release for node in cluster_state.seen.nodes}, reverse=True)
-    counts = [(sum(node.release == release for node in cluster_state.seen.nodes), release[1]) for release in releases]
+    releases = sorted({node.release for node in cluster_state.reading.nodes}, reverse=True)
+    counts = [
+        (sum(node.release == release for node in cluster_state.reading.nodes), release[1]) for release in releases
+    ]
     return ", and ".join(f"{format_count(number, 'node runs', 'nodes run')} {version}" for number, version in counts)
 
 

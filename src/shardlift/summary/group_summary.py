@@ -89,8 +89,8 @@ def _describe_downtime(checked: GroupMemberCheck) -> str:
         return ""
     if check.recovery_method is not RecoveryMethod.ROLLBACK:
         return "All nodes stop together, and there is no rollback."
-    waits = "; each hop must be finalized" if len(checked.hops) > 1 else ""
-    return f"All nodes stop together. You can roll back until you finalize{waits}."
+    suffix = "; each hop must be finalized" if len(checked.hops) > 1 else ""
+    return f"All nodes stop together. You can roll back until you finalize{suffix}."
 
 
 def _describe_snapshot_coverage(snapshots: SnapshotCoverage | None) -> str:

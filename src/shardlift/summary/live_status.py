@@ -56,18 +56,18 @@ def build_live_status(cluster_state: ClusterState) -> LiveStatus:
 
 
 def _describe_health(cluster_state: ClusterState) -> str:
-    health = cluster_state.seen.health
+    health = cluster_state.reading.health
     if cluster_state.is_in_downtime:
         down = "down" if cluster_state.unattended else "down as planned"
         return "a node is running without its data" if cluster_state.is_serving_without_data else down
     if health is None:
-        problem = CONNECTION_LABELS.get(cluster_state.seen.connection_problem, "not responding")
-        return "" if cluster_state.seen.since is None else problem.lower()
+        problem = CONNECTION_LABELS.get(cluster_state.reading.connection_problem, "not responding")
+        return "" if cluster_state.reading.since is None else problem.lower()
     if missing := (*cluster_state.stranded_nodes, *cluster_state.down_nodes):
         return f"{health.status}; {format_node_list(missing)} {'is' if len(missing) == 1 else 'are'} down"
     if cluster_state.unresponsive_nodes:
         return f"{health.status}; no response from {format_node_list(cluster_state.unresponsive_nodes)}"
-    present = {node.name for node in cluster_state.seen.nodes}
+    present = {node.name for node in cluster_state.reading.nodes}
     if (
         health.status is Health.YELLOW
         and health.unassigned
@@ -87,7 +87,7 @@ def _describe_health(cluster_state: ClusterState) -> str:
 
 
 def _describe_client_impact(cluster_state: ClusterState) -> str:
-    if cluster_state.seen.health is None and not cluster_state.is_serving_without_data:
+    if cluster_state.reading.health is None and not cluster_state.is_serving_without_data:
         return "get no response until the cluster is back" if cluster_state.is_in_downtime else ""
     fact = describe_client_impact(cluster_state)
     return f"{fact.why[:1].lower()}{fact.why[1:]}"
@@ -97,7 +97,7 @@ def _describe_mixed_versions(cluster_state: ClusterState) -> str:
     """List the nodes by version if they differ, such as "es-2 runs 3.8.0; es-1 and es-3 run 2.19.4"."""
     by_version: dict[str, list[str]] = {}
     for node in (
-        sorted(cluster_state.seen.nodes, key=lambda member: member.name) if cluster_state.has_mixed_versions else ()
+        sorted(cluster_state.reading.nodes, key=lambda member: member.name) if cluster_state.has_mixed_versions else ()
     ):
         by_version.setdefault(str(node.version), []).append(node.name)
     return "; ".join(
@@ -127,10 +127,10 @@ def _describe_success(cluster_state: ClusterState, task: Task) -> str:
     """
     ended = task.ended_at or cluster_state.now
     took = format_timespan((ended - (task.begun_at or task.created_at)).total_seconds())
-    seen = cluster_state.seen
+    reading = cluster_state.reading
     details = (
-        [str(seen.health.status)]
-        if seen.health and not cluster_state.superseded and seen.at >= get_last_membership_change(task)
+        [str(reading.health.status)]
+        if reading.health and not cluster_state.superseded and reading.at >= get_last_membership_change(task)
         else []
     )
     details += (

@@ -48,7 +48,7 @@ def needs_no_attention(cluster_state: ClusterState) -> bool:
 
     A cluster list can show a count of such clusters instead of a row for each.
     """
-    green = cluster_state.seen.health is not None and cluster_state.seen.health.status is Health.GREEN
+    green = cluster_state.reading.health is not None and cluster_state.reading.health.status is Health.GREEN
     is_notable = (
         cluster_state.has_mixed_versions
         or cluster_state.has_recent_auto_rollback

@@ -18,25 +18,31 @@ NOTHING_LOST = "The new version accepted no writes, so the rollback loses no dat
 _ROLLBACK_DATA_TASKS = frozenset({TaskKind.UPGRADING, TaskKind.ROLLING_BACK})
 
 
-def describe_rollback_losses(kept: RollbackData, now: datetime) -> tuple[str, ...]:
+def describe_rollback_losses(rollback_data: RollbackData, now: datetime) -> tuple[str, ...]:
     """Return the data loss warnings that an operator must see before confirming a rollback."""
     return (
         text(
             "Everything written since {} will be lost, including documents, indices and settings.",
-            format_time(kept.since, now, dated=True),
+            format_time(rollback_data.since, now, dated=True),
         ),
         "Users and passwords are also rolled back, which may include Shardlift's own account.",
     )
 
 
-def format_rollback_data_size(kept: RollbackData) -> str:
-    return text("{} of rollback data", format_bytes(kept.size_bytes)) if kept.size_bytes else "rollback data"
+def format_rollback_data_size(rollback_data: RollbackData) -> str:
+    return (
+        text("{} of rollback data", format_bytes(rollback_data.size_bytes))
+        if rollback_data.size_bytes
+        else "rollback data"
+    )
 
 
-def describe_rollback_data(kept: RollbackData, now: datetime) -> str:
+def describe_rollback_data(rollback_data: RollbackData, now: datetime) -> str:
     """Return a phrase such as "1.2 GiB of rollback data for OpenSearch 2.19.4, since 02:08"."""
-    old = format_release(kept.release)
-    return text("{} for {}, since {}", format_rollback_data_size(kept), old, format_time(kept.since, now))
+    old = format_release(rollback_data.release)
+    return text(
+        "{} for {}, since {}", format_rollback_data_size(rollback_data), old, format_time(rollback_data.since, now)
+    )
 
 
 def build_rollback_data_fact(cluster_state: ClusterState) -> Fact | None:
@@ -88,7 +94,7 @@ def list_rollback_options(cluster_state: ClusterState, upgrade: Task | None) -> 
         and not cluster_state.has_mixed_versions
         and cluster_state.phase is not Phase.FAILED
     )
-    healthy = healthy and (task.status is TaskStatus.SUCCESS or cluster_state.seen.health is not None)
+    healthy = healthy and (task.status is TaskStatus.SUCCESS or cluster_state.reading.health is not None)
     logins = format_login_test_reminder(upgrade, "first")
     finalize = Step(
         "To keep the new version, finalize the upgrade",

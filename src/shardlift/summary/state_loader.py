@@ -46,9 +46,9 @@ class ClusterDetails:
     saved: SnapshotCoverage
 
     @classmethod
-    def from_observation(cls, seen: Observation) -> ClusterDetails:
-        copies = {name: len(node_copies) for name, node_copies in seen.copies_by_node.items()}
-        return cls(copies, seen.settings, summarize_snapshot_coverage(seen))
+    def from_observation(cls, observation: Observation) -> ClusterDetails:
+        copies = {name: len(node_copies) for name, node_copies in observation.copies_by_node.items()}
+        return cls(copies, observation.settings, summarize_snapshot_coverage(observation))
 
 
 async def load_project_states(service: Service, project_id: str | None) -> list[ClusterState]:
@@ -87,8 +87,8 @@ async def _mark_if_unattended(service: Service, cluster_state: ClusterState) -> 
     if not cluster_state.needs_runner or await service.runner_detector.has_runner(cluster_state.cluster):
         return cluster_state
     if cluster_state.is_in_downtime:  # the journal is out of date if the nodes have started since the process ended
-        seen = await service.monitor.read(cluster_state.cluster, fresh_s=0)
-        cluster_state = cluster_state if seen.health is None else replace(cluster_state, seen=seen)
+        reading = await service.monitor.read(cluster_state.cluster, fresh_s=0)
+        cluster_state = cluster_state if reading.health is None else replace(cluster_state, reading=reading)
     return replace(cluster_state, unattended=True)
 
 
@@ -153,28 +153,28 @@ async def _poll_cluster_if_stale(
     if cluster.status is ClusterStatus.AVAILABLE and not is_in_downtime(task):
         if task is not None:
             fresh_s = min(fresh_s, (service.clock.now() - get_last_membership_change(task)).total_seconds())
-        seen = await service.monitor.read(cluster, fresh_s=fresh_s)
-        if patient and seen.health is None and seen.since is None:
+        reading = await service.monitor.read(cluster, fresh_s=fresh_s)
+        if patient and reading.health is None and reading.since is None:
             await service.monitor.read(cluster, fresh_s=fresh_s, timeout_s=_PATIENT_TIMEOUT_S)
 
 
 def _build_cluster_state(
     service: Service, releases: _ReleaseCache, cluster: Cluster, newest: Task | None, task: Task | None
 ) -> ClusterState:
-    seen = service.monitor.get_cached_reading(cluster.id)
-    if newest is not None and _is_cached_status_stale(seen, newest):
-        seen = ClusterReading(service.clock.now())
-    cluster = service.node_versions.apply_observed_versions(cluster, seen.nodes) if seen.nodes else cluster
+    reading = service.monitor.get_cached_reading(cluster.id)
+    if newest is not None and _is_cached_status_stale(reading, newest):
+        reading = ClusterReading(service.clock.now())
+    cluster = service.node_versions.apply_observed_versions(cluster, reading.nodes) if reading.nodes else cluster
     target = None if task is None else releases.find_by_id(cluster, task.image_id)
-    return ClusterState(cluster, seen, service.clock.now(), task, target, newer=releases.find_latest_target(cluster))
+    return ClusterState(cluster, reading, service.clock.now(), task, target, newer=releases.find_latest_target(cluster))
 
 
-def _is_cached_status_stale(seen: ClusterReading, task: Task) -> bool:
+def _is_cached_status_stale(reading: ClusterReading, task: Task) -> bool:
     """Return whether a reading is stale because it predates the end of a full-cluster restart."""
     if is_in_downtime(task):
         return True
     ended = task.ended_at if task.plan.downtime else None  # the task failed, or was loaded without its sub-steps
-    return (downtime_end := find_downtime_end(task) or ended) is not None and seen.at < downtime_end
+    return (downtime_end := find_downtime_end(task) or ended) is not None and reading.at < downtime_end
 
 
 class _ReleaseCache:
@@ -215,7 +215,7 @@ async def fetch_elected_master(service: Service, cluster_state: ClusterState) ->
         async with service.backend.open_engine(cluster_state.cluster) as engine:
             return await engine.fetch_elected_master()
 
-    if cluster_state.seen.health is None:
+    if cluster_state.reading.health is None:
         return None
     return await service.monitor.fetch_cached(("elected", cluster_state.cluster.id), query_master, 1)
 
@@ -228,12 +228,14 @@ async def fetch_cluster_details(
     async def query_details(_last: ClusterDetails | None) -> ClusterDetails:
         async with service.backend.open_engine(cluster_state.cluster) as engine:
             cluster = cluster_state.cluster
-            seen = await engine.observe(backups=True, abandoned=cluster.abandoned, verifications=cluster.verifications)
-            return ClusterDetails.from_observation(seen)
+            observation = await engine.observe(
+                backups=True, abandoned=cluster.abandoned, verifications=cluster.verifications
+            )
+            return ClusterDetails.from_observation(observation)
 
-    if cluster_state.seen.health is None:
+    if cluster_state.reading.health is None:
         return None
-    members = frozenset(node.ephemeral_id for node in cluster_state.seen.nodes)
+    members = frozenset(node.ephemeral_id for node in cluster_state.reading.nodes)
     return await service.monitor.fetch_cached(
         ("survey", cluster_state.cluster.id, hash(members)), query_details, STALE_S / 2, timeout_s
     )

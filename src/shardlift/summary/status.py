@@ -47,18 +47,18 @@ class NodeLine:
 
 def iter_status_facts(cluster_state: ClusterState, records: Sequence[AuditRecord], *, of_task: bool) -> Iterator[Fact]:
     """Yield the known status facts of a cluster. With `of_task`, include the task even if it has ended."""
-    seen = cluster_state.seen
+    reading = cluster_state.reading
     task = cluster_state.task
-    if (health := seen.health) is not None:
+    if (health := reading.health) is not None:
         numbers = (
             (health.unassigned, "unassigned"),
             (health.initializing, "initializing"),
             (health.relocating, "relocating"),
         )
         copies = [f"{number:,} {label}" for number, label in numbers if number]
-        used = sum(node.disk_used_bytes or 0 for node in seen.nodes if node.is_data_node)
+        used = sum(node.disk_used_bytes or 0 for node in reading.nodes if node.is_data_node)
         parts = (
-            format_count(len(seen.nodes) + len(seen.unresponsive), "node"),
+            format_count(len(reading.nodes) + len(reading.unresponsive), "node"),
             format_count(health.active_shards, "shard copy", "shard copies"),
             *copies,
         )
@@ -73,8 +73,8 @@ def iter_status_facts(cluster_state: ClusterState, records: Sequence[AuditRecord
             join_text((*parts, used and text("{} used on the data disks", format_bytes(used))), ", "),
         )
         clients = describe_client_impact(cluster_state)
-        is_healthy = health.status is Health.GREEN and not seen.flooded and cluster_state.is_idle
-        if not is_healthy or (seen.load is not None and (seen.load.searches or seen.load.refused)):
+        is_healthy = health.status is Health.GREEN and not reading.flooded and cluster_state.is_idle
+        if not is_healthy or (reading.load is not None and (reading.load.searches or reading.load.refused)):
             yield Fact("clients", f"{clients.why[:1].lower()}{clients.why[1:]}")
     elif cluster_state.is_serving_without_data:
         yield from (
@@ -109,7 +109,7 @@ _NO_TASK = frozenset({Phase.INCOMPLETE, Phase.PATH_WAITS, Phase.PATH_BLOCKED})
 
 def build_node_lines(cluster_state: ClusterState, elected: str | None) -> list[NodeLine]:
     """Return a row for each registered node in order, followed by other members such as a spare node."""
-    members = {observed.name: observed for observed in cluster_state.seen.nodes}
+    members = {observed.name: observed for observed in cluster_state.reading.nodes}
     known = {stored.name: stored for stored in cluster_state.cluster.nodes}
     task = None if cluster_state.is_idle or cluster_state.phase in _NO_TASK else cluster_state.task
     work = {} if task is None else _describe_node_progress(cluster_state, task)
@@ -122,7 +122,7 @@ def build_node_lines(cluster_state: ClusterState, elected: str | None) -> list[N
             state, now = SummaryState.TROUBLE, join_text(("down", now if state is SummaryState.TROUBLE else ""), ", ")
         elif name in cluster_state.unresponsive_nodes:
             state, now = SummaryState.TROUBLE, "not responding"
-        elif name in cluster_state.seen.flooded:
+        elif name in cluster_state.reading.flooded:
             state, now = SummaryState.TROUBLE, join_text(("above the flood stage", now), ", ")
         elif node is None:
             now = (

@@ -51,14 +51,14 @@ def format_status_line(cluster_state: ClusterState, *, may_act: bool) -> tuple[s
 
 def _describe_problem(cluster_state: ClusterState) -> tuple[str, str]:
     if cluster_state.problem is ClusterProblem.SILENT:
-        return CONNECTION_LABELS.get(cluster_state.seen.connection_problem, "Unreachable"), text(
-            "since {}", format_time(cluster_state.seen.since or cluster_state.seen.at, cluster_state.now)
+        return CONNECTION_LABELS.get(cluster_state.reading.connection_problem, "Unreachable"), text(
+            "since {}", format_time(cluster_state.reading.since or cluster_state.reading.at, cluster_state.now)
         )
     if cluster_state.problem is ClusterProblem.UNRESPONSIVE:
         return text("{} not responding", format_nodes_with_verb(cluster_state.unresponsive_nodes)), ""
     if cluster_state.problem is ClusterProblem.FLOODED:
         return "Disk full:", text(
-            "{} above the flood-stage watermark", format_nodes_with_verb(cluster_state.seen.flooded)
+            "{} above the flood-stage watermark", format_nodes_with_verb(cluster_state.reading.flooded)
         )
     if cluster_state.problem is ClusterProblem.RED:
         return "Red:", f"{describe_lost_shards(cluster_state)}, so some searches fail"
@@ -123,7 +123,7 @@ def _describe_progress(cluster_state: ClusterState, may_act: bool) -> tuple[str,
 
 
 def _describe_idle_cluster(cluster_state: ClusterState) -> str:
-    health = cluster_state.seen.health
+    health = cluster_state.reading.health
     if health is None:
         return "No response yet"
     if cluster_state.has_mixed_versions:

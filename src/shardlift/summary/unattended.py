@@ -53,7 +53,7 @@ def summarize_unattended_task(cluster_state: ClusterState, actions: Iterable[Sum
     ending = "The abort takes effect" if cluster_state.phase is Phase.ENDS else "It continues"
     rest = f"{ending} only while a server or a command is running it."
     trouble = "" if cluster_state.problem is None else _TROUBLES.get(cluster_state.problem, "")
-    if cluster_state.problem is not None and (label := CONNECTION_LABELS.get(cluster_state.seen.connection_problem)):
+    if cluster_state.problem is not None and (label := CONNECTION_LABELS.get(cluster_state.reading.connection_problem)):
         trouble = f"{label}."
     if task is None or (path is not None and (len(path.hops) > 1 or not path.begun)):
         watch = command("shardlift route watch {}", name)

@@ -26,10 +26,10 @@ async def test_rollback_is_unavailable_with_data_outside_data_paths(
     lab: SimulationLab, monkeypatch: pytest.MonkeyPatch, settings: dict[str, str] | None, cause: str | None
 ) -> None:
     name = lab.cluster.nodes[0].name
-    ready = Readiness(unknown_settings=frozenset({name}))
+    readiness = Readiness(unknown_settings=frozenset({name}))
     if settings is not None:
-        ready = Readiness(hosts=(ObservedHost(name, settings, 21, own_java=False),))
-    patch_readiness(lab, monkeypatch, ready)
+        readiness = Readiness(hosts=(ObservedHost(name, settings, 21, own_java=False),))
+    patch_readiness(lab, monkeypatch, readiness)
     request = UpgradeRequest(lab.cluster.id, NEW.id, strategy=Strategy.IN_PLACE, policy=Policy(downtime=True))
     report = await lab.service.check(request)
     assert bool(report.plan and report.plan.keeps) is (cause is None)

@@ -44,8 +44,8 @@ async def render_views(lab: SimulationLab, *paths: str) -> list[str]:
 async def test_authentication_reminder_is_shown_before_approval(
     lab: SimulationLab, monkeypatch: pytest.MonkeyPatch, case: str
 ) -> None:
-    ready, expected = CASES[case]
-    patch_readiness(lab, monkeypatch, ready)
+    readiness, expected = CASES[case]
+    patch_readiness(lab, monkeypatch, readiness)
     task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=Policy(canary=True))
     async with lab.run_tasks_in_background() as driving:
         await lab.wait_until_blocked(task, WaitKind.APPROVAL)
@@ -57,8 +57,8 @@ async def test_authentication_reminder_is_shown_before_approval(
 async def test_authentication_reminder_is_shown_until_upgrade_is_finalized(
     lab: SimulationLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ready, expected = CASES["external"]
-    patch_readiness(lab, monkeypatch, ready)
+    readiness, expected = CASES["external"]
+    patch_readiness(lab, monkeypatch, readiness)
     task = await lab.finish_upgrade(await lab.submit_upgrade(Strategy.IN_PLACE, policy=Policy(downtime=True)))
     task_path = f"/tasks/{task.id}"
     assert [expected in view for view in await render_views(lab, task_path, f"{task_path}/finalize")] == [True] * 4

@@ -54,9 +54,9 @@ async def test_operator_mistakes_are_reported_immediately(lab: SimulationLab, wo
     task = await lab.submit_upgrade(Strategy.AUTO, policy=MANUAL_POLICY)
     first, second, _ = task.total
     async with lab.run_tasks_in_background():
-        waits = (await wait_for_stop_prompt(lab, task, first)).waits
-        assert waits.actions == (WaitAction.ABORT,)
-        assert waits.reason == wording
+        wait = (await wait_for_stop_prompt(lab, task, first)).waits
+        assert wait.actions == (WaitAction.ABORT,)
+        assert wait.reason == wording
         await operator.stop(second)
         assert (await wait_for_problem(lab, task, second)).reason == wording
         await operator.start(second)

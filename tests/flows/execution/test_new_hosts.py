@@ -163,10 +163,10 @@ async def test_operator_moves_node_manually(lab: SimulationLab, wording) -> None
     task = await lab.service.start_move(make_replace_request(lab, policy=Policy(by_hand=True)))
     hosts, node = lab.service.backend.get_cluster_driver(lab.cluster), lab.cluster.nodes[1]
     async with lab.run_tasks_in_background() as driving:
-        waits = (await wait_for_stop_prompt(lab, task, node.name)).waits
-        assert waits is not None
-        assert "spare" in waits.evidence["todo"]
-        assert waits.evidence["todo"] == wording
+        wait = (await wait_for_stop_prompt(lab, task, node.name)).waits
+        assert wait is not None
+        assert "spare" in wait.evidence["todo"]
+        assert wait.evidence["todo"] == wording
         await hosts.stop(node, timeout_s=60)
         await lab.clock.sleep(60)
         await hosts.start(replace(node, address="127.77.9.9"))

@@ -107,10 +107,10 @@ async def test_operator_restarts_nodes_manually(lab: SimulationLab, script: Path
     hosts = lab.service.backend.get_cluster_driver(lab.cluster)
     async with lab.run_tasks_in_background() as driving:
         for name in task.total:
-            waits = (await wait_for_stop_prompt(lab, task, name)).waits
-            assert waits is not None
-            assert str(script) in waits.evidence["todo"]
-            assert waits.evidence["todo"] == wording
+            wait = (await wait_for_stop_prompt(lab, task, name)).waits
+            assert wait is not None
+            assert str(script) in wait.evidence["todo"]
+            assert wait.evidence["todo"] == wording
             await hosts.stop(lab.cluster.get_node(name), timeout_s=60)
             await lab.clock.sleep(60)
             await hosts.start(lab.cluster.get_node(name))

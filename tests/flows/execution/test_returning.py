@@ -169,9 +169,9 @@ async def test_operator_is_shown_remedy_for_unmovable_new_index(
         assert (
             await wait_for_blocked_reason(lab, task, WaitKind.HOST, naming=f"PUT alerts/_settings {remedy}") == wording
         )
-        waits = (await lab.reload_task(task)).waits
-        assert waits is not None
-        assert (waits.kind, waits.evidence["todo"]) == (WaitKind.HOST, "")
+        wait = (await lab.reload_task(task)).waits
+        assert wait is not None
+        assert (wait.kind, wait.evidence["todo"]) == (WaitKind.HOST, "")
 
 
 async def simulate_adoption(lab: SimulationLab) -> None:

@@ -174,7 +174,7 @@ async def test_automatic_rollback_fails_if_node_was_started_manually(lab: Simula
 
 async def test_finalize_cleans_up_unreachable_host_when_it_recovers(lab: SimulationLab, upgrade: Task, wording) -> None:
     lab.world.nodes[DATA].reachable = False
-    (leftover,) = (await lab.service.rollbacks.finalize(upgrade)).left
+    (leftover,) = (await lab.service.rollbacks.finalize(upgrade)).host_errors
     assert (DATA in leftover, list_nodes_with_rollback_data(lab)) == (True, {DATA})
     with pytest.raises(RefusedError) as raised:
         await lab.service.rollbacks.rollback(upgrade)

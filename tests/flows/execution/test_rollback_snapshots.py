@@ -59,7 +59,9 @@ async def fetch_blocking_findings(
 
 
 async def fetch_unsafe_flags(lab: SimulationLab) -> dict[str, bool]:
-    return {snapshot.seen.name: snapshot.seen.unsafe for snapshot in await lab.service.snapshots.list(lab.cluster)}
+    return {
+        snapshot.observed.name: snapshot.observed.unsafe for snapshot in await lab.service.snapshots.list(lab.cluster)
+    }
 
 
 @pytest.mark.parametrize("recorded", [True, False], ids=["this release", "an earlier release"])

@@ -61,10 +61,14 @@ async def test_restore_merges_operator_changes_with_new_defaults(host: FakeLocal
     assert "indices.recovery.max_bytes_per_sec: 1mb" in yml
     assert len(restored.translated) == 1
     assert "gateway.expected_nodes" in restored.translated[0]
-    assert set(restored.kept) == {"jvm.options", "jvm.options.d/own.options", "opensearch.keystore"}
+    assert set(restored.preserved_files) == {"jvm.options", "jvm.options.d/own.options", "opensearch.keystore"}
     assert (host.root / "data" / "indices").read_text() == "rows"
     repeated = await host.driver.restore_config(host.node, host.target, task_id=KEY)
-    assert (repeated.already_done, repeated.translated, repeated.kept) == (True, restored.translated, restored.kept)
+    assert (repeated.already_done, repeated.translated, repeated.preserved_files) == (
+        True,
+        restored.translated,
+        restored.preserved_files,
+    )
 
 
 async def test_nodes_share_snapshot_directory(host: FakeLocalHost) -> None:
@@ -175,7 +179,7 @@ async def test_symlinks_in_configuration_are_restored_as_symlinks(host: FakeLoca
     assert {"certs", "node.pem", "log4j2.properties"} <= {*backup.files}
     await host.driver.switch_image(host.node, host.target, task_id=KEY, fresh_data=False)
     restored = await host.driver.restore_config(host.node, host.target, task_id=KEY)
-    assert {"certs", "node.pem", "log4j2.properties"} <= {*restored.kept}
+    assert {"certs", "node.pem", "log4j2.properties"} <= {*restored.preserved_files}
     assert (config / "certs").readlink() == Path("/etc/ssl/search")
     assert (config / "node.pem").readlink() == Path("../../nowhere.pem")
     assert (config / "log4j2.properties").readlink() == Path("/etc/search/log4j2.properties")

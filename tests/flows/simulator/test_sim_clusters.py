@@ -62,9 +62,9 @@ async def test_each_node_has_unique_address(fast_home):
 async def test_simulator_supports_old_engine_versions(fast_home):
     async with open_simulated_service(fast_home, in_memory=True) as service:
         cluster = await create_simulated_cluster(service, image="elasticsearch:7.10.2")
-        seen = await service.backend.open_engine(cluster).observe()
-        assert {member.is_master_eligible for member in seen.nodes} == {True}
-        assert all("master" in member.roles for member in seen.nodes)
+        observation = await service.backend.open_engine(cluster).observe()
+        assert {member.is_master_eligible for member in observation.nodes} == {True}
+        assert all("master" in member.roles for member in observation.nodes)
 
 
 async def test_changes_are_visible_to_other_processes(fast_home):

@@ -55,7 +55,8 @@ async def run_backup_check(lab: SimulationLab) -> list[Severity]:
 
 async def fetch_verification_statuses(lab: SimulationLab) -> dict[str, str]:
     return {
-        snapshot.seen.name: snapshot.seen.verification for snapshot in await lab.service.snapshots.list(lab.cluster)
+        snapshot.observed.name: snapshot.observed.verification
+        for snapshot in await lab.service.snapshots.list(lab.cluster)
     }
 
 
@@ -170,7 +171,7 @@ async def test_missing_verify_permission_produces_warning(lab: SimulationLab) ->
     lab.world.may_verify = False
     await create_snapshot(lab, "manual")
     (snapshot,) = await lab.service.snapshots.list(lab.cluster)
-    assert (snapshot.seen.verification, "repository/verify" in snapshot.verification_error) == ("unverified", True)
+    assert (snapshot.observed.verification, "repository/verify" in snapshot.verification_error) == ("unverified", True)
     task = await lab.submit_upgrade(backup_check=True)
     (warning,) = [finding for finding in task.plan.findings if finding.rule == "indices_backed_up"]
     assert "repository/verify" in warning.evidence

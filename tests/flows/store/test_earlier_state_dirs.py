@@ -204,7 +204,7 @@ async def test_group_upgrade_resumes_in_order_with_original_options(commit: str,
         assert (await JobStore(service.store.database).get(second.id)).request.batch_size == 2
         for path in (first, second):
             snapshots = await service.snapshots.list(await service.load_cluster(path.cluster_id))
-            assert [(snapshot.seen.name, snapshot.seen.state) for snapshot in snapshots] == [
+            assert [(snapshot.observed.name, snapshot.observed.state) for snapshot in snapshots] == [
                 (f"before-{path.id[:8]}", SnapshotState.SUCCESS)
             ]
 
@@ -301,7 +301,7 @@ async def test_repository_stays_unsafe_after_rollback_until_rotated(commit: str,
         cluster = await service.load_cluster("unsafe-repository")
         await service.snapshots.create(cluster, "latest")
         listed = await service.snapshots.list(cluster)
-        assert {snapshot.seen.name: snapshot.seen.unsafe for snapshot in listed} == {
+        assert {snapshot.observed.name: snapshot.observed.unsafe for snapshot in listed} == {
             "older": False,
             "newer": True,
             "latest": True,

@@ -108,7 +108,7 @@ class BackupCluster:
         await self.wait_for_clock_tick()
         snapshots, cluster = self.world.service.snapshots, self.world.cluster
         await snapshots.create(cluster, name, indices=indices)
-        while any(snapshot.seen.state is SnapshotState.RUNNING for snapshot in await snapshots.list(cluster)):  # noqa: ASYNC110
+        while any(snapshot.observed.state is SnapshotState.RUNNING for snapshot in await snapshots.list(cluster)):  # noqa: ASYNC110
             await asyncio.sleep(0.05)
 
     async def fetch_latest_backup(self, index: str) -> str:
@@ -197,7 +197,7 @@ async def test_latest_snapshot_is_selected_by_time_not_name(prod: BackupCluster)
     await prod.take_engine_snapshot("main", "before-upgrade")
     assert await prod.fetch_latest_backup("orders") == "before-upgrade"
     listed = await prod.world.service.snapshots.list(prod.world.cluster)
-    assert (len(listed), listed[0].seen.name, all(snapshot.seen.ended_at for snapshot in listed)) == (
+    assert (len(listed), listed[0].observed.name, all(snapshot.observed.ended_at for snapshot in listed)) == (
         26,
         "before-upgrade",
         True,
@@ -284,12 +284,12 @@ async def test_snapshot_with_mounted_index_cannot_be_deleted(
     async def advance_days(days: int) -> list[Any]:
         world.api.clock.advance(days * 86400)
         await snapshots.take_due_snapshots()
-        while any(snapshot.seen.ended_at is None for snapshot in await snapshots.list(world.cluster)):  # noqa: ASYNC110
+        while any(snapshot.observed.ended_at is None for snapshot in await snapshots.list(world.cluster)):  # noqa: ASYNC110
             await asyncio.sleep(0.05)
         return list(await snapshots.list(world.cluster))
 
     (needed,) = await advance_days(1)
-    name = needed.seen.name
+    name = needed.observed.name
     await prod.register_repository("also", "main", readonly=True)
     if real.image.engine is EngineKind.OPENSEARCH:
         mount = {"storage_type": "remote_snapshot", "rename_pattern": "orders", "rename_replacement": "cold"}
@@ -309,8 +309,8 @@ async def test_snapshot_with_mounted_index_cannot_be_deleted(
     ):
         assert refusal in assert_error(response, 400, "CSS.5140")["error_msg"]
     await advance_days(3650)
-    second = (await advance_days(1))[1].seen.name
-    remaining = {snapshot.seen.name for snapshot in await advance_days(1)}
+    second = (await advance_days(1))[1].observed.name
+    remaining = {snapshot.observed.name for snapshot in await advance_days(1)}
     assert (name in remaining, second in remaining) == (True, False), "only the unused snapshot expires"
     assert (await prod.send_request("GET", "/cold/_count"))["_shards"]["failed"] == 0
     await prod.send_request("DELETE", "/cold")

@@ -175,7 +175,9 @@ def test_printed_advice_keeps_old_behavior(source: str, target: str) -> None:
         log_progress(json.dumps(finding, indent=1))
         # One node does not meet these entries' conditions, but must accept their advice too.
         other = make_hop_input(source, target)
-        conditional = advise_keeping_defaults([entry for entry in entries if entry.only_if], other.seen, other.image)
+        conditional = advise_keeping_defaults(
+            [entry for entry in entries if entry.only_if], other.observation, other.image
+        )
         stages = [remedy.partition(_AFTERWARDS) for remedy in (finding["remedy"], conditional)]
 
         for before, _, _ in stages:

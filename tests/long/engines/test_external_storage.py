@@ -35,6 +35,6 @@ async def test_external_storage_is_detected_through_rest_api(release: str, setti
         await cluster.bootstrap_nodes(*cluster.nodes)
 
     async with run_real_cluster(release, count=1, boot=boot) as real:
-        seen = await real.engine.observe(readiness=True)
-        assert not seen.readiness.unknown_settings
-        assert cause in find_storage_problems(seen)[real.nodes[0].name]
+        observation = await real.engine.observe(readiness=True)
+        assert not observation.readiness.unknown_settings
+        assert cause in find_storage_problems(observation)[real.nodes[0].name]

@@ -147,7 +147,10 @@ async def test_local_driver_creates_upgrades_and_deletes_real_node() -> None:
         stopped = await driver.stop(node, timeout_s=60)
         assert (stopped.already_done, stopped.killed) == (False, False)
         assert await driver.switch_image(node, harness.target, task_id="task-1", fresh_data=False)
-        assert "opensearch.keystore" in (await driver.restore_config(node, harness.target, task_id="task-1")).kept
+        assert (
+            "opensearch.keystore"
+            in (await driver.restore_config(node, harness.target, task_id="task-1")).preserved_files
+        )
         assert await driver.fetch_image_id(node) == harness.target.id
         await driver.start(node)
         assert harness.get_version(await harness.wait_for_response("/")) == "3.4.0"

@@ -97,10 +97,12 @@ async def fetch_findings(managed: ManagedCluster, case: RemedyCase) -> list[Find
     if case.operation != "check":
         image = replace(image, version=Version(image.version.major + 1, 0, 0))
     if case.operation == "rebuild":
-        seen, bodies = await managed.real.engine.observe(), {}
+        observation, bodies = await managed.real.engine.observe(), {}
         with suppress(EngineError):  # an index block can deny the read
-            bodies = {index.name: await managed.real.engine.indices.fetch_index(index.name) for index in seen.indices}
-        findings = plan_rebuilds(seen, image, bodies).findings
+            bodies = {
+                index.name: await managed.real.engine.indices.fetch_index(index.name) for index in observation.indices
+            }
+        findings = plan_rebuilds(observation, image, bodies).findings
     else:
         cluster = await managed.service.load_cluster(managed.cluster_id)
         findings = (

@@ -53,40 +53,40 @@ async def test_rest_client_operations_work_on_opensearch() -> None:
 
 
 async def _verify_observation(cluster: LocalEngineCluster) -> None:
-    seen = await cluster.engine.observe(backups=True)
-    assert seen.health.status is Health.GREEN
-    assert seen.health.is_stable
-    assert [node.name for node in seen.nodes] == ["test-1", "test-2", "test-3"]
-    assert seen.elected in {node.name for node in cluster.nodes}
-    for node in seen.nodes:
+    observation = await cluster.engine.observe(backups=True)
+    assert observation.health.status is Health.GREEN
+    assert observation.health.is_stable
+    assert [node.name for node in observation.nodes] == ["test-1", "test-2", "test-3"]
+    assert observation.elected in {node.name for node in cluster.nodes}
+    for node in observation.nodes:
         _assert_node_fields_present(node, Version(2, 19, 4))
-    indices = {index.name: index for index in seen.indices}
+    indices = {index.name: index for index in observation.indices}
     assert {"books", ".dotted", "shut", "pinned"} <= set(indices)
     assert indices["shut"].closed
     assert indices["books"].created_on == Version(2, 19, 4)
     assert indices["books"].created_by is EngineKind.OPENSEARCH
-    books = [copy for copy in seen.shards if copy.index == "books"]
+    books = [copy for copy in observation.shards if copy.index == "books"]
     assert len(books) == 4
     # The engine refreshes sizes every 10 s, so a size can be stale.
     assert [copy for copy in books if copy.state is not CopyState.STARTED or copy.size_bytes is None] == []
-    assert {copy.node for copy in seen.shards} <= {node.name for node in cluster.nodes}
-    assert [copy.node for copy in seen.shards if copy.index == "pinned"] == ["test-1"]
-    assert seen.voting is not None
-    assert seen.voting.config_ids == {node.id for node in seen.nodes}
-    _assert_cluster_fields_present(seen)
+    assert {copy.node for copy in observation.shards} <= {node.name for node in cluster.nodes}
+    assert [copy.node for copy in observation.shards if copy.index == "pinned"] == ["test-1"]
+    assert observation.voting is not None
+    assert observation.voting.config_ids == {node.id for node in observation.nodes}
+    _assert_cluster_fields_present(observation)
 
 
-def _assert_cluster_fields_present(seen: Observation) -> None:
+def _assert_cluster_fields_present(observation: Observation) -> None:
     """Assert that the observation has the remaining data that rules need.
 
     None means that the engine rejected a call.
     """
-    assert (seen.running_snapshots, seen.snapshotted, seen.backups) == (0, frozenset(), {})
-    assert (seen.running_work, seen.dangling, seen.leaving) == ((), (), frozenset())
-    assert seen.settings.get_effective_value("cluster.routing.allocation.disk.watermark.low")
-    assert seen.settings.get_effective_value("cluster.max_shards_per_node") == "1000"
-    assert all(node.rejected_total is not None and node.search_time_ms is not None for node in seen.nodes)
-    assert all(node.write_total is not None for node in seen.nodes)
+    assert (observation.running_snapshots, observation.snapshotted, observation.backups) == (0, frozenset(), {})
+    assert (observation.running_work, observation.dangling, observation.leaving) == ((), (), frozenset())
+    assert observation.settings.get_effective_value("cluster.routing.allocation.disk.watermark.low")
+    assert observation.settings.get_effective_value("cluster.max_shards_per_node") == "1000"
+    assert all(node.rejected_total is not None and node.search_time_ms is not None for node in observation.nodes)
+    assert all(node.write_total is not None for node in observation.nodes)
 
 
 def _assert_node_fields_present(node: ObservedNode, version: Version) -> None:
@@ -187,20 +187,20 @@ async def _verify_master_handover(cluster: LocalEngineCluster) -> None:
 async def _verify_restart_detection(cluster: LocalEngineCluster) -> None:
     """Verify that the client fails over when the first node stops, and sees a new ephemeral ID when it rejoins."""
     engine, node = cluster.engine, cluster.nodes[0]
-    old = next(seen for seen in await engine.fetch_nodes() if seen.name == node.name)
+    old = next(member for member in await engine.fetch_nodes() if member.name == node.name)
     await engine.flush()
     assert await engine.count_in_flight_requests(node.name) == 0
     await cluster.stop_node(node)
     assert not await engine.is_reachable(node.name)
     assert await engine.count_in_flight_requests(node.name) is None
-    assert node.name not in {seen.name for seen in await engine.fetch_nodes()}
+    assert node.name not in {member.name for member in await engine.fetch_nodes()}
     gone = await _wait_for_unassigned_shards(engine)
     assert {copy.unassigned_reason for copy in gone} == {"NODE_LEFT"}
     assert (await engine.explain_allocation(next(copy for copy in gone if not copy.primary))).can_move
     late = await engine.fetch_health(wait_status=Health.GREEN, timeout_s=0.2)
     assert late.timed_out
     await cluster.start_node(node)
-    new = next(seen for seen in await engine.fetch_nodes() if seen.name == node.name)
+    new = next(member for member in await engine.fetch_nodes() if member.name == node.name)
     assert (new.id, new.ephemeral_id != old.ephemeral_id) == (old.id, True)
 
 
@@ -238,12 +238,12 @@ async def _poll_until_truthy(read: Callable[[], Awaitable[T | None]]) -> T:
 async def test_shardlift_can_observe_each_major_version(reference: str) -> None:
     async with run_real_cluster(reference, count=1) as cluster:
         engine = cluster.engine
-        seen = await engine.observe(backups=True)
-        assert seen.nodes[0].version == cluster.image.version
-        assert seen.nodes[0].engine is cluster.image.engine
-        assert seen.elected == "test-1"
-        assert seen.voting is not None
-        _assert_cluster_fields_present(seen)
+        observation = await engine.observe(backups=True)
+        assert observation.nodes[0].version == cluster.image.version
+        assert observation.nodes[0].engine is cluster.image.engine
+        assert observation.elected == "test-1"
+        assert observation.voting is not None
+        _assert_cluster_fields_present(observation)
         await engine.flush()
         await engine.clear_voting_exclusions()
         assert await engine.fetch_recoveries() == ()

@@ -71,7 +71,7 @@ async def test_sdk_snapshot_satisfies_upgrade_backup_check() -> None:
             done = await service.load_task(task.id)
             assert str(done.status) == "SUCCESS", done.fail_message
             (snapshot,) = await service.snapshots.list(await service.load_cluster(stage.cluster.id))
-            assert (snapshot.seen.name, snapshot.seen.state, snapshot.description) == (
+            assert (snapshot.observed.name, snapshot.observed.state, snapshot.description) == (
                 "before-upgrade",
                 "SUCCESS",
                 "by hand",

@@ -149,9 +149,9 @@ def _assert_indices(stage: SceneContext, observed: Observation) -> None:
 
 
 def _assert_readiness(stage: SceneContext, observed: Observation) -> None:
-    facts, ready = stage.facts, observed.readiness
-    assert ready is not None
-    templates = {template.path: template.settings for template in ready.templates}
+    facts, readiness = stage.facts, observed.readiness
+    assert readiness is not None
+    templates = {template.path: template.settings for template in readiness.templates}
     assert templates["_template/old"] == {"index.refresh_interval": "7s"}
     if facts.is_at_least("7.9.0"):
         assert (
@@ -161,23 +161,23 @@ def _assert_readiness(stage: SceneContext, observed: Observation) -> None:
         )
         for path in ("_template/vectors", "_index_template/vectors"):
             assert templates[path] == {"knn_vector.method.engine": "nmslib"}
-    assert [host.node for host in ready.hosts] == sorted((stage.a, stage.b))
-    for host in ready.hosts:
+    assert [host.node for host in readiness.hosts] == sorted((stage.a, stage.b))
+    for host in readiness.hosts:
         assert host.settings["node.attr.rack"] == f"rack-of-{host.node}"
         assert 11 <= (host.java or 0) < 40
         assert host.collectors
     if facts.is_at_least("7.13.0", None):
-        assert "shardlift" in ready.agents
+        assert "shardlift" in readiness.agents
     if facts.is_at_least("7.0.0", None) and facts.secured:
-        ((path, end),) = ready.expiry.items()
+        ((path, end),) = readiness.expiry.items()
         assert path == f"certs/{stage.a}.pem"
         started = datetime.fromtimestamp((observed.nodes[0].started_at_ms or 0) / 1000, UTC)
         assert timedelta(days=89) < end - started < timedelta(days=91)
     refused = facts.secured and facts.engine is EngineKind.OPENSEARCH
-    assert ready.authentication == (None if refused else ())
-    assert any(path.endswith("/securityconfig") for path in ready.unread) is refused
-    assert ready.open_searches == {}
-    assert (ready.date_formats, ready.nested_documents) == (
+    assert readiness.authentication == (None if refused else ())
+    assert any(path.endswith("/securityconfig") for path in readiness.unread) is refused
+    assert readiness.open_searches == {}
+    assert (readiness.date_formats, readiness.nested_documents) == (
         {} if facts.is_at_least("7.0.0") else {"dates": ("YYYY",)},
         False,
     )
@@ -191,9 +191,9 @@ async def scene_nested_documents(stage: SceneContext) -> None:
     await stage.wait_until(
         "parts/_stats/segments", lambda stats: stats["_all"]["total"]["segments"]["fixed_bit_set_memory_in_bytes"]
     )
-    ready = (await stage.reader.observe(readiness=True)).readiness
-    assert ready is not None
-    assert ready.nested_documents
+    readiness = (await stage.reader.observe(readiness=True)).readiness
+    assert readiness is not None
+    assert readiness.nested_documents
 
 
 async def scene_security(stage: SceneContext) -> None:
@@ -203,12 +203,14 @@ async def scene_security(stage: SceneContext) -> None:
     with pytest.raises(EngineError, match=r"the account lacks the privilege cluster:admin/settings/update$"):
         await stage.reader.put_setting("persistent", "refused", "1")
     if stage.facts.engine is EngineKind.OPENSEARCH:
-        ready = (await stage.admin.observe(readiness=True)).readiness
-        assert ready is not None
-        assert ready.old_security is False, ready.unread  # OpenSearch 3 has neither the old format nor the route
+        readiness = (await stage.admin.observe(readiness=True)).readiness
+        assert readiness is not None
+        assert readiness.old_security is False, (
+            readiness.unread
+        )  # OpenSearch 3 has neither the old format nor the route
         # The default configuration also has disabled domains for LDAP, JWT, Kerberos, proxies and certificates.
         internal = (AuthenticationMethod("basic_internal_auth_domain", "internal", internal=True),)
-        assert ready.authentication == internal
+        assert readiness.authentication == internal
         config = await stage.transports[ADMIN].request(build_security_config_call("_opendistro"))
         assert not {"password", "signing_key", "hosts"} & set(re.findall(r"\w+", str(config)))
         for domains in config["config"]["dynamic"].values():

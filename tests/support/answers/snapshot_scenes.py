@@ -45,16 +45,16 @@ async def scene_backups(stage: SceneContext) -> None:
         "PUT _snapshot/theirs", {"type": "fs", "settings": {"location": location, "readonly": True}}
     )
 
-    seen = await stage.reader.observe(backups=True)
-    assert [(repository.name, repository.read_only, repository.problem) for repository in seen.repositories] == [
+    observation = await stage.reader.observe(backups=True)
+    assert [(repository.name, repository.read_only, repository.problem) for repository in observation.repositories] == [
         ("own", False, ""),
         ("theirs", True, ""),
     ]
-    assert {name: seen.backups[name].snapshot for name in _filter_user_indices(seen.backups)} == {
+    assert {name: observation.backups[name].snapshot for name in _filter_user_indices(observation.backups)} == {
         "books": "a-new",
         "films": "z-old",
     }
-    assert _filter_user_indices(seen.snapshotted or ()) == ["books", "films"]
+    assert _filter_user_indices(observation.snapshotted or ()) == ["books", "films"]
     snapshots = {snapshot.name: snapshot for snapshot in await stage.reader.list_snapshots("own")}
     new, old = snapshots["a-new"], snapshots["z-old"]
     assert (new.state, _filter_user_indices(new.indices), new.failed_shards) == (SnapshotState.SUCCESS, ["books"], 0)
@@ -86,8 +86,8 @@ async def scene_running_snapshot(stage: SceneContext) -> None:
         lambda response: response["snapshots"] and response["snapshots"][0]["shards_stats"]["started"],
     )
     assert await stage.upgrader.is_snapshot_running()
-    seen = await stage.reader.observe(backups=True)
-    assert (seen.running_snapshots, seen.snapshotted, stage.reader.refused) == (1, frozenset(), [])
+    observation = await stage.reader.observe(backups=True)
+    assert (observation.running_snapshots, observation.snapshotted, stage.reader.refused) == (1, frozenset(), [])
     (running,) = await stage.reader.list_snapshots("slow")
     assert (running.name, running.state, running.ended_at) == ("now", SnapshotState.RUNNING, None)
     assert running.started_at is not None

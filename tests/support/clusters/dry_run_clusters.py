@@ -76,7 +76,7 @@ def make_large_cluster(*, nodes: int, copies: int, kind: str, strategy: Strategy
         indices=indices,
         settings=ClusterSettings(persistent=AWARE if kind == "aware" else {}),
     )
-    return RuleInput(seen=observed, cluster=replace(CLUSTER, nodes=known), image=NEW, strategy=strategy)
+    return RuleInput(observation=observed, cluster=replace(CLUSTER, nodes=known), image=NEW, strategy=strategy)
 
 
 class MoveValidator:
@@ -89,15 +89,15 @@ class MoveValidator:
     def __init__(self, rule_input: RuleInput, plan: Plan) -> None:
         self.rule_input = rule_input
         self.order = [node.name for node in plan.nodes]
-        self.members = {node.name: node for node in rule_input.seen.nodes}
+        self.members = {node.name: node for node in rule_input.observation.nodes}
         self.placements: dict[tuple[str, int], dict[str, ShardCopy]] = defaultdict(dict)
-        for copy in rule_input.seen.shards:
+        for copy in rule_input.observation.shards:
             if copy.node is not None:
                 self.placements[copy.group][copy.node] = copy
-        self.used = {node.name: node.disk_used_bytes or 0 for node in rule_input.seen.nodes}
-        self.count = Counter(shard.node for shard in rule_input.seen.shards)
-        self.count_by_index = Counter((shard.index, shard.node) for shard in rule_input.seen.shards)
-        self.indices = {index.name: index for index in rule_input.seen.indices}
+        self.used = {node.name: node.disk_used_bytes or 0 for node in rule_input.observation.nodes}
+        self.count = Counter(shard.node for shard in rule_input.observation.shards)
+        self.count_by_index = Counter((shard.index, shard.node) for shard in rule_input.observation.shards)
+        self.indices = {index.name: index for index in rule_input.observation.indices}
         self.at = 0
         self.moves = 0
         self.ended = False
@@ -144,7 +144,7 @@ class MoveValidator:
         return target.release < self.members[primary].release
 
     def _is_blocked_by_awareness(self, move: Move, group: dict[str, ShardCopy]) -> bool:
-        if not self.rule_input.seen.settings.persistent.get(next(iter(AWARE))):
+        if not self.rule_input.observation.settings.persistent.get(next(iter(AWARE))):
             return False
         zone = {name: member.attributes["zone"] for name, member in self.members.items()}
         zones = {*zone.values()}

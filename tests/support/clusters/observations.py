@@ -121,7 +121,7 @@ def make_observation(**more: object) -> Observation:
 def make_rule_input(strategy: Strategy = Strategy.DRAIN, **more: object) -> RuleInput:
     """Return the rule input for a healthy cluster. Keyword arguments override its fields or the observation's."""
     input_fields = {key: more.pop(key) for key in list(more) if key in RuleInput.__dataclass_fields__}
-    base = RuleInput(seen=make_observation(**more), cluster=CLUSTER, image=NEW, strategy=strategy)
+    base = RuleInput(observation=make_observation(**more), cluster=CLUSTER, image=NEW, strategy=strategy)
     return replace(base, **input_fields)  # type: ignore[arg-type]
 
 

@@ -252,7 +252,9 @@ async def _upgrade_manually(cluster: ScenarioCluster, node: Node, image: Image) 
     async def fetch_version() -> str | None:
         if not await cluster.engine.is_reachable(node.name):
             return None
-        return next((str(seen.version) for seen in await cluster.engine.fetch_nodes() if seen.name == node.name), None)
+        return next(
+            (str(member.version) for member in await cluster.engine.fetch_nodes() if member.name == node.name), None
+        )
 
     await cluster.poll_until(fetch_version, lambda seen: seen == str(image.version))
     await cluster.wait_until_stable()

@@ -25,9 +25,9 @@ def make_hop_input(source: str, target: str, **changes: Any) -> RuleInput:
 
 def keep_old_defaults(rule_input: RuleInput) -> RuleInput:
     """Return the input with explicit values for the defaults that OpenSearch 3 changes, for tests of other rules."""
-    seen = rule_input.seen
-    persistent = {**seen.settings.persistent, "search.concurrent_segment_search.mode": "none"}
+    observation = rule_input.observation
+    persistent = {**observation.settings.persistent, "search.concurrent_segment_search.mode": "none"}
     depth = {"index.query.max_nested_depth": "2147483647"}
-    indices = tuple(replace(index, settings={**index.settings, **depth}) for index in seen.indices)
-    settings = replace(seen.settings, persistent=persistent)
-    return replace(rule_input, seen=replace(seen, settings=settings, indices=indices))
+    indices = tuple(replace(index, settings={**index.settings, **depth}) for index in observation.indices)
+    settings = replace(observation.settings, persistent=persistent)
+    return replace(rule_input, observation=replace(observation, settings=settings, indices=indices))

@@ -114,7 +114,7 @@ def generate_observation(draw: st.DrawFn) -> Observation:
 
 rule_inputs = st.builds(
     RuleInput,
-    seen=generate_observation(),
+    observation=generate_observation(),
     cluster=st.just(CLUSTER),
     image=st.just(NEW),
     strategy=st.sampled_from(list(Strategy)),

@@ -21,5 +21,5 @@ def make_installed_nodes(place: dict[str, str], *names: str) -> tuple[ObservedNo
 def list_suggested_commands(reading: ClusterReading, **more: object) -> list[str]:
     """Return the commands that the web UI suggests for an unhealthy adopted cluster."""
     state = make_cluster_state()
-    state = replace(state, cluster=replace(state.cluster, driver="adopted"), seen=reading, **more)
+    state = replace(state, cluster=replace(state.cluster, driver="adopted"), reading=reading, **more)
     return [step.command for step in summarize_cluster_problem(state, may_act=True).steps if step.command]

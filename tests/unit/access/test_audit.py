@@ -96,8 +96,8 @@ async def test_audit_records_are_paginated_newest_first(fast_home: Path) -> None
     async with open_api(fast_home) as api:
         key = await api.service.create_project("one")
         for number in range(5):
-            act = AuditEntry("css", actor=str(number), project_id=key.project_id, action="x")
-            await api.service.audit.record(act, ACCEPTED)
+            audit_entry = AuditEntry("css", actor=str(number), project_id=key.project_id, action="x")
+            await api.service.audit.record(audit_entry, ACCEPTED)
         page = (await api.call(key, "GET", "/api/v1/audit?start=2&limit=2")).json()
         assert (page["total"], [record["actor"] for record in page["records"]]) == (5, ["3", "2"])
         assert (await api.call(key, "GET", "/api/v1/audit?start=0")).status_code == 400
@@ -171,11 +171,11 @@ async def test_audit_log_truncates_long_values(fast_home: Path) -> None:
 
 def test_audit_action_set_outside_request_is_ignored() -> None:
     set_audit_action("upgrade", cluster_id="c")
-    with use_audit_entry(AuditEntry("css")) as act:
+    with use_audit_entry(AuditEntry("css")) as audit_entry:
         set_audit_action("upgrade", cluster_id="c")
         set_audit_action("upgrade", task_id="t")
     set_audit_action("abort")
-    assert (act.action, act.cluster_id, act.task_id) == ("upgrade", "c", "t")
+    assert (audit_entry.action, audit_entry.cluster_id, audit_entry.task_id) == ("upgrade", "c", "t")
 
 
 @pytest.fixture

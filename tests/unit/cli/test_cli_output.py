@@ -33,8 +33,10 @@ def test_audit_list_escapes_terminal_control_sequences(fast_home, monkeypatch, c
 
     async def record_malicious_request() -> None:
         async with open_home_service(load_settings()) as service:
-            act = AuditEntry(door="css", actor=ATTACK[:-1], address="127.0.0.1", action="upgrade", subject=ATTACK[:-1])
-            await service.audit.record(act, REFUSED, "usage")
+            audit_entry = AuditEntry(
+                door="css", actor=ATTACK[:-1], address="127.0.0.1", action="upgrade", subject=ATTACK[:-1]
+            )
+            await service.audit.record(audit_entry, REFUSED, "usage")
 
     asyncio.run(record_malicious_request())
     assert run(["audit", "list"]) == 0

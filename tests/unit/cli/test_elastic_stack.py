@@ -37,9 +37,11 @@ async def test_only_translated_node_settings_stop_blocking_and_only_with_host_ac
     others = ("cluster.routing.allocation.disk.watermark.enable_for_single_data_node=false", "plugin.unknown", stored)
     with serve_stack("7.17.29", deprecated=TRANSLATED + others, persistent={stored: "true"}) as url:
         async with RestEngine(Transport({"data-0": url}, request_timeout_s=60)) as engine:
-            seen = await engine.observe(readiness=True)
+            observation = await engine.observe(readiness=True)
     by_hand = make_rule_input(
-        seen=seen, has_operator_installation=True, image=make_sim_image("8.19.21", EngineKind.ELASTICSEARCH)
+        observation=observation,
+        has_operator_installation=True,
+        image=make_sim_image("8.19.21", EngineKind.ELASTICSEARCH),
     )
     for rule_input, expected in (
         (by_hand, TRANSLATED + others),

@@ -77,7 +77,7 @@ def test_status_shows_that_cluster_is_waiting_for_canary_approval(narrow, capsys
     state = replace_task_step(state, SubStep.CLUSTER_REJOIN, progress=wait.as_progress())
     state = replace(
         state,
-        seen=ClusterReading(
+        reading=ClusterReading(
             state.now,
             GREEN,
             (make_node_with_load(ONE, 9, "3.4.0"), make_node_with_load(TWO, 61), make_node_with_load(THREE, 58)),
@@ -161,8 +161,8 @@ def test_task_from_older_server_is_shown(books, fast_home, wording) -> None:
 
 def test_task_summary_shows_which_gate_is_blocking(wording) -> None:
     findings = [{"rule": "gate_heap", "subject": TWO, "evidence": "40 %, the limit is 10 %"}]
-    waits = Wait(WaitKind.GATES, "its gates", {"task_id": "t", "findings": findings})
-    state = make_cluster_state(STEPS, between_nodes=waits, policy=Policy(gates=Gates(heap_percent=10)))
+    wait = Wait(WaitKind.GATES, "its gates", {"task_id": "t", "findings": findings})
+    state = make_cluster_state(STEPS, between_nodes=wait, policy=Policy(gates=Gates(heap_percent=10)))
     detail, status = summarize_sample_task(state).detail, format_status_line(state, may_act=True)[1]
     assert (TWO in detail, "heap_percent" in detail, "heap_percent" in status) == (True, True, True)
     assert [detail, status] == wording
@@ -172,8 +172,9 @@ def test_paused_summary_lists_changes_still_in_effect(wording) -> None:
     state = make_cluster_state(STEPS, paused=True, at_rest=True)
     state = replace(
         state,
-        seen=replace(
-            state.seen, nodes=(make_node_with_load(ONE, 9, "3.4.0"), make_observed_node(TWO), make_observed_node(THREE))
+        reading=replace(
+            state.reading,
+            nodes=(make_node_with_load(ONE, 9, "3.4.0"), make_observed_node(TWO), make_observed_node(THREE)),
         ),
     )
     assert summarize_sample_task(state).detail == wording

@@ -40,8 +40,10 @@ def measure(sizes_gib: dict[str, int], copied: CopiedIndex, failures=None, probl
     for name in sizes_gib:
         catalog.add(IndexMetadata(name, {}, {}))
     shards = (make_shard_copy("n", primary=True, index=name, size_bytes=size * GIB) for name, size in sizes_gib.items())
-    seen = make_observation(indices=tuple(map(make_observed_index, sizes_gib)), shards=tuple(shards))
-    coverage = ComparisonScope(seen, catalog, (), (), 100 * GIB).measure_coverage([copied], failures or {}, problem)
+    observation = make_observation(indices=tuple(map(make_observed_index, sizes_gib)), shards=tuple(shards))
+    coverage = ComparisonScope(observation, catalog, (), (), 100 * GIB).measure_coverage(
+        [copied], failures or {}, problem
+    )
     return replace(PASSED, outcome=replace(SAME, copied=(copied,), coverage=coverage))
 
 

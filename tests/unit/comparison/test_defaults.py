@@ -52,7 +52,7 @@ def test_known_effects_come_first_and_explicit_settings_are_omitted() -> None:
     explicit = {"indices.id_field_data.enabled": "true", "cluster.routing.allocation.allow_rebalance": "always"}
     hop = make_hop_input(ES_7, ES_8, settings=ClusterSettings(explicit))
     old, new = {**RECORDING[ES_7], "a.plugin": "1"}, {**RECORDING[ES_8], "a.plugin": "2"}
-    changes = list_changed_defaults(old, new, hop.seen, hop.image)
+    changes = list_changed_defaults(old, new, hop.observation, hop.image)
     assert (changes[0].setting, bool(changes[0].effect)) == ("action.destructive_requires_name", True)
     expected = [change.setting for change in diff_defaults(old, new) if change.setting not in explicit]
     assert sorted(change.setting for change in changes) == expected
@@ -60,8 +60,8 @@ def test_known_effects_come_first_and_explicit_settings_are_omitted() -> None:
 
 def test_nodes_take_precedence_over_table() -> None:
     hop = make_hop_input(ES_8, ES_9)
-    assert list_changed_defaults(RECORDING[ES_8], RECORDING[ES_8], hop.seen, hop.image) == ()
-    (change,) = list_changed_defaults({}, {"index.mapping.array_objects.limit": "7"}, hop.seen, hop.image)
+    assert list_changed_defaults(RECORDING[ES_8], RECORDING[ES_8], hop.observation, hop.image) == ()
+    (change,) = list_changed_defaults({}, {"index.mapping.array_objects.limit": "7"}, hop.observation, hop.image)
     assert (change.old, change.new) == (None, "7")
 
 
@@ -76,4 +76,4 @@ async def exit_engine(_requests: Sequence[Request]) -> list[Reply]:
 @pytest.mark.parametrize("send_all", [time_out, exit_engine])
 async def test_unread_defaults_are_unknown(send_all: RequestSender) -> None:
     hop = make_hop_input(ES_7, ES_8)
-    assert await fetch_changed_defaults(send_all, RECORDING[ES_7], hop.seen, hop.image) is None
+    assert await fetch_changed_defaults(send_all, RECORDING[ES_7], hop.observation, hop.image) is None

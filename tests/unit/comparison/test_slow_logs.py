@@ -126,7 +126,7 @@ def test_sampler_accounts_for_every_line_and_keeps_line_numbers(cuts: list[tuple
     lines, sampler = [entry[:length] for entry, length in cuts], LogSampler()
     for line in lines:
         sampler.add(line)
-    file = QueryFile.from_text("\n".join(sampler.kept), sampler.gaps)
+    file = QueryFile.from_text("\n".join(sampler.sampled_lines), sampler.gaps)
     skipped = {int(line): omission.reason for omission in sampler.omissions for line in omission.names}
     assert sorted([*skipped, *(query.line for query in file.queries)]) == [*range(1, len(lines) + 1)]
     assert all(QueryFile.from_text(lines[query.line - 1]).queries[0].body == query.body for query in file.queries)

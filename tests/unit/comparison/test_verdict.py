@@ -40,11 +40,13 @@ def build_outcome(*responses: tuple[Query, Reply, Reply]) -> Outcome:
         ComparisonTracker(),
     )
     for case in cases:
-        case.seen = compare_results(case.query, case.old, case.new) if has_baseline(case.old) else []
+        case.differences = compare_results(case.query, case.old, case.new) if has_baseline(case.old) else []
     accounts.add_cases(cases, NAMES)
     findings = tuple(
         difference
-        for difference, _ in build_findings([(case.query, finding) for case in cases for finding in case.seen], NAMES)
+        for difference, _ in build_findings(
+            [(case.query, finding) for case in cases for finding in case.differences], NAMES
+        )
     )
     return Outcome((), (), accounts.omitted_queries, dict(accounts.compared), findings, tallies=accounts.tallies)
 

@@ -32,23 +32,23 @@ async def open_recorded_engine(
 @pytest.mark.parametrize("cluster", ["opensearch-2.19.4", "elasticsearch-6.8.23", "elasticsearch-7.10.2"])
 async def test_observe_returns_complete_cluster_state(cluster: str) -> None:
     async with open_recorded_engine(cluster) as (engine, _node):
-        seen = await engine.observe(backups=True)
-    assert seen.health.status is Health.YELLOW
-    assert [node.name for node in seen.nodes] == ["n1", "n2"]
-    assert all(node.disk_total_bytes and node.processors for node in seen.nodes)
-    assert seen.elected in {"n1", "n2"}
-    assert {copy.index for copy in seen.shards} >= {"books", ".dotted-x", "lonely"}
-    assert all(copy.size_bytes for copy in seen.shards if copy.index == "books")
-    assert {index.name for index in seen.indices} >= {"books", "shut"}
-    assert seen.settings.get_effective_value("cluster.routing.allocation.exclude._name") == "zz,yy"
-    assert (seen.voting is None) == cluster.startswith("elasticsearch-6")
-    assert (seen.running_snapshots, seen.snapshotted) == (0, {"books", ".dotted-x"})
-    assert seen.backups["books"] == ObservedBackup("s1", datetime.fromtimestamp(LATER_MS / 1000, UTC), "r1")
-    assert seen.settings.get_effective_value("cluster.routing.allocation.disk.watermark.low") == "85%"
-    assert seen.settings.get_effective_value("cluster.routing.allocation.awareness.attributes") == ""
-    assert "cluster.name" not in seen.settings.defaults
-    assert seen.running_work == ("indices:data/write/reindex (task x:7)",)
-    assert seen.dangling == (None if cluster == "elasticsearch-6.8.23" else ("ghost",))
+        observation = await engine.observe(backups=True)
+    assert observation.health.status is Health.YELLOW
+    assert [node.name for node in observation.nodes] == ["n1", "n2"]
+    assert all(node.disk_total_bytes and node.processors for node in observation.nodes)
+    assert observation.elected in {"n1", "n2"}
+    assert {copy.index for copy in observation.shards} >= {"books", ".dotted-x", "lonely"}
+    assert all(copy.size_bytes for copy in observation.shards if copy.index == "books")
+    assert {index.name for index in observation.indices} >= {"books", "shut"}
+    assert observation.settings.get_effective_value("cluster.routing.allocation.exclude._name") == "zz,yy"
+    assert (observation.voting is None) == cluster.startswith("elasticsearch-6")
+    assert (observation.running_snapshots, observation.snapshotted) == (0, {"books", ".dotted-x"})
+    assert observation.backups["books"] == ObservedBackup("s1", datetime.fromtimestamp(LATER_MS / 1000, UTC), "r1")
+    assert observation.settings.get_effective_value("cluster.routing.allocation.disk.watermark.low") == "85%"
+    assert observation.settings.get_effective_value("cluster.routing.allocation.awareness.attributes") == ""
+    assert "cluster.name" not in observation.settings.defaults
+    assert observation.running_work == ("indices:data/write/reindex (task x:7)",)
+    assert observation.dangling == (None if cluster == "elasticsearch-6.8.23" else ("ghost",))
 
 
 @pytest.mark.parametrize(
@@ -75,11 +75,11 @@ async def test_opensearch_node_in_elasticsearch_cluster_is_queried_directly(
 async def test_failed_optional_requests_leave_observation_fields_unset() -> None:
     missing = ("GET /_nodes/stats", "GET /_snapshot", "GET /_tasks", "GET /_dangling")
     async with open_recorded_engine(overrides=dict.fromkeys(missing, REFUSED)) as (engine, _node):
-        seen = await engine.observe(backups=True)
-    assert {(node.disk_total_bytes, node.write_queue) for node in seen.nodes} == {(None, None)}
-    assert {copy.size_bytes for copy in seen.shards} == {None}
-    assert (seen.running_snapshots, seen.snapshotted) == (None, None)
-    assert (seen.running_work, seen.dangling, seen.backups) == (None, None, {})
+        observation = await engine.observe(backups=True)
+    assert {(node.disk_total_bytes, node.write_queue) for node in observation.nodes} == {(None, None)}
+    assert {copy.size_bytes for copy in observation.shards} == {None}
+    assert (observation.running_snapshots, observation.snapshotted) == (None, None)
+    assert (observation.running_work, observation.dangling, observation.backups) == (None, None, {})
 
 
 # Responses from real 2.19.4 and 8.19.0 nodes, and one from Elastic's documentation for a build that is not available.
@@ -149,15 +149,15 @@ async def test_observe_upgrade_readiness_on_opensearch(
         f"GET {VALIDATE}": answer,
     }
     async with open_recorded_engine(overrides=overrides) as (engine, node):
-        ready = (await engine.observe(readiness=True)).readiness
-    assert ready is not None
-    assert {template.path: dict(template.settings) for template in ready.templates} == {
+        readiness = (await engine.observe(readiness=True)).readiness
+    assert readiness is not None
+    assert {template.path: dict(template.settings) for template in readiness.templates} == {
         "_template/l1": {"index.store.hybrid.mmap.extensions": "dvd"},
         "_component_template/c1": {"index.store.hybrid.mmap.extensions": "dvd"},
         "_index_template/t1": {"index.number_of_replicas": "0"},
         "_index_template/v1": {"knn_vector.method.engine": "nmslib"},
     }
-    (host,) = ready.hosts
+    (host,) = readiness.hosts
     assert host.collectors == {"G1 Young Generation"}
     assert (host.node, host.java, host.own_java, host.settings["discovery.seed_hosts"]) == (
         "node-1",
@@ -165,9 +165,9 @@ async def test_observe_upgrade_readiness_on_opensearch(
         True,
         "127.0.0.1",
     )
-    assert (ready.old_security, ready.deprecations) == (old, None)
-    assert (unread or "") in ready.unread.get(VALIDATE, "")
-    assert (unread is None) == (VALIDATE not in ready.unread)
+    assert (readiness.old_security, readiness.deprecations) == (old, None)
+    assert (unread or "") in readiness.unread.get(VALIDATE, "")
+    assert (unread is None) == (VALIDATE not in readiness.unread)
     assert not [request for request in node.requests if "_migration" in request.path or "_ssl" in request.path]
 
 
@@ -185,15 +185,15 @@ async def test_observe_upgrade_readiness_on_elasticsearch() -> None:
         "GET /_nodes/_local/stats/http": FakeResponse(200, {"nodes": {"x": {"http": {"clients": clients}}}}),
     }
     async with open_recorded_engine("elasticsearch-7.10.2", overrides) as (engine, _node):
-        ready = (await engine.observe(readiness=True)).readiness
-    assert ready is not None
-    assert ready.deprecations is not None
-    transient, old = ready.deprecations
+        readiness = (await engine.observe(readiness=True)).readiness
+    assert readiness is not None
+    assert readiness.deprecations is not None
+    transient, old = readiness.deprecations
     assert (transient.group, transient.critical, transient.settings) == ("cluster_settings", False, ("a.b",))
     assert (old.subject, old.critical, old.rebuild, old.resolved_by_upgrade) == ("books", True, True, False)
-    assert ready.expiry == {"certs/node-1.pem": datetime(2027, 3, 18, 16, 31, 28, tzinfo=UTC)}
-    assert ready.agents == {"python-httpx/0.28.1"}
-    assert list(ready.unread) == ["/_nodes/settings,jvm"]
+    assert readiness.expiry == {"certs/node-1.pem": datetime(2027, 3, 18, 16, 31, 28, tzinfo=UTC)}
+    assert readiness.agents == {"python-httpx/0.28.1"}
+    assert list(readiness.unread) == ["/_nodes/settings,jvm"]
 
 
 async def test_metadata_request_has_longer_master_timeout() -> None:

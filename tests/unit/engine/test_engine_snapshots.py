@@ -117,10 +117,10 @@ async def test_newest_snapshot_is_used_and_older_ones_are_cached() -> None:
 )
 async def test_unusable_snapshot_does_not_count_as_backup(unusable: dict[str, Any], wording) -> None:
     for _ in ("read", "remembered"):
-        seen = await observe_backups(
+        observation = await observe_backups(
             a=FakeRepository([unusable]), b=FakeRepository([make_snapshot("s2")], {"readonly": "true"})
         )
-        assert (seen.snapshotted, seen.uncounted) == (frozenset(), {"books": wording(name="reason")})
+        assert (observation.snapshotted, observation.uncounted) == (frozenset(), {"books": wording(name="reason")})
 
 
 async def test_broken_repository_is_queried_once_and_others_are_still_read() -> None:
@@ -128,25 +128,28 @@ async def test_broken_repository_is_queried_once_and_others_are_still_read() -> 
         engine,
         node,
     ):
-        seen = await engine.observe(backups=True)
-    assert (seen.snapshotted, "has been disabled" in seen.repositories[1].problem) == ({"books"}, True)
+        observation = await engine.observe(backups=True)
+    assert (observation.snapshotted, "has been disabled" in observation.repositories[1].problem) == ({"books"}, True)
     assert [request.path for request in node.requests].count("/_snapshot/b/_all") == 1
-    assert summarize_snapshot_coverage(seen).missing is None, "the other indices may be in there"
+    assert summarize_snapshot_coverage(observation).missing is None, "the other indices may be in there"
 
 
 async def test_hanging_repository_times_out(wording) -> None:
     async with open_fake_engine(slow=FakeRepository([], reply=HANG)) as (engine, _):
         engine.repository_s = 0.05
-        seen = await engine.observe(backups=True)
-    assert (seen.snapshotted, seen.repositories[0].problem) == (frozenset(), wording)
+        observation = await engine.observe(backups=True)
+    assert (observation.snapshotted, observation.repositories[0].problem) == (frozenset(), wording)
 
 
 async def test_snapshot_with_missing_files_does_not_count_as_backup() -> None:
     repository = FakeRepository([make_snapshot("s1"), make_snapshot("s2", 1)])
     assert (await observe_backups(a=repository)).snapshotted == {"books"}
     repository.gone = True
-    seen = await observe_backups(a=repository)
-    assert (seen.snapshotted, "snapshot_missing_exception" in seen.repositories[0].problem) == (frozenset(), True)
+    observation = await observe_backups(a=repository)
+    assert (observation.snapshotted, "snapshot_missing_exception" in observation.repositories[0].problem) == (
+        frozenset(),
+        True,
+    )
     async with open_fake_engine(a=repository) as (engine, _):
         assert {snapshot.state for snapshot in await engine.list_snapshots("a")} == {SnapshotState.FAILED}
 

@@ -46,9 +46,9 @@ ON_ROOT, ON_VOLUME = DataMount(DATA, "/", "overlay"), DataMount(DATA, DATA, "ext
 def test_data_on_ephemeral_container_storage_is_reported(
     mount: DataMount, installed_as: str, kind: TaskKind, severity: Severity | None
 ) -> None:
-    ready = Readiness(containers=frozenset(NAMES[:1]), data_mounts=dict.fromkeys(NAMES, (mount,)))
+    readiness = Readiness(containers=frozenset(NAMES[:1]), data_mounts=dict.fromkeys(NAMES, (mount,)))
     nodes = tuple(make_observed_node(name, installed_as=installed_as) for name in NAMES)
-    findings = check_plan(make_rule_input(has_operator_installation=True, readiness=ready, nodes=nodes, kind=kind))
+    findings = check_plan(make_rule_input(has_operator_installation=True, readiness=readiness, nodes=nodes, kind=kind))
     reported = [
         (finding.subject, finding.severity) for finding in findings if finding.rule == "data_outlives_container"
     ]
@@ -141,8 +141,10 @@ def test_adopt_rejects_invalid_options(shardlift: Command, words: tuple[str, ...
 
 def test_remedy_mentions_env_file_that_defines_setting(wording) -> None:
     key = "compatibility.override_main_response_version"
-    ready = Readiness(hosts=(ObservedHost(NAMES[0], {key: "true"}, 21, own_java=False),))
-    inputs = make_rule_input(readiness=ready, hosts={NAMES[0]: HostReport(setting_files={key: "/srv/shop/search.env"})})
+    readiness = Readiness(hosts=(ObservedHost(NAMES[0], {key: "true"}, 21, own_java=False),))
+    inputs = make_rule_input(
+        readiness=readiness, hosts={NAMES[0]: HostReport(setting_files={key: "/srv/shop/search.env"})}
+    )
     (finding,) = clients_supported(replace(inputs, cluster=replace(inputs.cluster, driver=COMPOSE)))
     assert "/srv/shop/search.env" in finding.remedy
     assert finding.remedy == wording

@@ -77,14 +77,14 @@ def draw_cluster(draw: st.DrawFn) -> RuleInput:
             ]
     aware = ClusterSettings(persistent=AWARE if draw(st.booleans()) else {})
     observed = replace(
-        make_rule_input().seen,
+        make_rule_input().observation,
         nodes=members,
         elected=names[-1],
         shards=tuple(shards),
         indices=tuple(indices),
         settings=aware,
     )
-    return RuleInput(seen=observed, cluster=replace(CLUSTER, nodes=nodes), image=NEW, strategy=Strategy.DRAIN)
+    return RuleInput(observation=observed, cluster=replace(CLUSTER, nodes=nodes), image=NEW, strategy=Strategy.DRAIN)
 
 
 @pytest.mark.slow
@@ -98,7 +98,9 @@ def test_dry_run_makes_valid_moves_and_accounts_for_all_copies(rule_input: RuleI
     assert result == simulate_plan(rule_input, plan), "the same input gives the same forecast"
     assert sum(node.copies for node in result.nodes) == naive.moves
     first = result.nodes[0]
-    assert first.copies + first.kept + first.held + first.dropped == len(rule_input.seen.get_node_copies(first.name))
+    assert first.copies + first.kept + first.held + first.dropped == len(
+        rule_input.observation.get_node_copies(first.name)
+    )
     if result.ends and not result.stuck and not any(node.dropped for node in result.nodes):
         assert not naive.ended, "a node was left with copies on it"
         assert result.waiting == 0

@@ -79,10 +79,10 @@ async def test_check_warns_if_engine_rejects_shard_move_that_planner_allows(lab:
     full = report.forecast.first_moves[0].target
     # The disk fills up after the cluster was observed, so only the engine's response reveals it.
     world, engine = lab.world, lab.service.backend.open_engine
-    seen = await engine(lab.cluster).observe()
+    observation = await engine(lab.cluster).observe()
     world.nodes[full].filler_bytes = world.nodes[full].disk_bytes
     stale = engine(lab.cluster)
-    stale.observe = lambda **_more: _return_observation(seen)  # type: ignore[method-assign]
+    stale.observe = lambda **_more: _return_observation(observation)  # type: ignore[method-assign]
     lab.service.backend.open_engine = lambda _cluster: stale  # type: ignore[method-assign]
     report = await run_check(lab)
     findings = get_evacuation_findings(report)
@@ -154,8 +154,8 @@ async def test_planner_and_simulator_allow_same_moves(own: dict[str, str], aware
     for name in [node.name for node in cluster.nodes][1::2]:
         world.nodes[name].version = NEW.version
     world.nodes[cluster.nodes[2].name].filler_bytes = 90_000 * 2**20
-    seen = await SimBackend(world, (OLD, NEW)).open_engine(cluster).observe()
-    state = build_allocation_state(seen, cluster.nodes, (True, NEW.version))
+    observation = await SimBackend(world, (OLD, NEW)).open_engine(cluster).observe()
+    state = build_allocation_state(observation, cluster.nodes, (True, NEW.version))
     for copy, target in itertools.product(world.copies, state.places.values()):
         if target.name == copy.node:
             continue

@@ -97,9 +97,9 @@ def forecast_rebalancing(
 ) -> FinalBalancing:
     """Forecast the final rebalancing of three nodes in the given zones. The first two hold a 10-byte copy each."""
     nodes = tuple(make_observed_node(name, attributes={"zone": zone}) for name, zone in zip(NAMES, zones, strict=True))
-    seen = observations.make_observation(nodes=nodes, **more)
+    observation = observations.make_observation(nodes=nodes, **more)
     return estimate_final_rebalancing(
-        build_allocation_state(seen, observations.CLUSTER.nodes, nodes[0].release), settings, aware=aware
+        build_allocation_state(observation, observations.CLUSTER.nodes, nodes[0].release), settings, aware=aware
     )
 
 

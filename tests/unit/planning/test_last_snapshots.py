@@ -31,10 +31,10 @@ def test_check_reports_missing_indices_and_snapshot_age(held: set[str] | None, w
         name: ObservedBackup(f"daily-{name}", NOW - timedelta(days=days))
         for name, days in (("a", 1), ("b", 3), ("c", 9))
     }
-    seen = make_rule_input(
+    observation = make_rule_input(
         indices=(make_observed_index("a"), make_observed_index("b")),
         snapshotted=None if held is None else frozenset(held),
         backups=backups,
-    ).seen
-    fact = describe_restore_option(summarize_snapshot_coverage(seen), NOW)
+    ).observation
+    fact = describe_restore_option(summarize_snapshot_coverage(observation), NOW)
     assert f"{fact.answer}: {fact.why}" == words

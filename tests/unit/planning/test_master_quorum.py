@@ -97,11 +97,11 @@ def test_masters_stop_one_at_a_time_if_voting_config_cannot_shrink(changed: dict
 
 def test_masters_stop_one_at_a_time_on_elasticsearch_6() -> None:
     inputs = make_input_with_roles(*[PLAIN] * 6, voting=None)
-    legacy_nodes = [replace(node, engine=ES, version=Version(6, 8, 23)) for node in inputs.seen.nodes]
-    assert at_once(replace(inputs, seen=replace(inputs.seen, nodes=tuple(legacy_nodes)))) == 1
-    mixed = tuple(replace(node, engine=ES, version=Version(7, 10, 2)) for node in inputs.seen.nodes)
-    assert at_once(replace(inputs, seen=replace(inputs.seen, nodes=mixed))) == 2
-    assert at_once(replace(inputs, seen=replace(inputs.seen, nodes=(*mixed[1:], legacy_nodes[0])))) == 1
+    legacy_nodes = [replace(node, engine=ES, version=Version(6, 8, 23)) for node in inputs.observation.nodes]
+    assert at_once(replace(inputs, observation=replace(inputs.observation, nodes=tuple(legacy_nodes)))) == 1
+    mixed = tuple(replace(node, engine=ES, version=Version(7, 10, 2)) for node in inputs.observation.nodes)
+    assert at_once(replace(inputs, observation=replace(inputs.observation, nodes=mixed))) == 2
+    assert at_once(replace(inputs, observation=replace(inputs.observation, nodes=(*mixed[1:], legacy_nodes[0])))) == 1
 
 
 @pytest.mark.parametrize(("full", "only_vote", "most"), [(5, 0, 2), (4, 1, 1), (4, 2, 1), (5, 1, 2), (6, 1, 3)])
@@ -123,7 +123,7 @@ def test_only_electable_master_cannot_stop() -> None:
 def test_master_cannot_stop_while_another_is_down() -> None:
     inputs = make_input_with_roles(*[PLAIN] * 7)
     missing = inputs.cluster.nodes[6]
-    degraded = replace(inputs, seen=replace(inputs.seen, nodes=inputs.seen.nodes[:6]))
+    degraded = replace(inputs, observation=replace(inputs.observation, nodes=inputs.observation.nodes[:6]))
     pair, rest = inputs.cluster.nodes[:2], inputs.cluster.nodes[2:4]
     assert "one_master_at_a_time" in get_blocking_rules(check_batches(degraded, (pair, rest)))
     assert "one_master_at_a_time" in get_blocking_rules(
@@ -165,8 +165,8 @@ def test_last_old_version_masters_cannot_stop_before_other_nodes_are_upgraded() 
     assert "last_old_master" in get_blocking_rules(check_batches(inputs, [*pairs, [other]]))
     for order in ([[other], *pairs], [pairs[0], [other], *pairs[1:]], [*pairs[:2], [*pairs[2], other]]):
         assert "last_old_master" not in get_blocking_rules(check_batches(inputs, order))
-    done = tuple(replace(node, version=NEW.version) for node in inputs.seen.nodes[:4])
-    late = replace(inputs, seen=replace(inputs.seen, nodes=(*done, *inputs.seen.nodes[4:])))
+    done = tuple(replace(node, version=NEW.version) for node in inputs.observation.nodes[:4])
+    late = replace(inputs, observation=replace(inputs.observation, nodes=(*done, *inputs.observation.nodes[4:])))
     peers = frozenset({nodes[5].name})
     assert "last_old_master" in get_blocking_rules(check_node(replace(late, node=nodes[4], batch_peers=peers)))
     assert "last_old_master" not in get_blocking_rules(check_node(replace(late, node=nodes[4])))
@@ -183,10 +183,10 @@ def test_six_nodes_in_three_zones_are_batched_in_pairs(elected: int) -> None:
     inputs = make_input_with_roles(*[PLAIN] * 6, elected=elected, batch_size=2)
     batches = plan_batch_names(inputs)
     assert [len(batch) for batch in batches] == [2, 2, 2]
-    assert inputs.seen.elected in batches[-1]
+    assert inputs.observation.elected in batches[-1]
     plan, _ = plan_upgrade(inputs)
     assert plan is not None
-    assert plan.nodes[-1].name == inputs.seen.elected
+    assert plan.nodes[-1].name == inputs.observation.elected
 
 
 @pytest.mark.parametrize(
@@ -258,8 +258,8 @@ def can_become_master(node: ObservedNode) -> bool:
 def test_every_planned_batch_preserves_quorum(rule_input: RuleInput) -> None:
     """Count the votes naively, assuming the worst voting configuration that the engine could choose."""
     batches = make_batches(rule_input)
-    votes = {node.name for node in rule_input.seen.nodes if "cluster_manager" in node.roles}
-    electable = {node.name for node in rule_input.seen.nodes if can_become_master(node)}
+    votes = {node.name for node in rule_input.observation.nodes if "cluster_manager" in node.roles}
+    electable = {node.name for node in rule_input.observation.nodes if can_become_master(node)}
     size = len(votes) if len(votes) % 2 else len(votes) - 1
     for batch in batches:
         stopping = {node.name for node in batch} & votes
@@ -267,8 +267,8 @@ def test_every_planned_batch_preserves_quorum(rule_input: RuleInput) -> None:
             continue
         assert 2 * (size - len(stopping)) > size, "in the worst case, each of them has a vote"
         assert len(electable - stopping) >= 3
-    if rule_input.seen.elected is not None:
-        assert batches[-1][-1].name == rule_input.seen.elected, "the elected master changes once"
+    if rule_input.observation.elected is not None:
+        assert batches[-1][-1].name == rule_input.observation.elected, "the elected master changes once"
     stopped = [node.name for batch in batches for node in batch]
     assert sorted(stopped) == sorted(node.name for node in rule_input.cluster.nodes), "each node stops exactly once"
 
@@ -277,21 +277,21 @@ def test_every_planned_batch_preserves_quorum(rule_input: RuleInput) -> None:
 @given(draw_cluster(), st.data())
 def test_batch_never_stops_majority_of_voters(rule_input: RuleInput, data: st.DataObject) -> None:
     """The quorum must hold for any voting configuration, even if other nodes are down."""
-    names = [node.name for node in rule_input.seen.nodes]
+    names = [node.name for node in rule_input.observation.nodes]
     batch = data.draw(
         st.one_of(st.sampled_from(make_batches(rule_input)), st.lists(st.sampled_from(rule_input.cluster.nodes)))
     )
     node: Node = data.draw(st.sampled_from(batch or rule_input.cluster.nodes))
     peers = frozenset(peer.name for peer in batch) - {node.name}
     down = data.draw(st.just(frozenset()) | st.frozensets(st.sampled_from(names), max_size=2)) - {node.name}
-    eligible = {member.name for member in rule_input.seen.nodes if member.is_master_eligible}
+    eligible = {member.name for member in rule_input.observation.nodes if member.is_master_eligible}
     voters = data.draw(st.frozensets(st.sampled_from(sorted(eligible) or names), min_size=1))
-    members = tuple(member for member in rule_input.seen.nodes if member.name not in down)
+    members = tuple(member for member in rule_input.observation.nodes if member.name not in down)
     voting = VotingConfig(frozenset(f"id-{name}" for name in voters), frozenset())
     findings = check_node(
         replace(
             rule_input,
-            seen=replace(rule_input.seen, nodes=members, voting=voting),
+            observation=replace(rule_input.observation, nodes=members, voting=voting),
             node=node,
             batch_peers=peers,
             budget=len(peers) + 1,
@@ -311,7 +311,7 @@ def test_batch_never_stops_majority_of_voters(rule_input: RuleInput, data: st.Da
 
 
 def get_observed_node(inputs: RuleInput, node: Node) -> ObservedNode:
-    observed = inputs.seen.find_node(node.name)
+    observed = inputs.observation.find_node(node.name)
     assert observed is not None
     return observed
 
@@ -324,7 +324,7 @@ def test_generated_clusters_include_multi_master_batches() -> None:
     @settings(max_examples=100, database=None)
     @given(draw_cluster())
     def collect_example(asked: RuleInput) -> None:
-        votes = {node.name for node in asked.seen.nodes if node.is_master_eligible}
+        votes = {node.name for node in asked.observation.nodes if node.is_master_eligible}
         if any(len({node.name for node in batch} & votes) > 1 for batch in make_batches(asked)):
             clusters.append(asked.cluster)
 

@@ -25,15 +25,15 @@ def test_only_persistently_unassigned_copies_are_reported() -> None:
         initializing, primary=False, state=CopyState.UNASSIGNED, node=None, unassigned_reason="INDEX_CREATED"
     )
     starting = replace(
-        healthy.seen,
+        healthy.observation,
         health=STARTING,
-        indices=(*healthy.seen.indices, make_observed_index("logs-1")),
-        shards=(*healthy.seen.shards, initializing, unassigned),
+        indices=(*healthy.observation.indices, make_observed_index("logs-1")),
+        shards=(*healthy.observation.shards, initializing, unassigned),
     )
     assert should_observe_again(starting)
-    assert check_plan(replace(healthy, seen=starting)) != ()
-    assert check_plan(replace(healthy, seen=exclude_new_indices(healthy.seen, starting))) == ()
-    findings = check_plan(replace(healthy, seen=exclude_new_indices(starting, starting)))
+    assert check_plan(replace(healthy, observation=starting)) != ()
+    assert check_plan(replace(healthy, observation=exclude_new_indices(healthy.observation, starting))) == ()
+    findings = check_plan(replace(healthy, observation=exclude_new_indices(starting, starting)))
     assert "cluster_healthy" in {finding.rule for finding in findings}
 
 
@@ -43,20 +43,20 @@ def test_recently_created_index_gets_grace_period(age_s: int, replicas: int, ref
     healthy = make_rule_input(Strategy.IN_PLACE)
     initializing = make_shard_copy(NAMES[0], primary=True, index="logs-1", state=CopyState.INITIALIZING)
     unassigned = make_shard_copy(None, primary=False, index="logs-1", unassigned_reason="INDEX_CREATED")
-    created = {"index.creation_date": str(int(healthy.seen.at.timestamp() - age_s) * 1000)}
+    created = {"index.creation_date": str(int(healthy.observation.at.timestamp() - age_s) * 1000)}
     slow = replace(
-        healthy.seen,
+        healthy.observation,
         health=STARTING,
-        indices=(*healthy.seen.indices, make_observed_index("logs-1", replicas=replicas, settings=created)),
-        shards=(*healthy.seen.shards, initializing, *[unassigned] * replicas),
+        indices=(*healthy.observation.indices, make_observed_index("logs-1", replicas=replicas, settings=created)),
+        shards=(*healthy.observation.shards, initializing, *[unassigned] * replicas),
     )
-    assert bool(check_plan(replace(healthy, seen=exclude_new_indices(slow, slow)))) is refused
+    assert bool(check_plan(replace(healthy, observation=exclude_new_indices(slow, slow)))) is refused
 
 
 @pytest.mark.slow
 async def test_check_polls_again_after_index_creation(lab: SimulationLab) -> None:
     lab.world.create_index(IndexSpec("logs-2", primaries=1, replicas=1, copy_bytes=2**20))
-    seen = await lab.service.backend.open_engine(lab.cluster).observe()
-    assert should_observe_again(seen)
+    observation = await lab.service.backend.open_engine(lab.cluster).observe()
+    assert should_observe_again(observation)
     request = UpgradeRequest(cluster_id=lab.cluster.id, image=NEW.id, strategy=Strategy.IN_PLACE)
     assert (await lab.service.check(request)).blocking == ()

@@ -142,7 +142,7 @@ def test_jvm_option_hint_uses_package_config_directory(place: dict[str, str], fi
     state = replace(
         state,
         cluster=replace(state.cluster, driver="ssh"),
-        seen=ClusterReading(START, GREEN, make_installed_nodes(place, TWO, THREE)),
+        reading=ClusterReading(START, GREEN, make_installed_nodes(place, TWO, THREE)),
     )
     cause = "Unrecognized VM option 'UseConcMarkSweepGC'"
     failed = replace_task_step(

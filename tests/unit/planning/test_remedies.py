@@ -53,7 +53,7 @@ MOUNTED = {"index.store.type": "snapshot", "index.store.snapshot.partial": "true
 
 def adapt_input_to_task(inputs: RuleInput, task: str) -> RuleInput:
     """Return the rule input for a task of the given type that covers all nodes and keeps their version."""
-    first = inputs.seen.nodes[0]
+    first = inputs.observation.nodes[0]
     image = replace(OLD, engine=first.engine, version=first.version)
     chosen = frozenset(node.name for node in inputs.cluster.nodes)
     overrides = {
@@ -167,7 +167,9 @@ def is_destructive(option: RemedyOption, inputs: RuleInput) -> bool:
         if method == "DELETE" and (not path.startswith("/_") or path.startswith("/_dangling")):
             return True
         started = [
-            sum(copy.is_serving for copy in group) for key, group in inputs.seen.groups.items() if key[0] in names
+            sum(copy.is_serving for copy in group)
+            for key, group in inputs.observation.groups.items()
+            if key[0] in names
         ]
         if (body or {}).get("index.number_of_replicas", math.inf) + 1 < max(started, default=0):
             return True
@@ -229,7 +231,7 @@ def test_remedy_for_old_system_index_uses_migration_api(name: str, marked: bool)
         make_observed_index(name, created_on=Version(7, 17, 0)), created_by=EngineKind.ELASTICSEARCH, system=marked
     )
     inputs = make_elasticsearch_9_input()
-    inputs = replace(inputs, seen=replace(inputs.seen, indices=(old,), shards=()))
+    inputs = replace(inputs, observation=replace(inputs.observation, indices=(old,), shards=()))
     assert get_remedy_write_requests("index_compatible", inputs) == [("POST", "/_migration/system_features", None)]
 
 
@@ -239,8 +241,8 @@ def test_remedy_backs_up_security_index_before_deleting_it() -> None:
     )
     (finding,) = plan_and_forecast(inputs)[2]
     assert [line.split()[-1] for line in finding.commands] == ["--system-indices"]
-    nodes = tuple(replace(node, version=Version(1, 3, 20)) for node in inputs.seen.nodes)
-    manual = describe_system_index_rebuild(inputs.seen.indices[0], replace(inputs.seen, nodes=nodes))
+    nodes = tuple(replace(node, version=Version(1, 3, 20)) for node in inputs.observation.nodes)
+    manual = describe_system_index_rebuild(inputs.observation.indices[0], replace(inputs.observation, nodes=nodes))
     assert [line.split()[1] for line in extract_shell_commands(manual)] == ["-backup", "-dci", "-cd"]
     assert get_remedy_write_requests("index_compatible", inputs) == []
 

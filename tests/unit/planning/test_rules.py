@@ -377,13 +377,15 @@ def test_free_space_counts_only_within_same_tier_and_forced_zone() -> None:
         nodes=(*hot, make_observed_node(NAMES[2], disk_total_bytes=10**6, disk_available_bytes=10**6))
     )
     need = tuple(make_shard_copy(name, primary=at == 0, size_bytes=200) for at, name in enumerate(NAMES[:2]))
-    tiers = replace(inputs, seen=replace(inputs.seen, shards=need))
+    tiers = replace(inputs, observation=replace(inputs.observation, shards=need))
     assert {f.subject for f in check_plan(tiers) if f.rule == "disk_room"} == set(NAMES[:2])
-    mixed = tuple(replace(node, roles=frozenset({"data", "master"})) for node in tiers.seen.nodes)
-    assert check_plan(replace(tiers, seen=replace(tiers.seen, nodes=mixed))) == ()
+    mixed = tuple(replace(node, roles=frozenset({"data", "master"})) for node in tiers.observation.nodes)
+    assert check_plan(replace(tiers, observation=replace(tiers.observation, nodes=mixed))) == ()
     forced = {AWARENESS + "force.zone.values": "zone-a,zone-b", AWARENESS + "attributes": "zone"}
     zones = (*mixed[:2], replace(mixed[2], attributes={"zone": "zone-b"}))
-    findings = check_plan(replace(tiers, seen=replace(tiers.seen, nodes=zones, settings=ClusterSettings(forced))))
+    findings = check_plan(
+        replace(tiers, observation=replace(tiers.observation, nodes=zones, settings=ClusterSettings(forced)))
+    )
     assert {f.subject for f in findings if f.rule == "disk_room"} == set(NAMES[:2])
 
 

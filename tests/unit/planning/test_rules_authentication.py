@@ -100,8 +100,8 @@ def test_disabled_security_plugin_has_no_auth_methods() -> None:
 
 @pytest.mark.parametrize(("target", "mentions_bug"), [("3.4.0", True), ("3.8.0", False)])
 def test_unreadable_security_config_only_warns(target: str, mentions_bug: bool) -> None:
-    ready = Readiness(unread={build_security_config_call("_plugins").path: "403"})
-    inputs = make_rule_input(readiness=ready, image=replace(NEW, version=Version.parse(target)))
+    readiness = Readiness(unread={build_security_config_call("_plugins").path: "403"})
+    inputs = make_rule_input(readiness=readiness, image=replace(NEW, version=Version.parse(target)))
     (finding,) = check_plan(inputs)
     assert (finding.rule, finding.severity, "5832" in finding.evidence) == ("logins_tested", WARN, mentions_bug)
 
@@ -142,6 +142,6 @@ def test_active_directory_bug_warns_if_realm_is_present_or_unknown() -> None:
         return "known_faults" in {finding.rule for finding in check_plan(inputs)}
 
     without = make_input_with_realms({}, "9.0.0")
-    unknown = replace(without, seen=replace(without.seen, readiness=Readiness(deprecations=())))
+    unknown = replace(without, observation=replace(without.observation, readiness=Readiness(deprecations=())))
     assert (has_known_issue(without), has_known_issue(unknown)) == (False, True)
     assert has_known_issue(make_input_with_realms({f"{REALMS}active_directory.office.order": "1"}, "9.0.0"))

@@ -107,17 +107,17 @@ def test_default_installation_has_no_findings_once_defaults_are_kept(version: st
 @pytest.mark.parametrize("size_bytes", [4321, None])
 def test_notebooks_are_reported_unless_their_index_is_empty(size_bytes: int | None) -> None:
     default = make_default_installation(3)
-    shards = tuple(replace(copy, size_bytes=size_bytes) for copy in default.seen.shards)
+    shards = tuple(replace(copy, size_bytes=size_bytes) for copy in default.observation.shards)
     (issue,) = find_known_issues(
-        replace(default, seen=replace(default.seen, shards=shards)), assume_authentication=False
+        replace(default, observation=replace(default.observation, shards=shards)), assume_authentication=False
     )
     assert issue.documents == ".opensearch-observability"
 
 
 def test_replication_issue_is_reported_with_remote_cluster() -> None:
     default = make_default_installation(3)
-    seen = replace(default.seen, settings=ClusterSettings({"cluster.remote.paris.seeds": "paris:9300"}))
-    (issue,) = find_known_issues(replace(default, seen=seen), assume_authentication=False)
+    observation = replace(default.observation, settings=ClusterSettings({"cluster.remote.paris.seeds": "paris:9300"}))
+    (issue,) = find_known_issues(replace(default, observation=observation), assume_authentication=False)
     assert issue.plugin == "opensearch-cross-cluster-replication"
 
 
@@ -127,7 +127,7 @@ def test_check_by_url_reports_archived_settings_but_not_knn_defaults() -> None:
     findings = {finding.rule: finding for finding in check_plan(by_url)}
     assert "no_removed_settings" not in findings
     assert '"archived.*": null' in findings["no_archived_settings"].remedy
-    without_knn = replace(by_url, seen=replace(by_url.seen, nodes=tuple(map(make_observed_node, NAMES))))
+    without_knn = replace(by_url, observation=replace(by_url.observation, nodes=tuple(map(make_observed_node, NAMES))))
     assert "no_removed_settings" in get_rule_ids(check_plan(without_knn))
 
 

@@ -80,7 +80,7 @@ def test_feature_defaults_are_reported_to_their_users() -> None:
 
 
 def test_value_that_target_rejects_is_not_advised() -> None:
-    (finding,) = defaults_unchanged(make_hop_input(ES_7, ES_8, nodes=make_hop_input(ES_7, ES_8).seen.nodes[:1]))
+    (finding,) = defaults_unchanged(make_hop_input(ES_7, ES_8, nodes=make_hop_input(ES_7, ES_8).observation.nodes[:1]))
     assert "enable_for_single_data_node" in finding.details[-1]
     assert "enable_for_single_data_node" not in finding.remedy
 

@@ -166,7 +166,7 @@ def test_recoveries_and_retries_are_never_blocked():
     for kind in (TaskKind.ROLLING_BACK, TaskKind.REJECTING):
         assert find(replace(rule_input, kind=kind)) == []
     assert RULE not in {finding.rule for finding in check_node(replace(rule_input, node=CLUSTER.nodes[0]))}
-    assert "block" not in get_severities(PUBLIC, nodes=rule_input.seen.nodes[1:])
+    assert "block" not in get_severities(PUBLIC, nodes=rule_input.observation.nodes[1:])
 
 
 @pytest.mark.parametrize(
@@ -236,10 +236,12 @@ LEGACY_SEEDS = {"discovery.zen.ping.unicast.hosts": ADDRESSES[0]}
 
 def check_upgrade_from_6(settings, count=1, source="6.8.23", **more):
     rule_input = make_input(settings, running=settings, addresses=ADDRESSES[:count])
-    nodes = tuple(replace(node, engine=ES, version=Version.parse(source)) for node in rule_input.seen.nodes)
+    nodes = tuple(replace(node, engine=ES, version=Version.parse(source)) for node in rule_input.observation.nodes)
     image = replace(NEW, engine=ES, version=Version(7, 17, 28))
-    observation = replace(rule_input.seen, nodes=nodes, elected=NAMES[0])
-    return find(replace(rule_input, seen=observation, image=image, **{"downtime": True} | more), "cluster_can_form")
+    observation = replace(rule_input.observation, nodes=nodes, elected=NAMES[0])
+    return find(
+        replace(rule_input, observation=observation, image=image, **{"downtime": True} | more), "cluster_can_form"
+    )
 
 
 @pytest.mark.parametrize(

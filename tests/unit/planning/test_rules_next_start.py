@@ -89,7 +89,7 @@ def test_missing_keystore_password_blocks_upgrade() -> None:
 
 
 def test_expired_certificate_is_reported_with_its_age(wording) -> None:
-    expired_at = make_rule_input().seen.at - timedelta(days=3)
+    expired_at = make_rule_input().observation.at - timedelta(days=3)
     (finding,) = get_startup_findings({"certificates": (("node.pem", expired_at.timestamp()),)})
     assert finding.evidence == wording
 
@@ -99,8 +99,8 @@ def test_unselected_nodes_are_not_checked() -> None:
 
 
 def test_expired_certificate_reported_by_engine_is_only_a_warning_for_restart() -> None:
-    ready = Readiness(expiry={"http.p12": make_rule_input().seen.at - timedelta(days=1)})
-    findings = check_plan(make_rule_input(kind=TaskKind.REBOOTING, chosen=frozenset(NAMES), readiness=ready))
+    readiness = Readiness(expiry={"http.p12": make_rule_input().observation.at - timedelta(days=1)})
+    findings = check_plan(make_rule_input(kind=TaskKind.REBOOTING, chosen=frozenset(NAMES), readiness=readiness))
     assert [finding.severity for finding in findings if finding.rule == "certificates_valid"] == [WARN]
 
 

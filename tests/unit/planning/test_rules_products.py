@@ -51,10 +51,10 @@ def test_warning_cites_vendor_compatibility_requirements(
 
 
 def test_graylog_is_detected_by_index_template() -> None:
-    ready = Readiness(
+    readiness = Readiness(
         (ObservedTemplate("_template/graylog-internal", {"index.analysis.analyzer.x.filter": "lowercase"}),)
     )
-    assert "compatibility_matrix" in get_product_warnings("2.19.4", "3.4.0", readiness=ready)[0]
+    assert "compatibility_matrix" in get_product_warnings("2.19.4", "3.4.0", readiness=readiness)[0]
 
 
 def test_vendor_warning_is_omitted_for_unrelated_clusters_patch_upgrades_and_restarts() -> None:

@@ -45,10 +45,10 @@ def assert_findings_are_complete(inputs: RuleInput, order: list) -> None:
 def assert_last_copy_blocks_stop(inputs: RuleInput) -> None:
     """Compare the last-copy rule with a naive implementation that does not use the safety kernel."""
     for node in CLUSTER.nodes:
-        on_node = {copy.group for copy in inputs.seen.shards if copy.node == node.name}
+        on_node = {copy.group for copy in inputs.observation.shards if copy.node == node.name}
         elsewhere = {
             copy.group
-            for copy in inputs.seen.shards
+            for copy in inputs.observation.shards
             if copy.node not in {None, node.name} and copy.state in {CopyState.STARTED, CopyState.RELOCATING}
         }
         rule_ids = {finding.rule for finding in check_node(replace(inputs, node=node))}
@@ -57,14 +57,16 @@ def assert_last_copy_blocks_stop(inputs: RuleInput) -> None:
 
 def assert_missing_data_blocks_plan(inputs: RuleInput) -> None:
     for unknown in ("elected", "running_snapshots", "running_work", "snapshotted"):
-        incomplete = replace(inputs, backup_check=True, seen=replace(inputs.seen, **{unknown: None}))
+        incomplete = replace(inputs, backup_check=True, observation=replace(inputs.observation, **{unknown: None}))
         assert any(finding.severity is Severity.BLOCK for finding in check_plan(incomplete)), unknown
 
 
 def assert_unknown_disk_blocks_plan(inputs: RuleInput) -> None:
-    nodes = tuple(replace(node, disk_total_bytes=None) for node in inputs.seen.nodes)
+    nodes = tuple(replace(node, disk_total_bytes=None) for node in inputs.observation.nodes)
     incomplete = replace(
-        inputs, strategy=Strategy.DRAIN, seen=replace(inputs.seen, nodes=nodes, settings=ClusterSettings())
+        inputs,
+        strategy=Strategy.DRAIN,
+        observation=replace(inputs.observation, nodes=nodes, settings=ClusterSettings()),
     )
     rule_ids = {finding.rule for finding in check_plan(incomplete) if finding.severity is Severity.BLOCK}
     assert ({"disk_room", "disk_watermarks"} <= rule_ids) == any(node.is_data_node for node in nodes)

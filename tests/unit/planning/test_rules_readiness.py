@@ -97,14 +97,14 @@ def test_current_deprecations_do_not_apply_to_later_hop() -> None:
 def test_removed_setting_finding_lists_all_affected_templates(wording) -> None:
     kinds = ("_template/a", "_index_template/b", "_component_template/c")
     knn = ObservedTemplate("_template/k", {"index.knn.space_type": "l2", "index.number_of_replicas": "1"})
-    ready = Readiness((*(ObservedTemplate(path, {MMAP: "dvd"}) for path in kinds), knn))
-    vectors, maps = check_plan(make_rule_input(readiness=ready))
+    readiness = Readiness((*(ObservedTemplate(path, {MMAP: "dvd"}) for path in kinds), knn))
+    vectors, maps = check_plan(make_rule_input(readiness=readiness))
     assert all(name in maps.evidence for name in (MMAP, *kinds))
     assert ("GET _template/a" in maps.remedy, "knn_vector" in vectors.remedy) == (True, True)
     assert [maps.evidence, maps.remedy, vectors.remedy] == wording
-    assert check_plan(make_rule_input(readiness=ready, image=replace(NEW, version=Version(2, 19, 5)))) == ()
+    assert check_plan(make_rule_input(readiness=readiness, image=replace(NEW, version=Version(2, 19, 5)))) == ()
     on_3 = tuple(make_observed_node(name, "3.3.2") for name in NAMES)
-    assert check_plan(make_rule_input(readiness=ready, nodes=on_3)) == (), "the upgrade does not affect it"
+    assert check_plan(make_rule_input(readiness=readiness, nodes=on_3)) == (), "the upgrade does not affect it"
 
 
 @pytest.mark.parametrize(
@@ -116,19 +116,19 @@ def test_removed_setting_finding_lists_all_affected_templates(wording) -> None:
     ],
 )
 def test_template_setting_blocks_only_for_unsupported_values(key: str, value: str, blocked: bool) -> None:
-    ready = Readiness((ObservedTemplate("_index_template/v", {key: value}),))
-    findings = check_plan(make_rule_input(readiness=ready))
+    readiness = Readiness((ObservedTemplate("_index_template/v", {key: value}),))
+    findings = check_plan(make_rule_input(readiness=readiness))
     assert [
         f"{key}: {value}" in finding.evidence and "_index_template/v" in finding.evidence for finding in findings
     ] == [True] * blocked
 
 
 def test_ilm_template_only_warns_when_migrating_to_opensearch() -> None:
-    ready = Readiness((ObservedTemplate("_template/ilm-history", {"index.lifecycle.name": "x"}),))
+    readiness = Readiness((ObservedTemplate("_template/ilm-history", {"index.lifecycle.name": "x"}),))
     nodes = tuple(make_observed_node(name, "7.10.2", engine=EngineKind.ELASTICSEARCH) for name in NAMES)
     to_1 = replace(NEW, version=Version(1, 3, 20))
     created = (make_observed_index(created_by=EngineKind.ELASTICSEARCH, created_on=Version(7, 10, 2)),)
-    (finding,) = check_plan(make_rule_input(readiness=ready, nodes=nodes, image=to_1, indices=created))
+    (finding,) = check_plan(make_rule_input(readiness=readiness, nodes=nodes, image=to_1, indices=created))
     assert (finding.rule, finding.severity) == ("no_removed_settings", Severity.WARN)
 
 
@@ -166,9 +166,9 @@ def test_version_override_in_config_blocks_upgrade_unless_cluster_setting_disabl
     stored: str | None, blocked: bool, operated: bool
 ) -> None:
     key = "compatibility.override_main_response_version"
-    ready = Readiness(hosts=(ObservedHost("a", {key: "true"}, 21, own_java=False),))
+    readiness = Readiness(hosts=(ObservedHost("a", {key: "true"}, 21, own_java=False),))
     settings = ClusterSettings({} if stored is None else {key: stored})
-    findings = check_plan(make_rule_input(readiness=ready, settings=settings, has_operator_installation=operated))
+    findings = check_plan(make_rule_input(readiness=readiness, settings=settings, has_operator_installation=operated))
     remedies = [
         finding.remedy
         for finding in findings
@@ -181,20 +181,23 @@ def test_version_override_in_config_blocks_upgrade_unless_cluster_setting_disabl
 
 def test_cluster_setting_overrides_config_file_for_known_issue() -> None:
     key = "cluster.remote_store.publication.enabled"
-    ready = Readiness(hosts=(ObservedHost("a", {key: "true"}, 21, own_java=False),))
-    assert [finding.rule for finding in check_plan(keep_old_defaults(make_rule_input(readiness=ready)))] == [
+    readiness = Readiness(hosts=(ObservedHost("a", {key: "true"}, 21, own_java=False),))
+    assert [finding.rule for finding in check_plan(keep_old_defaults(make_rule_input(readiness=readiness)))] == [
         "known_faults"
     ]
     assert (
-        check_plan(keep_old_defaults(make_rule_input(readiness=ready, settings=ClusterSettings({key: "false"})))) == ()
+        check_plan(keep_old_defaults(make_rule_input(readiness=readiness, settings=ClusterSettings({key: "false"}))))
+        == ()
     )
 
 
 def test_config_and_java_are_checked_only_on_operator_managed_hosts(wording) -> None:
     settings = {"gateway.expected_nodes": "3", "client.type": "node", "node.name": "a"}
-    ready = Readiness(hosts=(ObservedHost("a", settings, 8, own_java=True), ObservedHost("b", {}, 8, own_java=False)))
-    assert check_plan(keep_old_defaults(make_rule_input(readiness=ready))) == ()
-    file, java = check_plan(keep_old_defaults(make_rule_input(readiness=ready, has_operator_installation=True)))
+    readiness = Readiness(
+        hosts=(ObservedHost("a", settings, 8, own_java=True), ObservedHost("b", {}, 8, own_java=False))
+    )
+    assert check_plan(keep_old_defaults(make_rule_input(readiness=readiness))) == ()
+    file, java = check_plan(keep_old_defaults(make_rule_input(readiness=readiness, has_operator_installation=True)))
     assert (file.subject, "gateway.expected_nodes" in file.evidence) == ("a", True)
     assert file.evidence == wording
     assert "opensearch.yml" in file.remedy
@@ -252,12 +255,12 @@ def test_new_index_forecast_uses_last_weeks_creation_rate(
 
 
 def test_warning_shows_permission_error_if_security_documents_are_unreadable() -> None:
-    ready = Readiness(unread={VALIDATE: "No permission to access REST API"})
-    (finding,) = check_plan(make_rule_input(readiness=ready))
+    readiness = Readiness(unread={VALIDATE: "No permission to access REST API"})
+    (finding,) = check_plan(make_rule_input(readiness=readiness))
     assert (finding.rule, finding.evidence) == ("security_documents_current", "No permission to access REST API")
     assert f"GET {VALIDATE}" in finding.remedy
     on_3 = tuple(make_observed_node(name, "3.3.2") for name in NAMES)
-    assert check_plan(make_rule_input(readiness=ready, nodes=on_3)) == ()
+    assert check_plan(make_rule_input(readiness=readiness, nodes=on_3)) == ()
 
 
 def test_elastic_clients_two_major_versions_behind_are_reported() -> None:
@@ -268,8 +271,8 @@ def test_elastic_clients_two_major_versions_behind_are_reported() -> None:
 
 @pytest.mark.parametrize(("days", "severity"), [(-3, ["block"]), (0.5, ["block"]), (7, ["warn"]), (30, [])])
 def test_certificate_severity_depends_on_time_until_expiry(days: float, severity: list[str]) -> None:
-    ready = Readiness(expiry={"certs/node.pem": make_observation().at + timedelta(days=days)})
-    assert [str(finding.severity) for finding in check_plan(make_rule_input(readiness=ready))] == severity
+    readiness = Readiness(expiry={"certs/node.pem": make_observation().at + timedelta(days=days)})
+    assert [str(finding.severity) for finding in check_plan(make_rule_input(readiness=readiness))] == severity
 
 
 def test_remote_clusters_in_config_file_are_reported_for_minor_upgrade() -> None:

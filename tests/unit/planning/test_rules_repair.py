@@ -51,7 +51,7 @@ def test_other_nodes_cannot_stop_before_repair() -> None:
 
 
 def test_repair_does_not_wait_for_initializing_copies() -> None:
-    busy = replace(ONE_MISSING, seen=replace(ONE_MISSING.seen, health=replace(YELLOW, initializing=1)))
+    busy = replace(ONE_MISSING, observation=replace(ONE_MISSING.observation, health=replace(YELLOW, initializing=1)))
     assert get_rule_ids(check_plan(busy), WARN) == {"nodes_present", "cluster_healthy"}
     assert get_rule_ids(check_plan(busy), BLOCK) == set()
     assert check_node(replace(busy, node=LAST)) == ()
@@ -67,7 +67,7 @@ def test_repair_does_not_wait_for_initializing_copies() -> None:
 )
 def test_unrelated_unassigned_copies_block_repair(waiting: object) -> None:
     shards = (make_shard_copy(NAMES[0], primary=True), waiting)
-    inputs = replace(ONE_MISSING, seen=replace(ONE_MISSING.seen, shards=shards))
+    inputs = replace(ONE_MISSING, observation=replace(ONE_MISSING.observation, shards=shards))
     assert get_rule_ids(check_plan(inputs), BLOCK) == {"cluster_healthy"}
     assert get_rule_ids(check_node(replace(inputs, node=LAST)), BLOCK) == {"cluster_healthy"}
 
@@ -76,7 +76,8 @@ def test_red_cluster_blocks_repair() -> None:
     """The missing primary may be on the disk that a repair with the `drain` strategy would replace."""
     red = replace(YELLOW, status=Health.RED)
     inputs = replace(
-        ONE_MISSING, seen=replace(ONE_MISSING.seen, health=red, shards=(make_shard_copy(None, primary=True),))
+        ONE_MISSING,
+        observation=replace(ONE_MISSING.observation, health=red, shards=(make_shard_copy(None, primary=True),)),
     )
     assert get_rule_ids(check_plan(inputs), BLOCK) == {"cluster_healthy"}
     assert "cluster_healthy" in get_rule_ids(check_node(replace(inputs, node=LAST)), BLOCK)
@@ -84,9 +85,9 @@ def test_red_cluster_blocks_repair() -> None:
 
 def test_unassigned_replica_blocks_if_no_node_is_missing() -> None:
     three = (*TWO_MEMBERS, make_observed_node(LAST.name))
-    assert get_rule_ids(check_plan(replace(ONE_MISSING, seen=replace(ONE_MISSING.seen, nodes=three))), BLOCK) == {
-        "cluster_healthy"
-    }
+    assert get_rule_ids(
+        check_plan(replace(ONE_MISSING, observation=replace(ONE_MISSING.observation, nodes=three))), BLOCK
+    ) == {"cluster_healthy"}
 
 
 def test_two_missing_nodes_block_new_plan_but_not_repair() -> None:
@@ -111,7 +112,7 @@ def test_empty_zone_of_missing_node_does_not_block_repair() -> None:
     key = "cluster.routing.allocation.awareness."
     settings = ClusterSettings({key + "attributes": "zone", key + "force.zone.values": "zone-a,zone-b"})
     zoned = replace(CLUSTER, nodes=(FIRST, SECOND, replace(LAST, zone="zone-b")))
-    inputs = replace(ONE_MISSING, cluster=zoned, seen=replace(ONE_MISSING.seen, settings=settings))
+    inputs = replace(ONE_MISSING, cluster=zoned, observation=replace(ONE_MISSING.observation, settings=settings))
     assert get_rule_ids(check_plan(inputs), BLOCK) == set()
 
 
@@ -142,8 +143,8 @@ def test_elasticsearch_6_quorum_uses_minimum_master_nodes(minimum: str, *, allow
 def test_last_old_master_cannot_stop_while_old_nodes_remain() -> None:
     inputs = make_input_with_roles("master+data", "data", "data", shards=())
     assert "last_old_master" in get_rule_ids(check_node(replace(inputs, node=FIRST)), BLOCK)
-    done = (inputs.seen.nodes[0], *(replace(node, version=NEW.version) for node in inputs.seen.nodes[1:]))
-    mixed = replace(inputs, node=FIRST, seen=replace(inputs.seen, nodes=done))
+    done = (inputs.observation.nodes[0], *(replace(node, version=NEW.version) for node in inputs.observation.nodes[1:]))
+    mixed = replace(inputs, node=FIRST, observation=replace(inputs.observation, nodes=done))
     assert "last_old_master" not in get_rule_ids(check_node(mixed), BLOCK)
 
 
@@ -156,11 +157,15 @@ def test_stopping_only_node_in_data_tier_causes_warning() -> None:
 
 
 def test_batch_can_share_auto_expanded_index_if_one_copy_remains() -> None:
-    everywhere = replace(ONE_MISSING.seen.indices[0], settings={"index.auto_expand_replicas": "0-all"}, replicas=2)
+    everywhere = replace(
+        ONE_MISSING.observation.indices[0], settings={"index.auto_expand_replicas": "0-all"}, replicas=2
+    )
     copies = tuple(make_shard_copy(name, primary=at == 0) for at, name in enumerate(NAMES))
     base = make_rule_input(
-        nodes=make_input_with_roles("data", "data", "data+master").seen.nodes, indices=(everywhere,), shards=copies
+        nodes=make_input_with_roles("data", "data", "data+master").observation.nodes,
+        indices=(everywhere,),
+        shards=copies,
     )
     assert check_batches(replace(base, budget=2), ([FIRST, SECOND],)) == ()
-    two_copies = replace(base, budget=2, seen=replace(base.seen, shards=copies[:2]))
+    two_copies = replace(base, budget=2, observation=replace(base.observation, shards=copies[:2]))
     assert get_rule_ids(check_batches(two_copies, ([FIRST, SECOND],)), BLOCK) == {"no_shared_shards"}

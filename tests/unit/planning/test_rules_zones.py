@@ -62,8 +62,8 @@ def test_finding_lists_forced_zones_during_and_after_move(wording) -> None:
 def test_plan_reads_forced_zones_from_node_config() -> None:
     inputs = make_zone_migration_input({0: "zone-c"}, None)
     forced = {FORCED_ZONES: "zone-a,zone-b"}
-    configured = replace(inputs.seen.settings, persistent={AWARENESS + "attributes": "zone"}, defaults=forced)
-    inputs = replace(inputs, seen=replace(inputs.seen, settings=configured))
+    configured = replace(inputs.observation.settings, persistent={AWARENESS + "attributes": "zone"}, defaults=forced)
+    inputs = replace(inputs, observation=replace(inputs.observation, settings=configured))
     assert plan_forced_zones(inputs) == ForcedZones(("zone-a",), ("zone-c",), ("zone-a", "zone-b"))
     assert get_settings_during_move(inputs).get_effective_value(FORCED_ZONES) == "zone-b"
 
@@ -75,22 +75,25 @@ def test_data_from_vacated_zone_can_move_to_other_zones() -> None:
     """
     full = tuple(
         replace(node, disk_available_bytes=180) if node.name == NAMES[1] else node
-        for node in make_zone_migration_input({}, None).seen.nodes
+        for node in make_zone_migration_input({}, None).observation.nodes
     )
     zones = ("zone-a", "zone-a", "zone-b", "zone-b")
     nodes = tuple(replace(node, attributes={"zone": zone}) for node, zone in zip(full, zones, strict=True))
     for target, rules in (({0: "zone-c", 1: "zone-c"}, set()), ({0: "zone-c"}, {"disk_room"})):
         inputs = make_zone_migration_input(target, "zone-a,zone-b")
         assert (
-            get_rule_ids(check_plan(replace(inputs, seen=replace(inputs.seen, nodes=nodes))), Severity.BLOCK) == rules
+            get_rule_ids(
+                check_plan(replace(inputs, observation=replace(inputs.observation, nodes=nodes))), Severity.BLOCK
+            )
+            == rules
         )
 
 
 def test_awareness_is_enabled_only_if_all_copies_can_be_allocated(wording) -> None:
     def check_awareness(replicas: int, zones: dict[int, str], **more: object) -> tuple[bool, list[str]]:
         inputs = make_zone_migration_input(zones, None, replicas, "zone-b")
-        seen = replace(inputs.seen, settings=ClusterSettings(**more))  # type: ignore[arg-type]
-        inputs = replace(inputs, seen=seen, spreads=True)
+        observation = replace(inputs.observation, settings=ClusterSettings(**more))  # type: ignore[arg-type]
+        inputs = replace(inputs, observation=observation, spreads=True)
         return should_enable_awareness(inputs), [
             finding.reason for finding in check_plan(inputs) if finding.rule == "zone_ceiling"
         ]

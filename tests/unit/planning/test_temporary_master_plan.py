@@ -49,10 +49,10 @@ def convert_to_elasticsearch_6(inputs: RuleInput, least: str | None) -> RuleInpu
             version=Version(6, 8, 23),
             roles=node.roles - MASTER | ({"master"} if node.roles & MASTER else set()),
         )
-        for node in inputs.seen.nodes
+        for node in inputs.observation.nodes
     )
     settings = ClusterSettings({} if least is None else {"discovery.zen.minimum_master_nodes": least})
-    return replace(inputs, seen=replace(inputs.seen, nodes=nodes, settings=settings, voting=None))
+    return replace(inputs, observation=replace(inputs.observation, nodes=nodes, settings=settings, voting=None))
 
 
 @pytest.mark.parametrize(
@@ -86,8 +86,8 @@ def test_surge_plan_has_spare_node_and_temporary_master() -> None:
 def test_repair_of_missing_master_needs_no_temporary_master() -> None:
     inputs = make_migration_input()
     missing = inputs.cluster.nodes[-2].name
-    members = tuple(node for node in inputs.seen.nodes if node.name != missing)
-    plan, _, findings = plan_and_forecast(replace(inputs, seen=replace(inputs.seen, nodes=members)))
+    members = tuple(node for node in inputs.observation.nodes if node.name != missing)
+    plan, _, findings = plan_and_forecast(replace(inputs, observation=replace(inputs.observation, nodes=members)))
     assert plan is not None, findings
     replaced = [node.name for node in plan.nodes if node.has_temporary_master]
     assert plan.nodes[0].name == missing
@@ -96,8 +96,8 @@ def test_repair_of_missing_master_needs_no_temporary_master() -> None:
 
 def test_masters_with_data_role_need_no_temporary_master() -> None:
     inputs = make_migration_input()
-    nodes = tuple(replace(node, roles=BOTH) for node in inputs.seen.nodes)
-    plan, _, findings = plan_and_forecast(replace(inputs, seen=replace(inputs.seen, nodes=nodes)))
+    nodes = tuple(replace(node, roles=BOTH) for node in inputs.observation.nodes)
+    plan, _, findings = plan_and_forecast(replace(inputs, observation=replace(inputs.observation, nodes=nodes)))
     assert plan is not None, findings
     assert not any(node.has_temporary_master for node in plan.nodes)
 

@@ -33,9 +33,9 @@ def make_indices_outdated(lab: SimulationLab) -> None:
 
 async def build_plan(lab: SimulationLab) -> ReindexPlan:
     engine = lab.service.backend.open_engine(lab.cluster)
-    seen = await engine.observe()
-    bodies = [await engine.indices.fetch_index(index.name) for index in list_incompatible_indices(seen, ES_9)]
-    return plan_rebuilds(seen, ES_9, {body.name: body for body in bodies if body is not None})
+    observation = await engine.observe()
+    bodies = [await engine.indices.fetch_index(index.name) for index in list_incompatible_indices(observation, ES_9)]
+    return plan_rebuilds(observation, ES_9, {body.name: body for body in bodies if body is not None})
 
 
 async def rebuild_indices(lab: SimulationLab, check: Callable[[], None] = lambda: None) -> None:

@@ -78,12 +78,14 @@ def test_protected_index_is_detected_without_leading_dot() -> None:
 
 async def test_each_requirement_is_checked_for_renamed_security_index(lab: SimulationLab) -> None:
     index = IndexBody("index-0", mappings={"properties": {"config": {}, "internalusers": {}, "rolesmapping": {}}})
-    seen = await lab.service.backend.open_engine(lab.cluster).observe()
-    nodes = tuple(replace(node, plugins=(ObservedPlugin("opensearch-security", "2.19.4.0"),)) for node in seen.nodes)
-    seen = replace(seen, nodes=nodes, snapshotted=frozenset({index.name}))
+    observation = await lab.service.backend.open_engine(lab.cluster).observe()
+    nodes = tuple(
+        replace(node, plugins=(ObservedPlugin("opensearch-security", "2.19.4.0"),)) for node in observation.nodes
+    )
+    observation = replace(observation, nodes=nodes, snapshotted=frozenset({index.name}))
     settings = {node.name: StartupSettings() for node in nodes}
-    facts = RebuildFacts(lab.cluster, seen, unrestricted=True, settings=settings)
-    large = tuple(replace(copy, size_bytes=SIZE_MAX_BYTES + 1) for copy in seen.shards)
+    facts = RebuildFacts(lab.cluster, observation, unrestricted=True, settings=settings)
+    large = tuple(replace(copy, size_bytes=SIZE_MAX_BYTES + 1) for copy in observation.shards)
     without_access = await lab.service.backend.get_cluster_driver(lab.cluster).read_startup_settings(
         lab.cluster.nodes[0]
     )
@@ -91,10 +93,13 @@ async def test_each_requirement_is_checked_for_renamed_security_index(lab: Simul
     assert find_unmet_requirements(facts, index) == {}
     for requirement, change in (
         (Requirement.ADMIN_CERTIFICATE, {"unrestricted": False}),
-        (Requirement.ALL_NODES, {"seen": replace(seen, nodes=nodes[1:])}),
-        (Requirement.ALL_PRIMARIES, {"seen": replace(seen, health=replace(seen.health, status=Health.RED))}),
-        (Requirement.SIZE, {"seen": replace(seen, shards=large)}),
-        (Requirement.SNAPSHOT, {"seen": replace(seen, snapshotted=None)}),
+        (Requirement.ALL_NODES, {"observation": replace(observation, nodes=nodes[1:])}),
+        (
+            Requirement.ALL_PRIMARIES,
+            {"observation": replace(observation, health=replace(observation.health, status=Health.RED))},
+        ),
+        (Requirement.SIZE, {"observation": replace(observation, shards=large)}),
+        (Requirement.SNAPSHOT, {"observation": replace(observation, snapshotted=None)}),
         (Requirement.NO_DEFAULT_INIT, {"settings": {nodes[0].name: StartupSettings()}}),
         (Requirement.NO_DEFAULT_INIT, {"settings": settings | {nodes[-1].name: without_access}}),
     ):

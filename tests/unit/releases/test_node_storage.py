@@ -42,4 +42,6 @@ async def test_hidden_and_unreported_settings_are_unknown() -> None:
             raise EngineError("forbidden")
         return read({"nodes": nodes})
 
-    assert (await fetch_readiness(send_call, make_rule_input().seen.nodes, ())).unknown_settings == set(NAMES[1:])
+    assert (await fetch_readiness(send_call, make_rule_input().observation.nodes, ())).unknown_settings == set(
+        NAMES[1:]
+    )

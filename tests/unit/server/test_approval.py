@@ -47,7 +47,7 @@ async def test_approval_without_snapshot_requires_confirmation(world: ApiProject
 
 async def test_approval_with_snapshot_needs_no_confirmation(world: ApiProject) -> None:
     await world.service.snapshots.create(world.cluster, "before")
-    while (await world.service.snapshots.find(world.cluster, "before")).seen.ended_at is None:
+    while (await world.service.snapshots.find(world.cluster, "before")).observed.ended_at is None:
         await world.service.clock.sleep(0.02)
     task_id, warnings = await run_until_canary(world)
     browser, url = await sign_in_with_token(world.api, world.credentials.token), f"/tasks/{task_id}"

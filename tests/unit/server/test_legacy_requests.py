@@ -215,10 +215,10 @@ def test_restart_check_works_without_ssh(shardlift: Callable[..., tuple[int, Any
     ids=["window", "pause", "gates", "other"],
 )
 def test_legacy_wait_text_is_parsed_into_kind_and_actions(stored: str, kind: WaitKind, shown: str, wording) -> None:
-    waits = decode_wait(stored, None)
-    assert waits is not None
-    assert (waits.kind, shown in str(waits)) == (kind, True), str(waits)
-    assert str(waits) == wording
+    wait = decode_wait(stored, None)
+    assert wait is not None
+    assert (wait.kind, shown in str(wait)) == (kind, True), str(wait)
+    assert str(wait) == wording
 
 
 @pytest.mark.slow

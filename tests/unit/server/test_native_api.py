@@ -245,8 +245,8 @@ async def test_task_can_be_paused_resumed_and_approved(world: ApiProject, wordin
         css = (await world.call("GET", world.get_cluster_path("/upgrade/detail"))).json()["detailList"][0]
         assert css["status"] == "RUNNING", "the CSS API has no paused status"
     opens = datetime(2030, 1, 7, tzinfo=UTC)
-    waits = Wait(WaitKind.WINDOW, "its window", {"task_id": "t1"}, until=opens)
-    await (await open_journal(world)).mark_idle(task["task_id"], waits, pause=False)
+    wait = Wait(WaitKind.WINDOW, "its window", {"task_id": "t1"}, until=opens)
+    await (await open_journal(world)).mark_idle(task["task_id"], wait, pause=False)
     shown = (await world.call("GET", path)).json()
     assert (shown["status"], shown["blocked_by"]) == ("RUNNING", shown["waiting_for"])
     assert shown["waiting_for"] == wording

@@ -99,7 +99,7 @@ def test_cluster_summary_keeps_failure_cause_after_task_ends(wording) -> None:
     summary = summarize_cluster_problem(state, may_act=True)
     assert (ONE in summary.sentence, "No heap" in summary.sentence, summary.log) == (True, True, ("a: no heap",))
     assert [summary.sentence, summary.steps[0].title, summary.steps[1].text] == wording
-    rejoined = summarize_idle_cluster(replace(state, seen=make_cluster_state().seen))
+    rejoined = summarize_idle_cluster(replace(state, reading=make_cluster_state().reading))
     assert "No heap" in rejoined.detail
     assert rejoined.detail == wording
 
@@ -131,8 +131,8 @@ def test_pause_request_is_visible_to_viewers(wording) -> None:
 
 
 def test_waiting_for_gates_requires_no_operator_action() -> None:
-    waits = Wait(WaitKind.GATES, "its gates", {"task_id": "t", "findings": [{"subject": TWO, "evidence": "90 ms"}]})
-    state = make_cluster_state(STEPS, between_nodes=waits, policy=Policy(gates=Gates(search_latency_ms=50)))
+    wait = Wait(WaitKind.GATES, "its gates", {"task_id": "t", "findings": [{"subject": TWO, "evidence": "90 ms"}]})
+    state = make_cluster_state(STEPS, between_nodes=wait, policy=Policy(gates=Gates(search_latency_ms=50)))
     summary = summarize_sample_task(state)
     assert (summary.facts[0].answer, summary.actions, state.state) == ("No", (), SummaryState.WAITING)
     assert f"{TWO}: 90 ms" in render_plain_text(summary.detail)
@@ -189,7 +189,7 @@ def test_node_is_reported_down_only_if_absence_is_unexpected(wording) -> None:
     assert render_plain_text(fact.why) == wording
     done = make_cluster_state(STEPS, live_nodes=(TWO, THREE))
     assert done.down_nodes == (ONE,)
-    assert replace(done, seen=replace(done.seen, at=START + timedelta(minutes=9))).down_nodes == (), (
+    assert replace(done, reading=replace(done.reading, at=START + timedelta(minutes=9))).down_nodes == (), (
         "that reading is stale"
     )
     ended = make_cluster_state(
@@ -205,7 +205,7 @@ def test_user_impact_is_measured_against_stored_baseline(wording) -> None:
     def describe_user_impact(load: LoadCounters) -> str:
         state = make_cluster_state(3)
         impact = describe_client_impact(
-            replace(state, seen=replace(state.seen, load=load), series=TimeSeries(before=LoadCounters(10, 120)))
+            replace(state, reading=replace(state.reading, load=load), series=TimeSeries(before=LoadCounters(10, 120)))
         )
         return render_plain_text(f"{impact.answer}: {impact.why}")
 
@@ -214,7 +214,7 @@ def test_user_impact_is_measured_against_stored_baseline(wording) -> None:
     assert slower == wording(name="slower")
     assert describe_user_impact(LoadCounters(10, 150)) == wording(name="no_impact")
     assert describe_user_impact(LoadCounters(10, 120, refused=7)) == wording(name="7_rejections")
-    unreachable = replace(make_cluster_state(3), seen=ClusterReading(START, problem="timeout", since=START))
+    unreachable = replace(make_cluster_state(3), reading=ClusterReading(START, problem="timeout", since=START))
     assert (describe_client_impact(unreachable).answer, unreachable.state) == ("Unknown", SummaryState.TROUBLE)
 
 
@@ -290,7 +290,7 @@ def test_node_rows_show_shard_counts_and_disk_watermarks() -> None:
     watermark = "cluster.routing.allocation.disk.watermark."
     settings = ClusterSettings({f"{watermark}low": "0.8", f"{watermark}high": "10gb"})
     full = replace(make_observed_node(ONE), disk_total_bytes=100 * 2**30, disk_available_bytes=22 * 2**30)
-    state = replace(make_cluster_state(), seen=ClusterReading(START, GREEN, (full, make_observed_node(TWO))))
+    state = replace(make_cluster_state(), reading=ClusterReading(START, GREEN, (full, make_observed_node(TWO))))
     down, first, _ = build_node_rows(state, ClusterDetails({ONE: 60}, settings, None), ONE)
     assert (first.elected, down.elected) == (True, False)
     assert (down.absent, first.copies, first.marks, first.is_full) == ("down", 60, (80, 90), True)
@@ -327,7 +327,7 @@ def test_overview_lists_unreachable_cluster_first_and_groups_others(wording) -> 
         return replace(make_cluster_state(), cluster=replace(CLUSTER, name=name, id=name), **changes)
 
     others = [named(f"c-{at:03}", newer=IMAGE if at % 2 else None) for at in range(198)]
-    dead = named("shop", seen=ClusterReading(START, problem="refused", since=START))
+    dead = named("shop", reading=ClusterReading(START, problem="refused", since=START))
     half = replace(named("half"), cluster=replace(CLUSTER, name="half", status=ClusterStatus.CREATING), newer=IMAGE)
     overview = build_overview([*others, half, dead], {}, may_act=True)
     assert overview.state is SummaryState.TROUBLE
@@ -364,8 +364,8 @@ def test_abort_dialog_does_not_count_failed_node_as_unchanged(wording) -> None:
     state = replace_task_step(
         make_cluster_state(STEPS + SubStep.NODE_START), STEPS + SubStep.NODE_START, status=StepStatus.FAILED
     )
-    seen = ClusterReading(state.now, GREEN, (make_observed_node(ONE, version="3.4.0"), make_observed_node(THREE)))
-    failed = replace(state, task=replace(state.task, status=TaskStatus.FAILED), seen=seen)
+    reading = ClusterReading(state.now, GREEN, (make_observed_node(ONE, version="3.4.0"), make_observed_node(THREE)))
+    failed = replace(state, task=replace(state.task, status=TaskStatus.FAILED), reading=reading)
     assert list_menu_actions(failed)[-1].text == wording(name="1_upgraded_1_unchanged")
     assert TWO in build_live_status(failed).health
     assert build_live_status(failed).health == wording(name="health")

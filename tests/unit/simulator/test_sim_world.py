@@ -147,11 +147,11 @@ async def test_allocation_explanation_includes_blocking_decider(case: str) -> No
     world.advance()
     assert world.list_node_copies(first)
     engine = SimEngine(world)
-    seen = next(copy for copy in await engine.fetch_shards() if copy.node == first)
-    explanation = await engine.explain_allocation(seen)
+    observed = next(copy for copy in await engine.fetch_shards() if copy.node == first)
+    explanation = await engine.explain_allocation(observed)
     assert explanation.can_move == "no"
     assert case in {decision.decider for decision in explanation.decisions if decision.verdict == "NO"}
-    verdicts = await engine.validate_moves((Move("books", seen.shard, first, list_node_names(world)[2]),))
+    verdicts = await engine.validate_moves((Move("books", observed.shard, first, list_node_names(world)[2]),))
     assert not verdicts[0].allowed
 
 
@@ -160,8 +160,8 @@ async def test_running_snapshot_delays_relocation() -> None:
     holder = world.copies[0].node or ""
     world.start_snapshot()
     world.put_cluster_setting("transient", EXCLUDE, holder)
-    seen = (await SimEngine(world).fetch_shards())[0]
-    assert (await SimEngine(world).explain_allocation(seen)).can_move == "throttled"
+    observed = (await SimEngine(world).fetch_shards())[0]
+    assert (await SimEngine(world).explain_allocation(observed)).can_move == "throttled"
     world.end_snapshot()
     assert await wait_until_stable(world)
     assert world.list_node_copies(holder) == []

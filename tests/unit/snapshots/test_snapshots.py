@@ -84,7 +84,7 @@ class SnapshotHarness:
         await self.lab.clock.sleep(600)
 
     async def list_names(self) -> list[str]:
-        return [snapshot.seen.name for snapshot in await self.snapshots.list(await self.load_cluster())]
+        return [snapshot.observed.name for snapshot in await self.snapshots.list(await self.load_cluster())]
 
 
 @pytest.mark.slow
@@ -213,13 +213,13 @@ async def test_partial_snapshot_does_not_count_as_backup(fast_home: Path, wordin
         lab.world.kill_node(lab.cluster.nodes[0].name)
         await lab.clock.sleep(600)
         (snapshot,) = await lab.service.snapshots.list(lab.cluster)
-        assert snapshot.seen.state is SnapshotState.PARTIAL
-        assert snapshot.seen.failed_shards > 0
+        assert snapshot.observed.state is SnapshotState.PARTIAL
+        assert snapshot.observed.failed_shards > 0
         engine = SimEngine(lab.world)
-        seen = await engine.observe()
-        assert seen.snapshotted == frozenset()
-        assert seen.backups == {}
-        assert sorted(set(seen.uncounted.values())) == wording
+        observation = await engine.observe()
+        assert observation.snapshotted == frozenset()
+        assert observation.backups == {}
+        assert sorted(set(observation.uncounted.values())) == wording
         await engine.delete_snapshot(REPOSITORY, "by-hand")
         assert (await engine.observe()).uncounted == {}
 

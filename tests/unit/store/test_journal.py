@@ -68,7 +68,7 @@ async def test_sub_step_start_time_survives_crash_but_resets_on_retry(lab: Simul
         1,
     )
     await lab.clock.sleep(60)
-    await journal.start_step(task.id, first, 0, lab.clock.now(), kept={"program": "x"})
+    await journal.start_step(task.id, first, 0, lab.clock.now(), inherited_progress={"program": "x"})
     now = await lab.reload_task(task)
     assert (now.steps[0].begin, now.steps[0].progress, now.steps[0].attempts) == (
         before.steps[0].begin,

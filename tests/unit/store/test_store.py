@@ -175,12 +175,12 @@ def test_database_url_password_is_never_shown() -> None:
 async def test_waiting_clients_reload_only_changed_rows(lab: SimulationLab) -> None:
     database, created = lab.service.store.database, await lab.service.create_project("one")
     task, token = await lab.submit_upgrade(), hash_token(created.token)
-    seen = await read_revisions(
+    revisions = await read_revisions(
         database, [Subscription(task=task.id), Subscription(cluster=lab.cluster.id), Subscription(token=token)]
     )
-    assert seen.revisions == {task.id: task.revision}
-    assert seen.newest == {lab.cluster.id: [(task.id, task.revision)]}
-    assert [seen.is_token_valid(candidate, lab.clock.now()) for candidate in (token, "0" * 64)] == [True, False]
+    assert revisions.revisions == {task.id: task.revision}
+    assert revisions.newest == {lab.cluster.id: [(task.id, task.revision)]}
+    assert [revisions.is_token_valid(candidate, lab.clock.now()) for candidate in (token, "0" * 64)] == [True, False]
     lease = await lab.service.leases.claim(lab.cluster.id)
     assert lease is not None
     await Journal(database, lease).start_step(task.id, task.total[1], 0, lab.clock.now())

@@ -85,8 +85,8 @@ def test_each_action_has_a_button() -> None:
 
 
 def test_preparing_hosts_requires_no_operator_action(capsys, wording) -> None:
-    waits = Wait(WaitKind.PREPARE, "its hosts", {"hosts": {ONE: "downloading opensearch:3.4.0", TWO: "rehearses"}})
-    state = make_cluster_state(0, between_nodes=waits, at_rest=True)
+    wait = Wait(WaitKind.PREPARE, "its hosts", {"hosts": {ONE: "downloading opensearch:3.4.0", TWO: "rehearses"}})
+    state = make_cluster_state(0, between_nodes=wait, at_rest=True)
     state = replace_task_step(state, 0, status=StepStatus.WAITING, begin=None, progress={})
     summary = summarize_sample_task(state)
     assert (summary.state, summary.facts[0].answer) == (SummaryState.RUNNING, "No")
@@ -151,10 +151,10 @@ def test_canary_is_reported_as_safe_only_if_known_to_be_empty(wording) -> None:
 
 
 def test_aborting_task_can_still_wait_for_operator() -> None:
-    waits = Wait(WaitKind.HOST, "the node to come back", {"task_id": "t"})
+    wait = Wait(WaitKind.HOST, "the node to come back", {"task_id": "t"})
     state = make_cluster_state(SubStep.NODE_REPLACEMENT, aborting=True)
     assert get_state_label(state.task) == "running"
     assert (
-        get_state_label(replace_task_step(state, SubStep.NODE_REPLACEMENT, progress=waits.as_progress()).task)
+        get_state_label(replace_task_step(state, SubStep.NODE_REPLACEMENT, progress=wait.as_progress()).task)
         == "waits_for_person"
     )

@@ -171,7 +171,7 @@ async def _find_rollback_data_problems(hosts: Hosts, rule_input: RuleInput, inte
     wanted = intent.policy.downtime and intent.kind is TaskKind.UPGRADING and not intent.policy.is_operator_managed
     if not (wanted and isinstance(hosts, RollbackDriver)):
         return None
-    storage = find_storage_problems(rule_input.seen)
+    storage = find_storage_problems(rule_input.observation)
     if rule_input.hosts_later:
         return storage
     replaced = {name: "; ".join(host.cannot_restore) for name, host in rule_input.hosts.items() if host.cannot_restore}
@@ -203,13 +203,13 @@ async def _observe_cluster(engine: Engine, cluster: Cluster, clock: Clock, *, re
 
 
 async def build_rule_input(
-    seen: Observation, hosts: Hosts | None, cluster: Cluster, image: Image, intent: Intent
+    observation: Observation, hosts: Hosts | None, cluster: Cluster, image: Image, intent: Intent
 ) -> RuleInput:
     """Build the input for the rules. `hosts` is None for a cluster that is only known by its URL."""
     options = extract_options(intent, RuleOptions)
     return RuleInput(
         **options | {"backup_check": intent.backup_check and not intent.snapshot_first},
-        seen=seen,
+        observation=observation,
         cluster=cluster,
         image=image,
         strategy=intent.strategy,

@@ -28,7 +28,7 @@ async def find_comparison_warnings(store: Store, cluster: Cluster, image: Image)
     if not verdict.has_failed(comparison) or all(node.image_id == image.id for node in cluster.nodes):
         return ()
     is_unaffected, evidence = verdict.evaluate_outcome(outcome)
-    differences = [found for found in outcome.differences if found.affects_application or is_unaffected]
+    differences = [difference for difference in outcome.differences if difference.affects_application or is_unaffected]
     action = "fix the cause, then compare again"
     if is_unaffected and comparison.fail_on:
         evidence += f"; the gate failed: {'; '.join(list_gate_failures(comparison.fail_on, outcome))}"

@@ -23,13 +23,13 @@ async def add_deprecation_logs(hosts: Hosts | None, rule_input: RuleInput, targe
     has_access = bool(rule_input.hosts) or not rule_input.has_operator_installation
     if hosts is None or not has_access or rule_input.kind is not TaskKind.UPGRADING or rule_input.deprecation_logs:
         return rule_input
-    members = {node.name: node for node in rule_input.seen.nodes if is_new_major_version(node, target)}
+    members = {node.name: node for node in rule_input.observation.nodes if is_new_major_version(node, target)}
 
     async def read_log(node: Node) -> DeprecationLog | None:
         if (report := rule_input.hosts.get(node.name)) and report.unreachable_reason:
             return DeprecationLog(problem="the host is unreachable", remedy=_RETRY)
         try:
-            log = await hosts.read_deprecation_log(node, rule_input.seen.at)
+            log = await hosts.read_deprecation_log(node, rule_input.observation.at)
         except DriverError as error:
             return DeprecationLog(
                 problem=error.message.removeprefix(f"{node.address}: "), remedy=error.remedy or _RETRY

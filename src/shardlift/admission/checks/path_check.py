@@ -58,10 +58,10 @@ def make_no_upgrade_path_error(cluster: Cluster, target: Image, via: Sequence[st
 
 
 async def fetch_rebuild_input(
-    engine: Engine, seen: Observation, target: Image, *, system_indices: bool
+    engine: Engine, observation: Observation, target: Image, *, system_indices: bool
 ) -> RebuildInput:
     """Read the mappings and roles, but only if some index is too old for the path's final target."""
-    if not list_incompatible_indices(seen, target):
+    if not list_incompatible_indices(observation, target):
         return RebuildInput()
     roles = await engine.indices.fetch_roles() if target.engine is EngineKind.ELASTICSEARCH else IndexRoles()
     known = RebuildInput(roles=roles, system_indices=system_indices)
@@ -80,9 +80,9 @@ async def check_hops(
     its URL.
     """
     cluster = rule_input.cluster
-    planned = plan_hops((cluster.engine, cluster.version), images, rule_input.seen.indices)
+    planned = plan_hops((cluster.engine, cluster.version), images, rule_input.observation.indices)
     before = await run_in_thread_if_large(
-        rule_input.seen, predict_rebuild_findings, rule_input.seen, planned[0], rebuilds
+        rule_input.observation, predict_rebuild_findings, rule_input.observation, planned[0], rebuilds
     )
     checks = [replace(first, findings=(*first.findings, *before))]
     rule_input = await add_deprecation_logs(hosts, rule_input, images[-1])
@@ -93,9 +93,9 @@ async def check_hops(
             java_problem = await hosts.find_java_problem(image)
             later = replace(later, image_plugins=plugins, java_problem=java_problem)
         known = {_make_key(finding) for check in checks for finding in check.findings}
-        check = await run_in_thread_if_large(later.seen, _check_later_hop, later, known)
+        check = await run_in_thread_if_large(later.observation, _check_later_hop, later, known)
         between = await run_in_thread_if_large(
-            later.seen, predict_rebuild_findings, rule_input.seen, planned[at], rebuilds
+            later.observation, predict_rebuild_findings, rule_input.observation, planned[at], rebuilds
         )
         between += tuple(warn_about_kibana_between_hops(later))
         checks.append(replace(check, findings=(*between, *check.findings)))
@@ -128,4 +128,8 @@ async def _get_download_size(hosts: Hosts | None, image: Image) -> int:
 
 
 def _list_indices_without_backup(rebuild: Sequence[str], rule_input: RuleInput) -> tuple[str, ...] | None:
-    return () if rule_input.snapshot_first or not rebuild else list_indices_without_snapshot(rebuild, rule_input.seen)
+    return (
+        ()
+        if rule_input.snapshot_first or not rebuild
+        else list_indices_without_snapshot(rebuild, rule_input.observation)
+    )

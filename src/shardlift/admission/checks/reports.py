@@ -62,7 +62,7 @@ class CheckReport:
         cls, rule_input: RuleInput, findings: tuple[Finding, ...], plan: Plan | None, forecast: Forecast | None
     ) -> CheckReport:
         """Build a report from the results of the rules and the dry run."""
-        observation = rule_input.seen
+        observation = rule_input.observation
         return cls(
             rule_input.cluster.id,
             rule_input.image.id,

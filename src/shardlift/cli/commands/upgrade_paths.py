@@ -183,5 +183,5 @@ def describe_upgrade_path(document: Document) -> str:
     """Describe an upgrade path in one line, such as "hop 2 of 3 to opensearch:3.4.0, RUNNING: waiting for ..."."""
     hops = document["hops"]
     last = hops[-1]["to"] or hops[-1]["image_id"]
-    waits = f": waiting for {document['waiting_for']}" if document["waiting_for"] else ""
-    return f"hop {document['hop']} of {document['hops_total']} to {last}, {document['status']}{waits}"
+    wait_text = f": waiting for {document['waiting_for']}" if document["waiting_for"] else ""
+    return f"hop {document['hop']} of {document['hops_total']} to {last}, {document['status']}{wait_text}"

@@ -101,19 +101,17 @@ class TaskLog:
             self._log_line(f"{row['node']}: {message}")
 
     def _log_task_state(self, task: Document) -> None:
-        waits = task.get("waits")
+        wait = task.get("waits")
         state = ""
         commands = tuple[str, ...]()
-        if waits and (waits["kind"] != WaitKind.OTHER or task["at_rest"] or task["waiting_for"]):
+        if wait and (wait["kind"] != WaitKind.OTHER or task["at_rest"] or task["waiting_for"]):
             # Overrides for other waits, such as --no-windows, are not suggested as the next step.
-            if waits["kind"] in {WaitKind.APPROVAL, WaitKind.PAUSE}:
-                actions = [
-                    action for at, action in enumerate(waits["actions"]) if not at or action == WaitAction.REJECT
-                ]
-                commands = build_wait_commands(actions, waits["evidence"])
-            if waits["evidence"].get(CANARY_PROBLEM) in {CanaryProblem.DOWN, CanaryProblem.UNRESPONSIVE}:
+            if wait["kind"] in {WaitKind.APPROVAL, WaitKind.PAUSE}:
+                actions = [action for at, action in enumerate(wait["actions"]) if not at or action == WaitAction.REJECT]
+                commands = build_wait_commands(actions, wait["evidence"])
+            if wait["evidence"].get(CANARY_PROBLEM) in {CanaryProblem.DOWN, CanaryProblem.UNRESPONSIVE}:
                 commands = ()
-            state = Remedy(f"waiting for {waits['reason']}", waits["evidence"].get("commands", ()))
+            state = Remedy(f"waiting for {wait['reason']}", wait["evidence"].get("commands", ()))
         elif task["aborting"]:
             state = "aborting at the next safe point"
         elif task.get("paused"):
@@ -127,13 +125,13 @@ class TaskLog:
             self._log_line(state or "continuing", *commands[:1])
             for line in commands[1:]:
                 self._log_line("or reject the canary", line)
-        elif waits and not state and time.monotonic() > self._last_logged_s + _get_heartbeat_interval_s(waits):
-            self._log_line(f"still waiting for {waits['reason']}")
+        elif wait and not state and time.monotonic() > self._last_logged_s + _get_heartbeat_interval_s(wait):
+            self._log_line(f"still waiting for {wait['reason']}")
 
     def _log_line(self, message: str, command: str = "") -> None:
         self._last_logged_s = time.monotonic()
         print_log_line(message, command)
 
 
-def _get_heartbeat_interval_s(waits: Document) -> float:
-    return _STOP_HEARTBEAT_INTERVAL_S if STOPPING in waits["evidence"] else _HEARTBEAT_INTERVAL_S
+def _get_heartbeat_interval_s(wait: Document) -> float:
+    return _STOP_HEARTBEAT_INTERVAL_S if STOPPING in wait["evidence"] else _HEARTBEAT_INTERVAL_S

@@ -156,8 +156,8 @@ class TaskView:
             return sheet.get_status_symbol("running"), f"next: {step}", ""
         if kind := tracker.operator_wait_kind:
             label = "canary, waiting for approval" if kind == WaitKind.APPROVAL else f"{step}: waiting for an operator"
-            if (waits := Wait.from_progress(progress)) and waits.canary_problem:
-                label = f"canary, {waits.canary_problem.phrase}"
+            if (wait := Wait.from_progress(progress)) and wait.canary_problem:
+                label = f"canary, {wait.canary_problem.phrase}"
             return sheet.get_status_symbol("needs_operator"), label, ""
         if progress.get("waiting_for") and progress.get("kind") != WaitKind.APPROVAL and not brief:
             bytes_left = progress.get("bytes_left")

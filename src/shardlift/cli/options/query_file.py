@@ -40,7 +40,7 @@ def read_query_file(file: Path) -> dict[str, Any]:
     except OSError as error:
         raise make_error(f"cannot be read: {error.strerror or error}", "specify a file with searches") from None
     sampling = {"gaps": list(sampler.gaps.items()), "skipped": [asdict(omission) for omission in sampler.omissions]}
-    return {"queries": "\n".join(sampler.kept), **({"sampling": sampling} if sampler.gaps else {})}
+    return {"queries": "\n".join(sampler.sampled_lines), **({"sampling": sampling} if sampler.gaps else {})}
 
 
 def _read_lines(file: Path) -> Iterator[tuple[str, int]]:

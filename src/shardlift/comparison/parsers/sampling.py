@@ -54,7 +54,7 @@ class LogSampler:
     `gaps` counts the lines that were dropped before each kept line.
     """
 
-    kept: list[str] = field(default_factory=list)
+    sampled_lines: list[str] = field(default_factory=list)
     gaps: Counter[int] = field(default_factory=Counter)
     _lines: int = 0
     _may_be_document: bool = False
@@ -74,13 +74,13 @@ class LogSampler:
         entry = None if is_document else entry
         reason = self._admit_query(entry, len(line.encode()) + 1) if isinstance(entry, Query) else entry
         if reason is None:
-            self.kept.append(line)
+            self.sampled_lines.append(line)
         else:
             self._counts[reason] += 1
             if self._counts[reason] <= _LINES_LISTED:
                 self._first_lines[reason].append(str(first))
         if dropped := text.count("\n") + (reason is not None):
-            self.gaps[len(self.kept) + 1] += dropped
+            self.gaps[len(self.sampled_lines) + 1] += dropped
         return entry is not None
 
     @property

@@ -49,7 +49,7 @@ async def fetch_defaults(send_all: RequestSender) -> dict[str, str] | None:
 
 
 async def fetch_changed_defaults(
-    send_all: RequestSender, old: Mapping[str, str] | None, seen: Observation, target: Image
+    send_all: RequestSender, old: Mapping[str, str] | None, observation: Observation, target: Image
 ) -> tuple[ChangedDefault, ...] | None:
     """Compare the running target's defaults with `old`. Return None if either version did not report them."""
     if old is None:
@@ -58,4 +58,4 @@ async def fetch_changed_defaults(
         new = await fetch_defaults(send_all)
     except DriverError:  # the target is not running; the other results remain valid
         return None
-    return None if new is None else list_changed_defaults(old, new, seen, target)
+    return None if new is None else list_changed_defaults(old, new, observation, target)

@@ -128,7 +128,7 @@ class QueryRunner:
         await self._create_indices(self.cases, old=True)
 
     async def query_new_version(self, release: str, without: Iterable[str]) -> None:
-        """Run the queries on the new version, and store the differences in `ComparisonCase.seen`.
+        """Run the queries on the new version, and store the differences in `ComparisonCase.differences`.
 
         Read queries run twice, because results that were stable on the old version can be nondeterministic on the new
         one. Write queries run last. `without` lists the indices that the new version cannot open.
@@ -192,7 +192,7 @@ class QueryRunner:
 
 def _compare_results(cases: Sequence[ComparisonCase], usual_factor: float) -> None:
     for case in cases:
-        case.seen = [
+        case.differences = [
             *compare_results(case.query, case.old, case.new),
             *filter(None, [detect_slowdown(case.old, case.new, usual_factor)]),
         ]

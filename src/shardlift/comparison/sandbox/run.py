@@ -273,7 +273,7 @@ class ComparisonRun:
             if not is_success(reply) or _has_missing_shards(reply.body)
         ]
         await runner.query_new_version(new, lost)
-        observed = [(case.query, observation) for case in runner.cases for observation in case.seen]
+        observed = [(case.query, observation) for case in runner.cases for observation in case.differences]
         findings = await asyncio.to_thread(build_findings, observed, runner.names)
         if not lost:
             return findings

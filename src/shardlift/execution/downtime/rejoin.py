@@ -169,8 +169,8 @@ async def _wait_for_primaries(ctx: StepContext, progress: Mapping[str, object]) 
         current = f"{active} started, {pluralize(health.unassigned, 'is', 'are')} unassigned"
         if current != reason:
             reason, moved_s = current, ctx.clock.elapsed_s()
-            waits = {"waiting_for": f"all primaries to start: {reason}", "shards_left": health.unassigned}
-            await ctx.report({**progress, **waits})
+            wait_progress = {"waiting_for": f"all primaries to start: {reason}", "shards_left": health.unassigned}
+            await ctx.report({**progress, **wait_progress})
     raise StepFailedError(
         f"some primaries have not started, and there has been no progress for {ctx.settings.rejoin_timeout_s:.0f} s: "
         f"{reason}",

@@ -121,12 +121,12 @@ class DriverOperations:
         if diffs and not restored.translated:
             parts.append(f"{pluralize(len(diffs), 'file')} changed")
         parts = parts or ["no settings had to change"]
-        if restored.kept:
-            parts.append(f"changed files carried over: {', '.join(restored.kept)}")
+        if restored.preserved_files:
+            parts.append(f"changed files carried over: {', '.join(restored.preserved_files)}")
         parts += restored.notes
         return StepResult(
             f"Restored the configuration: {'; '.join(parts)}.",
-            {"translated": list(restored.translated), "kept": list(restored.kept), "diffs": list(diffs)},
+            {"translated": list(restored.translated), "kept": list(restored.preserved_files), "diffs": list(diffs)},
         )
 
     async def verify_plugins(self, ctx: StepContext) -> StepResult:

@@ -175,7 +175,7 @@ async def _register_spare(ctx: StepContext, name: str) -> Node:
     )
     if ctx.plan.has_temporary_master:
         kind = InstanceType.MASTER
-        roles = get_temporary_master_roles(ctx.node, rule_input.seen.find_node(ctx.node.name))
+        roles = get_temporary_master_roles(ctx.node, rule_input.observation.find_node(ctx.node.name))
     else:
         kind, roles = (
             ctx.node.instance_type,

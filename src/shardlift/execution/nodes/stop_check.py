@@ -76,9 +76,9 @@ async def require_responses(ctx: StepContext, unresponsive: Collection[str], res
 
 async def observe_responding_cluster(ctx: StepContext) -> Observation:
     """Observe the cluster for a decision about the node. See `require_responses`."""
-    seen = await ctx.engine.observe()
-    await require_responses(ctx, seen.unresponsive, seen.members)
-    return seen
+    observation = await ctx.engine.observe()
+    await require_responses(ctx, observation.unresponsive, observation.members)
+    return observation
 
 
 async def fetch_stop_rule_input(ctx: StepContext) -> RuleInput:

@@ -73,7 +73,9 @@ async def _decide_rollback(downtime: FullRestartState, ctx: StepContext) -> Fail
     return FailureRecoveryResult((f"there is no automatic rollback, because {reason}", manual))
 
 
-async def _prepare_automatic_rollback(downtime: FullRestartState, ctx: StepContext, kept: RollbackData) -> str | None:
+async def _prepare_automatic_rollback(
+    downtime: FullRestartState, ctx: StepContext, rollback_data: RollbackData
+) -> str | None:
     """Stop all nodes for an automatic rollback, unless the rollback could lose writes.
 
     Returns None on success, or the reason that a rollback is unsafe.
@@ -92,7 +94,7 @@ async def _prepare_automatic_rollback(downtime: FullRestartState, ctx: StepConte
 
     if downtime.get_finished_nodes(SubStep.CLUSTER_REJOIN) or await _has_master(ctx) or not await is_data_untouched():
         return written
-    await map_concurrently(nodes, lambda node: verify_rollback_data(driver, node, task_id, kept.version))
+    await map_concurrently(nodes, lambda node: verify_rollback_data(driver, node, task_id, rollback_data.version))
     running = await downtime.fetch_running_nodes()
     ctx.check_lease()
     await map_concurrently(nodes, lambda node: driver.stop(node, timeout_s=ctx.settings.stop_timeout_s))

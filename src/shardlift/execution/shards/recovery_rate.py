@@ -72,7 +72,7 @@ class _RecoveryRateController:
     unchanged_reason: str = ""
     held_back: str = ""
     has_started: bool = False
-    seen: tuple[ObservedNode, ...] = ()
+    previous_nodes: tuple[ObservedNode, ...] = ()
     next_poll_s: float = 0.0
 
     async def adjust_limit(self, moving: bool) -> None:
@@ -129,7 +129,7 @@ class _RecoveryRateController:
         if base_bytes is None:
             self.unchanged_reason = "there is no limit, or it differs between nodes"
             return False
-        self.known, self.seen, self.has_started = (self.before,), (), True
+        self.known, self.previous_nodes, self.has_started = (self.before,), (), True
         self.base_bytes = self.present_bytes = base_bytes
         return True
 
@@ -155,6 +155,6 @@ class _RecoveryRateController:
         except EngineError:
             nodes = ()
         gates = (await self.ctx.control()).policy.gates or Gates()
-        assessment = assess_load(self.seen, nodes, gates)
-        self.seen = nodes
+        assessment = assess_load(self.previous_nodes, nodes, gates)
+        self.previous_nodes = nodes
         return assessment

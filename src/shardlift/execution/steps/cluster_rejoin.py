@@ -116,8 +116,8 @@ async def _wait_for_join(ctx: StepContext, progress: Mapping[str, object]) -> Ob
             await _raise_if_abort_is_blocked(ctx, error)
             await wait_for_new_member(ctx, None)
             continue
-        seen = members.details.get(ctx.node.name)
-        if seen is not None and seen.ephemeral_id != old:
+        member = members.details.get(ctx.node.name)
+        if member is not None and member.ephemeral_id != old:
             break
         if ctx.node.name in members and not members.has_process(old):
             await report_unresponsive_members(ctx, [ctx.node.name], progress)
@@ -140,8 +140,8 @@ async def _wait_for_join(ctx: StepContext, progress: Mapping[str, object]) -> Ob
             remedy=await advise_discovery_fix(ctx.hosts, ctx.node, members)
             or "check the logs of the node and the elected master, then try again",
         )
-    await require_node_matches_plan(ctx, seen)
-    return seen
+    await require_node_matches_plan(ctx, member)
+    return member
 
 
 async def _raise_if_abort_is_blocked(ctx: StepContext, error: EngineError) -> None:
@@ -309,8 +309,8 @@ class _ShardRecoveryProgress:
         copied = sum(recovery.bytes for recovery in await self._ctx.engine.fetch_recoveries())
         now_s = self._ctx.clock.elapsed_s()
         self._read_at_s = start_s + POLL_IDLE_FACTOR * (now_s - start_s)
-        if self._last_state != (seen := (health.initializing, health.relocating, copied)):
-            self._last_state = seen
+        if self._last_state != (state := (health.initializing, health.relocating, copied)):
+            self._last_state = state
             self._moved_s = now_s
 
 

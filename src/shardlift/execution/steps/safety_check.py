@@ -58,7 +58,7 @@ async def _wait_for_safety_checks_to_pass(ctx: StepContext) -> tuple[Observation
         if left_s and start_s < next_check_s:
             continue
         inputs = await fetch_stop_rule_input(ctx)
-        state = inputs.seen
+        state = inputs.observation
         findings = check_node(inputs)
         blocking = tuple(finding for finding in findings if finding.severity is Severity.BLOCK)
         if not blocking:

@@ -131,8 +131,11 @@ class AgentDriver(Driver):
         await remove_script_state(self.get_agent(node), f"{task_id}-{node.id}")
 
 
-def summarize_changes(changes: Sequence[ConfigChange], kept: tuple[str, ...] = ()) -> ConfigRestoreResult:
+def summarize_changes(changes: Sequence[ConfigChange], preserved_files: tuple[str, ...] = ()) -> ConfigRestoreResult:
     notes = tuple(note for change in changes for note in change.notes)
     return ConfigRestoreResult(
-        already_done=False, translated=notes, kept=kept, diffs=tuple(change.diff for change in changes if change.diff)
+        already_done=False,
+        translated=notes,
+        preserved_files=preserved_files,
+        diffs=tuple(change.diff for change in changes if change.diff),
     )

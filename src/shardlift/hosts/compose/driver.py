@@ -229,10 +229,13 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         del zone
         upgrade = (await self._services.state.read()).upgrade
         if upgrade is None or upgrade.key != task_id or self._has_release(node, image):
-            return ConfigRestoreResult(already_done=False, translated=(), kept=())
+            return ConfigRestoreResult(already_done=False, translated=(), preserved_files=())
         plan = upgrade.nodes[self._get_compose_node(node).service]
         return ConfigRestoreResult(
-            already_done=False, translated=plan.settings.notes, kept=(), diffs=tuple(edit.diff for edit in plan.edits)
+            already_done=False,
+            translated=plan.settings.notes,
+            preserved_files=(),
+            diffs=tuple(edit.diff for edit in plan.edits),
         )
 
     async def list_plugins(self, node: Node) -> tuple[ObservedPlugin, ...]:
@@ -333,7 +336,7 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         async with services.state.update() as state:
             state.incomplete.discard(spec.service)
         return ConfigRestoreResult(
-            already_done=False, translated=(), kept=(), diffs=tuple(edit.diff for edit in removed)
+            already_done=False, translated=(), preserved_files=(), diffs=tuple(edit.diff for edit in removed)
         )
 
     async def clean_up(self, *, task_id: str, hosts: Collection[str] = ()) -> None:

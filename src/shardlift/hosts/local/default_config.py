@@ -45,18 +45,18 @@ async def plan_default_updates(
     """
     files: dict[str, bytes | None] = {}
     notes = list[str]()
-    kept = {*saved.files} - {MARKER}
+    preserved_files = {*saved.files} - {MARKER}
     for name in sorted({*old, *new}):
         if {name, *map(str, PurePosixPath(name).parents)} & {*saved.links}:
             continue
         current = await read(name)
         wanted = new.get(name)
         if current is None or current in (old.get(name), wanted):
-            kept.discard(name)
+            preserved_files.discard(name)
         else:
             change = merge_defaults(name, current, wanted, java, old.get(name))
             wanted = change.content
             notes += change.notes
         if wanted != current:
             files[name] = wanted
-    return files, notes, kept
+    return files, notes, preserved_files

@@ -244,10 +244,13 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
         marker = parse_marker(await self.read_config_file(node, MARKER))
         already = done.items() <= marker.items()
         if not already:
-            files, notes, kept = await self._plan_config_changes(
+            files, notes, preserved_files = await self._plan_config_changes(
                 node, str(marker.get("image", node.image_id)), image, task_id, zone
             )
-            summary = {"translated": [*dict.fromkeys(read_json(report).get("translated", []) + notes)], "kept": kept}
+            summary = {
+                "translated": [*dict.fromkeys(read_json(report).get("translated", []) + notes)],
+                "kept": preserved_files,
+            }
             await run_in_thread(lambda: write_json(report, summary), node.name)
             for name, content in (files | {MARKER: json.dumps(done).encode()}).items():
                 file = task_id, unit, name
@@ -275,7 +278,7 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
             )
 
         engine, saved = self._store.load_unpacked_image(image.id), await self.back_up_config(node, task_id=task_id)
-        files, notes, kept = await plan_default_updates(
+        files, notes, preserved_files = await plan_default_updates(
             partial(self.read_config_file, node), saved, *await self._run_with_node_lock(node, load_defaults)
         )
         release = initial_config.get_image_release(engine)
@@ -300,11 +303,11 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
                 f"{other}.keystore": f"{release} cannot read {other}.keystore and creates a new keystore: "
                 f"add your secure settings again with {image.engine}-keystore",
             }
-            for name in sorted(kept & obsolete.keys()):
+            for name in sorted(preserved_files & obsolete.keys()):
                 files[name] = None
                 notes.append(obsolete[name])
-                kept.remove(name)
-        return files, notes, sorted(kept - {target})
+                preserved_files.remove(name)
+        return files, notes, sorted(preserved_files - {target})
 
     async def prepare_rejection(self, node: Node, image: Image, *, upgrade_id: str) -> None:
         if not (

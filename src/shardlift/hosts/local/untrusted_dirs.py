@@ -64,8 +64,8 @@ def walk_tree(parent: int, prefix: str = "", depth: int = 0) -> Iterator[OpenEnt
     with os.scandir(parent) as entries:
         for name in (entry.name for entry in entries):
             with contextlib.suppress(FileNotFoundError):
-                seen = os.stat(name, dir_fd=parent, follow_symlinks=False)
-                if stat.S_ISREG(seen.st_mode) or stat.S_ISDIR(seen.st_mode):
+                entry_status = os.stat(name, dir_fd=parent, follow_symlinks=False)
+                if stat.S_ISREG(entry_status.st_mode) or stat.S_ISDIR(entry_status.st_mode):
                     with _open_descriptor(name, os.O_NOFOLLOW | os.O_NONBLOCK, parent) as descriptor:
                         status = os.fstat(descriptor)
                         if stat.S_ISDIR(status.st_mode):

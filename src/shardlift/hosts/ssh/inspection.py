@@ -42,12 +42,12 @@ class UnitInspector:
 
         async def inspect_node(node: Node) -> HostReport:
             with track_activity(node.name, "reading its installation and package repositories"):
-                seen = await self._driver.agent_of(node.address).inspect_host(self._driver.get_unit(node))
-                seen = replace(
-                    seen, sendable=self._images.extras.list_files(str(self._driver.get_release(node).engine))
+                host_report = await self._driver.agent_of(node.address).inspect_host(self._driver.get_unit(node))
+                host_report = replace(
+                    host_report, sendable=self._images.extras.list_files(str(self._driver.get_release(node).engine))
                 )
-                changes = await self._originals.find_changes(self._driver.agent_of(node.address), seen)
-            report = replace(seen, home_changes=changes)
+                changes = await self._originals.find_changes(self._driver.agent_of(node.address), host_report)
+            report = replace(host_report, home_changes=changes)
             if self._driver.is_version_replaced(node, report.installed):
                 async with host_locks[node.address]:
                     problem = await self._find_restore_problem(node, report.installed, rehearse=rehearse is not None)

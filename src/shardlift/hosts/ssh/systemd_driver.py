@@ -257,10 +257,10 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
             changes = await self._write_config_changes(node, image, task_id)
         finally:  # also if a file needs the operator's decision, because they must be able to start the engine
             outcome = await self.get_agent(node).finish_configuration(task_id, self.get_unit(node))
-        kept = tuple(
+        preserved_files = tuple(
             name.removesuffix(end) for name in outcome.proposed for end in _NEW_CONFIG_SUFFIXES if name.endswith(end)
         )
-        return replace(summarize_changes(changes, kept), notes=outcome.notes)
+        return replace(summarize_changes(changes, preserved_files), notes=outcome.notes)
 
     async def _write_config_changes(self, node: Node, image: Image, task_id: str) -> list[ConfigChange]:
         """Write all files that need a change, and return the changes."""

@@ -215,7 +215,7 @@ def report_rejected_moves(rule_input: RuleInput, verdicts: Iterable[MoveVerdict]
     for verdict in verdicts:
         if not verdict.allowed:
             reasons = [decision.decider for decision in verdict.decisions if decision.verdict == "NO"]
-            held = bool(find_last_copies(rule_input.seen.groups[verdict.move.group], {verdict.move.source}))
+            held = bool(find_last_copies(rule_input.observation.groups[verdict.move.group], {verdict.move.source}))
             refused[verdict.move.index, reasons[0] if reasons else "", held].append(verdict)
     findings = []
     for (index, decider, held), group in list(refused.items())[:_FINDINGS_MAX]:

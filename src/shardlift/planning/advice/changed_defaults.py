@@ -11,7 +11,7 @@ from shardlift.model import EngineKind, Image, Observation
 from shardlift.releases.changed_defaults import ReviewedDefault, SettingPlace
 
 
-def advise_keeping_defaults(entries: Sequence[ReviewedDefault], seen: Observation, target: Image) -> str:
+def advise_keeping_defaults(entries: Sequence[ReviewedDefault], observation: Observation, target: Image) -> str:
     """Return the steps that keep the old behavior.
 
     The current version rejects a setting that is new, so that step follows the upgrade. Each stage mentions its
@@ -20,22 +20,22 @@ def advise_keeping_defaults(entries: Sequence[ReviewedDefault], seen: Observatio
     kept = [entry for entry in entries if entry.keep is not None]
     if not kept:
         return "check whether this affects your cluster, because the old default cannot be restored"
-    oldest = min(seen.nodes, key=lambda node: node.release)
+    oldest = min(observation.nodes, key=lambda node: node.release)
     existing = [entry for entry in kept if entry.old is not None]
     added = [entry for entry in kept if entry.old is None]
     sentences = ["keep only the old defaults that you depend on"]
     if existing:
-        steps = join_remedies(", and ", _iter_steps(existing, seen, oldest.engine))
+        steps = join_remedies(", and ", _iter_steps(existing, observation, oldest.engine))
         sentences.append(advise("While on {}, {}", format_release(f"{oldest.engine}:{oldest.version}"), steps))
     if added:
-        steps = join_remedies(", and ", _iter_steps(added, seen, target.engine))
+        steps = join_remedies(", and ", _iter_steps(added, observation, target.engine))
         if any(entry.place is SettingPlace.FILE for entry in added):
             steps += ", then restart the nodes one at a time"
         sentences.append(advise("Once all nodes run {}, {}", format_release(target.reference), steps))
     return join_remedies(". ", sentences)
 
 
-def _iter_steps(entries: Sequence[ReviewedDefault], seen: Observation, engine: EngineKind) -> Iterator[str]:
+def _iter_steps(entries: Sequence[ReviewedDefault], observation: Observation, engine: EngineKind) -> Iterator[str]:
     def select_values(*places: SettingPlace) -> dict[str, str | None]:
         return {entry.setting: entry.keep for entry in entries if entry.place in places}
 
@@ -43,7 +43,7 @@ def _iter_steps(entries: Sequence[ReviewedDefault], seen: Observation, engine: E
         yield advise("send {}", request("PUT _cluster/settings", body={"persistent": values}))
     if values := select_values(SettingPlace.INDEX):
         # Names with a leading dot belong to the engine or a plugin, except for the backing indices of data streams.
-        if any(index.name.startswith(".ds-") for index in seen.indices):
+        if any(index.name.startswith(".ds-") for index in observation.indices):
             update = request(
                 "PUT *,-.*,.ds-*,-.ds-.*/_settings?preserve_existing=true&allow_no_indices=true", body=values
             )

@@ -25,12 +25,12 @@ _RESTORE_REMINDER = "; note the current values, and restore them after the task"
 
 def suggest_allocation_remedy(rule_input: RuleInput, name: str, decider: str) -> str:
     """Return a remedy that makes the decider accept copies of the index."""
-    index = next((candidate for candidate in rule_input.seen.indices if candidate.name == name), None)
+    index = next((candidate for candidate in rule_input.observation.indices if candidate.name == name), None)
     if index is not None and index.is_searchable_snapshot and decider in _CAPACITY_DECIDERS:
         return _suggest_mounted_index_remedy(rule_input, name)
     if suggest := _REMEDIES.get(decider):
         return suggest(rule_input, name, index)
-    aware_of = rule_input.seen.settings.get_effective_value(AWARENESS_ATTRIBUTES)
+    aware_of = rule_input.observation.settings.get_effective_value(AWARENESS_ATTRIBUTES)
     or_in_place = _suggest_in_place_strategy(rule_input)
     return {
         # Reducing replicas does not help the next three: a last copy still could not move, and another copy would be
@@ -68,7 +68,7 @@ def _suggest_in_place_strategy(rule_input: RuleInput) -> str:
 
 def _suggest_filter_remedy(rule_input: RuleInput, name: str, index: ObservedIndex | None) -> str:
     """Suggest removing the allocation filters that exclude a data node, while keeping the task's own exclusions."""
-    settings = rule_input.seen.settings
+    settings = rule_input.observation.settings
     own_tokens = rule_input.own_tokens
     index_filters = _find_excluding_filters(
         rule_input, parse_allocation_filters(index.settings if index else {}, "index")
@@ -97,7 +97,7 @@ def _suggest_filter_remedy(rule_input: RuleInput, name: str, index: ObservedInde
 
 def _find_excluding_filters(rule_input: RuleInput, filters: tuple[AllocationFilter, ...]) -> dict[str, tuple[str, ...]]:
     """Return the filter settings that keep shard copies off a data node, with their values."""
-    nodes = [node for node in rule_input.seen.nodes if node.is_data_node]
+    nodes = [node for node in rule_input.observation.nodes if node.is_data_node]
     excluding = {}
     for allocation_filter in filters:
         for key, values in allocation_filter.terms:
@@ -118,11 +118,11 @@ def _suggest_shard_limit_remedy(rule_input: RuleInput, name: str, index: Observe
 
     Raising a limit may not be enough, because the engine does not rearrange other copies to make room.
     """
-    settings = rule_input.seen.settings
+    settings = rule_input.observation.settings
     requests = []
     if index is not None and parse_limit_setting(index.settings.get(_INDEX_LIMIT)):
         requests.append(format_index_update([name], {_INDEX_LIMIT: None}))
-    if 0 < parse_limit_setting(settings.get_effective_value(_CLUSTER_LIMIT)) < len(rule_input.seen.shards):
+    if 0 < parse_limit_setting(settings.get_effective_value(_CLUSTER_LIMIT)) < len(rule_input.observation.shards):
         requests.append(format_settings_reset(settings, {_CLUSTER_LIMIT: -1}))
     suggestion = "add a data node"
     return (
@@ -136,14 +136,16 @@ def _suggest_enabling_allocation(rule_input: RuleInput, name: str, index: Observ
     key = "index.routing.allocation.enable"
     if index is not None and index.settings.get(key, "all").lower() != "all":
         return format_index_update([name], {key: None})
-    return format_settings_reset(rule_input.seen.settings, {ALLOCATION_ENABLE: "all"})
+    return format_settings_reset(rule_input.observation.settings, {ALLOCATION_ENABLE: "all"})
 
 
 def _suggest_data_tier_remedy(rule_input: RuleInput, name: str, index: ObservedIndex | None) -> str:
     tiers = tuple(f"index.routing.allocation.{kind}._tier" for kind in ("require", "include", "exclude"))
     keys = [key for key, value in sorted(index.settings.items() if index else ()) if key.startswith(tiers) and value]
-    settings = rule_input.seen.settings
-    cluster_keys = [key for key in list_tier_settings(rule_input.seen.nodes) if settings.get_effective_value(key)]
+    settings = rule_input.observation.settings
+    cluster_keys = [
+        key for key in list_tier_settings(rule_input.observation.nodes) if settings.get_effective_value(key)
+    ]
     requests = [format_index_update([name], dict.fromkeys(keys))] if keys else []
     requests += [format_settings_reset(settings, dict.fromkeys(cluster_keys, ""))] if cluster_keys else []
     add = "add a node to an allowed tier"

@@ -83,7 +83,7 @@ def _insert_archived_settings_cleanup(actions: Iterable[RunbookAction]) -> Itera
 
 
 def _iter_plan_actions(rule_input: RuleInput, plan: Plan) -> Iterator[RunbookAction]:
-    members = (rule_input.seen.members.get(node.name) for node in plan.nodes)
+    members = (rule_input.observation.members.get(node.name) for node in plan.nodes)
     for source in sorted(
         {describe_required_repository(member, rule_input.image) for member in members if member is not None} - {""}
     ):
@@ -109,7 +109,7 @@ def _iter_plan_actions(rule_input: RuleInput, plan: Plan) -> Iterator[RunbookAct
 def _iter_full_restart_actions(rule_input: RuleInput, plan: Plan) -> Iterator[RunbookAction]:
     """Yield the actions of a full-cluster restart. Master-eligible nodes stop last and start first."""
     image = rule_input.image
-    members = rule_input.seen.members
+    members = rule_input.observation.members
     lines = {node.name: build_upgrade_command(members[node.name], image) for node in plan.nodes}
     before = {name: build_download_and_stop_commands(members[name], image) for name, line in lines.items() if line}
     snapshot = "take a snapshot of all indices, because these commands save no rollback data"
@@ -134,7 +134,7 @@ def _iter_full_restart_actions(rule_input: RuleInput, plan: Plan) -> Iterator[Ru
         yield RunbookAction(
             name, name, line or describe_manual_upgrade(members[name], image, stopped=True), until, in_words=not line
         )
-    previous = rule_input.seen.settings.persistent.get(ALLOCATION_ENABLE)
+    previous = rule_input.observation.settings.persistent.get(ALLOCATION_ENABLE)
     yield RunbookAction(
         "",
         "cluster",
@@ -147,7 +147,7 @@ def _iter_full_restart_actions(rule_input: RuleInput, plan: Plan) -> Iterator[Ru
 
 
 def _iter_upgrade_mode_actions(rule_input: RuleInput, name: str, *, on: bool) -> Iterator[RunbookAction]:
-    for feature in sorted(rule_input.seen.jobs, reverse=not on):
+    for feature in sorted(rule_input.observation.jobs, reverse=not on):
         yield RunbookAction(name, "cluster", request("POST _{}/set_upgrade_mode?enabled={}", feature, str(on).lower()))
 
 
@@ -155,8 +155,8 @@ def _iter_node_actions(rule_input: RuleInput, plan: Plan, node: NodePlan, *, pau
     """Yield the actions that upgrade one node. `paused` means that ML jobs and transforms are already paused."""
     name = node.name
     image = rule_input.image
-    seen = rule_input.seen
-    member = seen.members.get(name)
+    observation = rule_input.observation
+    member = observation.members.get(name)
     excluded = ""
     empty = f"GET _cat/shards lists no copy on {quote_name(name)}"
     if node.canary:  # excluded by name only, as in a task's own evacuation
@@ -167,7 +167,7 @@ def _iter_node_actions(rule_input: RuleInput, plan: Plan, node: NodePlan, *, pau
         yield _build_setting_action(rule_input, name, EXCLUDE_ID, member.id, until=empty)
     elif node.moves_last_copies and member is not None:
         yield from _iter_last_copy_actions(rule_input, name, member.id)
-    if seen.elected == name:
+    if observation.elected == name:
         yield RunbookAction(
             name,
             "cluster",
@@ -230,10 +230,10 @@ def _group_unreplicated_indices(rule_input: RuleInput) -> dict[str | None, list[
 
     They are grouped by the current value of their allocation filter that excludes node IDs.
     """
-    groups = rule_input.seen.groups
+    groups = rule_input.observation.groups
     names = {index for (index, _), copies in groups.items() if sum(copy.is_serving for copy in copies) == 1}
     by_value: dict[str | None, list[str]] = {}
-    for index in rule_input.seen.indices:
+    for index in rule_input.observation.indices:
         if index.name in names:
             by_value.setdefault(index.settings.get(_INDEX_EXCLUDE), []).append(index.name)
     return by_value
@@ -242,14 +242,16 @@ def _group_unreplicated_indices(rule_input: RuleInput) -> dict[str | None, list[
 def _build_setting_action(
     rule_input: RuleInput, node: str, key: str, value: str | int, *, until: str = ""
 ) -> RunbookAction:
-    return RunbookAction(node, "cluster", format_settings_update(rule_input.seen.settings, {key: value}), until)
+    return RunbookAction(node, "cluster", format_settings_update(rule_input.observation.settings, {key: value}), until)
 
 
 def _build_restore_action(rule_input: RuleInput, node: str, key: str, *, until: str = "") -> RunbookAction:
-    layer = "transient" if key in rule_input.seen.settings.transient else "persistent"  # as in `format_settings_update`
+    layer = (
+        "transient" if key in rule_input.observation.settings.transient else "persistent"
+    )  # as in `format_settings_update`
     return RunbookAction(
         node,
         "cluster",
-        format_cluster_setting_request(layer, key, rule_input.seen.settings.get_layer(layer).get(key)),
+        format_cluster_setting_request(layer, key, rule_input.observation.settings.get_layer(layer).get(key)),
         until,
     )

@@ -55,12 +55,14 @@ def is_disposable_index(index: ObservedIndex, oldest: ObservedNode, *, secured: 
     return index.name == ".tasks" and not is_restricted
 
 
-def describe_system_index_rebuild(index: ObservedIndex, seen: Observation, cluster: str = "", image: str = "") -> str:
+def describe_system_index_rebuild(
+    index: ObservedIndex, observation: Observation, cluster: str = "", image: str = ""
+) -> str:
     """Return instructions for rebuilding a system index that is too old for the target version.
 
     `cluster`, `image`: the arguments for a command, if they are known.
     """
-    oldest = min(seen.nodes, key=lambda node: node.release)
+    oldest = min(observation.nodes, key=lambda node: node.release)
     is_security = index.name.startswith(SECURITY_INDEX)
     # The security plugin of OpenSearch 1 has no REST endpoint that confirms the admin certificate.
     if oldest.engine is EngineKind.OPENSEARCH and (oldest.version.major > 1 or not is_security):

@@ -64,7 +64,7 @@ class UnassignableCopy:
 
 
 def find_unassignable_copies(
-    seen: Observation,
+    observation: Observation,
     settings: ClusterSettings,
     target: Release,
     rejoins: Iterable[PlannedRejoin],
@@ -76,26 +76,28 @@ def find_unassignable_copies(
     `target`: the version with which nodes rejoin.
     `skipped`: the names of deciders to skip.
     """
-    present = [entry for entry in rejoins if entry.name in seen.members]
-    bare = build_allocation_state(replace(seen, settings=settings, shards=()), (), target)
+    present = [entry for entry in rejoins if entry.name in observation.members]
+    bare = build_allocation_state(replace(observation, settings=settings, shards=()), (), target)
     deciders: dict[str, Decider] = {"enable": _check_allocation_enabled, "shards_limit": shards_limit}
     # While nodes change zones or versions, a replica may have to wait for a later node.
     if bare.attributes and not any(entry.zone for entry in present):
         deciders["awareness"] = awareness
-    if len({node.release for node in seen.nodes}) > 1 and all(
-        seen.members[entry.name].release >= target for entry in present
+    if len({node.release for node in observation.nodes}) > 1 and all(
+        observation.members[entry.name].release >= target for entry in present
     ):
         deciders["node_version"] = node_version
     deciders = {name: decide for name, decide in deciders.items() if name not in skipped}
-    if not _needs_simulation(bare, seen, present, deciders):
+    if not _needs_simulation(bare, observation, present, deciders):
         return
-    simulation = _RestartSimulation(build_allocation_state(replace(seen, settings=settings), (), target), deciders)
+    simulation = _RestartSimulation(
+        build_allocation_state(replace(observation, settings=settings), (), target), deciders
+    )
     for rejoin in present:
         yield from simulation.restart_node(rejoin)
 
 
 def _needs_simulation(
-    bare: AllocationState, seen: Observation, rejoins: list[PlannedRejoin], deciders: Collection[str]
+    bare: AllocationState, observation: Observation, rejoins: list[PlannedRejoin], deciders: Collection[str]
 ) -> bool:
     """Return whether any node might reject one of its current shard copies when it rejoins.
 
@@ -103,14 +105,14 @@ def _needs_simulation(
     that contains no shard copies.
     """
     if (
-        seen.health.relocating
+        observation.health.relocating
         or "node_version" in deciders
-        or ("awareness" in deciders and _has_awareness_violation(bare, seen))
+        or ("awareness" in deciders and _has_awareness_violation(bare, observation))
     ):
         return True
     for rejoin in rejoins:
         node = bare.places[rejoin.name]
-        copies = seen.get_node_copies(rejoin.name)
+        copies = observation.get_node_copies(rejoin.name)
         _apply_node_changes(bare, node, rejoin)
         counts = Counter(copy.index for copy in copies)
         if 0 < bare.node_limit < len(copies) or not counts.keys() <= bare.indices.keys():
@@ -130,10 +132,10 @@ def _needs_simulation(
     return False
 
 
-def _has_awareness_violation(bare: AllocationState, seen: Observation) -> bool:
+def _has_awareness_violation(bare: AllocationState, observation: Observation) -> bool:
     """Return whether a copy is on a node without an awareness attribute, or a zone holds too many copies of a shard."""
     where = {name: node.location for name, node in bare.places.items()}
-    spreads = {tuple([where.get(copy.node or "") for copy in group]) for group in seen.groups.values()}
+    spreads = {tuple([where.get(copy.node or "") for copy in group]) for group in observation.groups.values()}
     for spread in spreads:
         for at, zones in enumerate(bare.zones):
             zone_counts = Counter(location[at] for location in spread if location is not None)

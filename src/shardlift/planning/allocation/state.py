@@ -246,20 +246,20 @@ class AllocationState:
         )
 
 
-def build_allocation_state(seen: Observation, nodes: Sequence[Node], target: Release) -> AllocationState:
+def build_allocation_state(observation: Observation, nodes: Sequence[Node], target: Release) -> AllocationState:
     """Build the allocation model from an observation. Known nodes that are down are marked as not present.
 
     A relocating copy is counted on its target. A copy of unknown size gets the size of another copy of its shard, or
     else the average size.
     """
-    settings = seen.settings
-    ranks = {release: at for at, release in enumerate(sorted({*(node.release for node in seen.nodes), target}))}
+    settings = observation.settings
+    ranks = {release: at for at, release in enumerate(sorted({*(node.release for node in observation.nodes), target}))}
     attributes = parse_list_setting(settings.get_effective_value(AWARENESS_ATTRIBUTES))
-    zone = detect_zone_attribute(settings, seen.nodes, nodes)
+    zone = detect_zone_attribute(settings, observation.nodes, nodes)
     places: dict[str, AllocationNode] = {}
-    for node in seen.nodes:
+    for node in observation.nodes:
         places[node.name] = _build_present_node(len(places), node, ranks[node.release], attributes, settings)
-        places[node.name].open = node.name not in seen.leaving
+        places[node.name].open = node.name not in observation.leaving
     for known in nodes:
         if known.name not in places:
             places[known.name] = _build_absent_node(len(places), known, ranks[target], target, attributes, zone=zone)
@@ -275,10 +275,10 @@ def build_allocation_state(seen: Observation, nodes: Sequence[Node], target: Rel
         ),
         target=target,
         target_rank=ranks[target],
-        exempts_expanded=all(node.has_auto_expand_exemption for node in seen.nodes),
+        exempts_expanded=all(node.has_auto_expand_exemption for node in observation.nodes),
     )
-    _add_indices(state, seen)
-    _add_copies(state, seen.shards)
+    _add_indices(state, observation)
+    _add_copies(state, observation.shards)
     state.count_zones()
     return state
 
@@ -327,7 +327,7 @@ def _build_absent_node(
     )
 
 
-def _add_indices(state: AllocationState, seen: Observation) -> None:
+def _add_indices(state: AllocationState, observation: Observation) -> None:
     settings = state.settings
     keys = {*settings.persistent, *settings.transient, *settings.defaults}
     effective = {
@@ -335,34 +335,36 @@ def _add_indices(state: AllocationState, seen: Observation) -> None:
     }
     filters = parse_allocation_filters(effective, "cluster")
     enable = effective.get("cluster.routing.allocation.enable") or "all"
-    tier_keys = list_tier_settings(seen.nodes)
+    tier_keys = list_tier_settings(observation.nodes)
     cluster_tiers = parse_tier_filters(effective, tier_keys)
     known: dict[_ConstraintsKey, Constraints] = {}
-    for index in seen.indices:
+    for index in observation.indices:
         state.indices[index.name] = _build_index(
             index,
             _get_constraints(index, filters, known, cluster_tiers + parse_tier_filters(index.settings, tier_keys)),
             enable,
         )
-    for copy in seen.shards:
+    for copy in observation.shards:
         if copy.index not in state.indices:
-            bare = ObservedIndex(copy.index, None, None, 1, len(seen.groups[copy.group]) - 1, closed=False, settings={})
+            bare = ObservedIndex(
+                copy.index, None, None, 1, len(observation.groups[copy.group]) - 1, closed=False, settings={}
+            )
             state.indices[copy.index] = _build_index(
                 bare, _get_constraints(bare, filters, known, cluster_tiers), enable
             )
 
 
-def _build_index(seen: ObservedIndex, constraints: Constraints, enable: str) -> AllocationIndex:
+def _build_index(observed: ObservedIndex, constraints: Constraints, enable: str) -> AllocationIndex:
     allocation = "index.routing.allocation."
     return AllocationIndex(
-        name=seen.name,
+        name=observed.name,
         constraints=constraints,
-        wanted=seen.replicas + 1,
-        limit=parse_limit_setting(seen.settings.get(f"{allocation}total_shards_per_node")),
-        enable=(seen.settings.get(f"{allocation}enable") or enable).lower(),
-        segment=seen.has_segment_replication,
-        fixed=seen.closed and seen.settings.get("index.verified_before_close") != "true",
-        expands=_parse_auto_expand(seen),
+        wanted=observed.replicas + 1,
+        limit=parse_limit_setting(observed.settings.get(f"{allocation}total_shards_per_node")),
+        enable=(observed.settings.get(f"{allocation}enable") or enable).lower(),
+        segment=observed.has_segment_replication,
+        fixed=observed.closed and observed.settings.get("index.verified_before_close") != "true",
+        expands=_parse_auto_expand(observed),
     )
 
 
@@ -399,43 +401,43 @@ def _add_copies(state: AllocationState, shards: tuple[ShardCopy, ...]) -> None:
     state.common_bytes = mean
     state.per_copy = data / len(shards) if shards else 0.0
     state.per_byte = data / total if total else 0.0
-    for seen in shards:
-        key = seen.group
+    for observed in shards:
+        key = observed.group
         group = state.groups.get(key)
         if group is None:
-            group = state.groups[key] = ReplicationGroup(state.indices[seen.index], seen.shard)
+            group = state.groups[key] = ReplicationGroup(state.indices[observed.index], observed.shard)
             group.index.groups.append(group)
-        size = largest.get(key, mean) if seen.size_bytes is None else seen.size_bytes
+        size = largest.get(key, mean) if observed.size_bytes is None else observed.size_bytes
         copy = AllocationCopy(group, size, None, started=False)
         group.copies.append(copy)
-        if seen.primary:
+        if observed.primary:
             group.primary = copy
-        _place_copy(state, copy, seen)
+        _place_copy(state, copy, observed)
 
 
 def _get_largest_copy_sizes(shards: tuple[ShardCopy, ...]) -> dict[tuple[str, int], int]:
     """Return the largest known copy size for each shard."""
     largest: dict[tuple[str, int], int] = {}
-    for seen in shards:
-        if seen.size_bytes is not None:
-            largest[seen.group] = max(largest.get(seen.group, 0), seen.size_bytes)
+    for observed in shards:
+        if observed.size_bytes is not None:
+            largest[observed.group] = max(largest.get(observed.group, 0), observed.size_bytes)
     return largest
 
 
-def _place_copy(state: AllocationState, copy: AllocationCopy, seen: ShardCopy) -> None:
+def _place_copy(state: AllocationState, copy: AllocationCopy, observed: ShardCopy) -> None:
     """Assign the shard copy to its observed node, or to its target node if it is relocating.
 
     Only a relocating copy adds to the node's disk usage, because the observed usage already includes all other copies.
     """
-    node = state.places.get(seen.relocating_to or seen.node or "")
+    node = state.places.get(observed.relocating_to or observed.node or "")
     if node is None:
         state.unplaced[copy] = None
         return
-    arrived = seen.relocating_to is None
+    arrived = observed.relocating_to is None
     used = node.used_bytes
     peak = node.peak_bytes
     state.move_copy(copy, node)
-    copy.started = seen.is_serving
+    copy.started = observed.is_serving
     if arrived:
         node.used_bytes = used
         node.peak_bytes = peak

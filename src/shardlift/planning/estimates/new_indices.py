@@ -15,10 +15,14 @@ _WEEK = timedelta(days=7)
 _DAYS_MIN = 3
 
 
-def warn_about_new_indices(cluster: str, seen: Observation, duration_s: float) -> tuple[Finding, ...]:
+def warn_about_new_indices(cluster: str, observation: Observation, duration_s: float) -> tuple[Finding, ...]:
     """Return a warning if new indices with replicas are expected within `duration_s`, based on the last seven days."""
     created = [
-        at for index in seen.indices if index.replicas for at in _iter_creation_date(index) if seen.at - at < _WEEK
+        at
+        for index in observation.indices
+        if index.replicas
+        for at in _iter_creation_date(index)
+        if observation.at - at < _WEEK
     ]
     expected = round(len(created) * duration_s / _WEEK.total_seconds())
     if not expected or len({at.date() for at in created}) < _DAYS_MIN:

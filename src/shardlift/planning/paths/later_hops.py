@@ -19,16 +19,18 @@ def predict_rule_input(rule_input: RuleInput, planned: tuple[PlannedHop, ...], s
     """
     return replace(
         rule_input,
-        seen=replace(_predict_observation(rule_input.seen, planned), settings=_predict_settings(rule_input, source)),
+        observation=replace(
+            _predict_observation(rule_input.observation, planned), settings=_predict_settings(rule_input, source)
+        ),
         cluster=_replace_cluster_image(rule_input.cluster, source),
         image=planned[-1].image,
         hosts={name: _replace_installed_version(host, source) for name, host in rule_input.hosts.items()},
     )
 
 
-def _predict_observation(seen: Observation, planned: tuple[PlannedHop, ...]) -> Observation:
+def _predict_observation(observation: Observation, planned: tuple[PlannedHop, ...]) -> Observation:
     last = planned[-1]
-    nodes = tuple(replace(node, engine=last.engine, version=last.version) for node in seen.nodes)
+    nodes = tuple(replace(node, engine=last.engine, version=last.version) for node in observation.nodes)
     rebuilt_on = {name: (hop.engine, hop.version) for hop in planned for name in hop.rebuild}
 
     def mark_rebuilt(index: ObservedIndex) -> ObservedIndex:
@@ -37,14 +39,14 @@ def _predict_observation(seen: Observation, planned: tuple[PlannedHop, ...]) -> 
             index, created_by=rebuilt_on[index.name][0], created_on=rebuilt_on[index.name][1], settings=settings
         )
 
-    indices = tuple(mark_rebuilt(index) if index.name in rebuilt_on else index for index in seen.indices)
+    indices = tuple(mark_rebuilt(index) if index.name in rebuilt_on else index for index in observation.indices)
     # The engine's deprecation check covers only its next major version. Each hop repeats it when it starts.
-    readiness = None if seen.readiness is None else replace(seen.readiness, deprecations=())
-    return replace(seen, nodes=nodes, indices=indices, readiness=readiness)
+    readiness = None if observation.readiness is None else replace(observation.readiness, deprecations=())
+    return replace(observation, nodes=nodes, indices=indices, readiness=readiness)
 
 
 def _predict_settings(rule_input: RuleInput, source: Image) -> ClusterSettings:
-    settings = rule_input.seen.settings
+    settings = rule_input.observation.settings
     dropped = find_dropped_settings(replace(rule_input, image=source))
     persistent, transient = (
         {key: value for key, value in layer.items() if key not in dropped}

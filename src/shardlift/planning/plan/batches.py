@@ -15,7 +15,7 @@ from shardlift.planning.rules.rule_input import RuleInput
 Batches = tuple[tuple[Node, ...], ...]
 
 
-def order_nodes(nodes: Iterable[Node], seen: Observation) -> tuple[Node, ...]:
+def order_nodes(nodes: Iterable[Node], observation: Observation) -> tuple[Node, ...]:
     """Sort the nodes into the order in which a task processes them.
 
     1. Nodes that are missing from the cluster, because repairing them makes nothing worse.
@@ -26,11 +26,11 @@ def order_nodes(nodes: Iterable[Node], seen: Observation) -> tuple[Node, ...]:
     upgraded nodes, which can take the replicas that older nodes cannot hold.
     """
     nodes = tuple(nodes)
-    elected = next((node for node in nodes if node.name == seen.elected), None)
+    elected = next((node for node in nodes if node.name == observation.elected), None)
     zones = _order_zones(nodes, elected)
 
     def rank_node(node: Node) -> tuple[bool, bool, bool, int, int]:
-        member = seen.find_node(node.name)
+        member = observation.find_node(node.name)
         return (
             member is not None,
             is_master_eligible(node, member),
@@ -49,7 +49,7 @@ def make_batches(rule_input: RuleInput) -> Batches:
     half of the data nodes, and one master-eligible node or as many as `count_stoppable_masters` allows. If a rule still
     blocks the result, nodes stop one at a time.
     """
-    ordered = move_non_ml_node_first(order_nodes(rule_input.nodes_to_stop, rule_input.seen), rule_input)
+    ordered = move_non_ml_node_first(order_nodes(rule_input.nodes_to_stop, rule_input.observation), rule_input)
     singles = tuple((node,) for node in ordered)
     limit = min(rule_input.batch_size, len(get_expected_data_nodes(rule_input)) // 2)
     if limit < 2 or not rule_input.strategy.keeps_data or rule_input.unsaved:  # noqa: PLR2004  (two make a batch)
@@ -73,18 +73,18 @@ def explain_single_node_batches(rule_input: RuleInput) -> str:
 
 
 def _group_into_batches(rule_input: RuleInput, limit: int) -> Batches:
-    seen = rule_input.seen
-    members = rule_input.seen.members
+    observation = rule_input.observation
+    members = rule_input.observation.members
     # Ignore indices with a copy on every data node, which any two nodes share. A rule checks that one started copy
     # remains.
-    everywhere = {index.name for index in seen.indices if index.is_auto_expanded_to_all}
+    everywhere = {index.name for index in observation.indices if index.is_auto_expanded_to_all}
     # Missing nodes are repaired first, so no master is missing when the first batch stops.
     masters = count_stoppable_masters(rule_input, get_expected_masters(rule_input))
     batches: list[list[Node]] = []
     batch_shards: set[tuple[str, int]] = set()
     alone = True
     for node in move_non_ml_node_first(_order_for_batching(rule_input), rule_input):
-        shards = {copy.group for copy in seen.get_node_copies(node.name) if copy.index not in everywhere}
+        shards = {copy.group for copy in observation.get_node_copies(node.name) if copy.index not in everywhere}
         last = batches[-1] if batches else []
         repair = node.name not in members
         fits = (
@@ -114,9 +114,9 @@ def _order_for_batching(rule_input: RuleInput) -> list[Node]:
     The elected master is last overall. The master-eligible nodes of its zone and tier come right before it, so that
     they can share its batch, unless a warmer tier also has master-eligible nodes.
     """
-    seen = rule_input.seen
+    observation = rule_input.observation
     nodes = rule_input.nodes_to_stop
-    elected = next((node for node in nodes if node.name == seen.elected), None)
+    elected = next((node for node in nodes if node.name == observation.elected), None)
     zones = _order_zones(nodes, elected)
     places = {node.name: _classify_node(rule_input, node) for node in nodes}
     warmest = max((tier for can_lead, tier, _ in places.values() if can_lead), default=0)
@@ -125,7 +125,7 @@ def _order_for_batching(rule_input: RuleInput) -> list[Node]:
     def rank_node(node: Node) -> tuple[bool, bool, bool, int, int, bool]:
         can_lead, at, zone = position = places[node.name]
         return (
-            seen.find_node(node.name) is not None,
+            observation.find_node(node.name) is not None,
             node is elected or (position == last and at == warmest),
             node is elected,
             at,
@@ -138,7 +138,11 @@ def _order_for_batching(rule_input: RuleInput) -> list[Node]:
 
 def _classify_node(rule_input: RuleInput, node: Node) -> tuple[bool, int, str]:
     """Return whether the node is master-eligible, its tier, and its zone."""
-    return _is_master_eligible(rule_input, node), get_tier_rank(node, rule_input.seen.find_node(node.name)), node.zone
+    return (
+        _is_master_eligible(rule_input, node),
+        get_tier_rank(node, rule_input.observation.find_node(node.name)),
+        node.zone,
+    )
 
 
 def _order_zones(nodes: Iterable[Node], elected: Node | None) -> list[str]:
@@ -148,4 +152,4 @@ def _order_zones(nodes: Iterable[Node], elected: Node | None) -> list[str]:
 
 
 def _is_master_eligible(rule_input: RuleInput, node: Node) -> bool:
-    return is_master_eligible(node, rule_input.seen.find_node(node.name))
+    return is_master_eligible(node, rule_input.observation.find_node(node.name))

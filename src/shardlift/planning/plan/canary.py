@@ -18,23 +18,23 @@ from shardlift.planning.rules.rule_input import RuleInput
 
 def move_non_ml_node_first(ordered: Sequence[Node], rule_input: RuleInput) -> Sequence[Node]:
     """Move a node without the `ml` role ahead of the canary, if it has the same tier and master eligibility."""
-    seen = rule_input.seen
-    members = [node for node in ordered if node.name in seen.members]
+    observation = rule_input.observation
+    members = [node for node in ordered if node.name in observation.members]
     if not members or not _can_run_ml_jobs(members[0], rule_input):
         return ordered
 
     def rank_node(node: Node) -> tuple[bool, int, bool]:
         return (
-            is_master_eligible(node, seen.find_node(node.name)),
-            get_tier_rank(node, seen.find_node(node.name)),
-            node.name == seen.elected,
+            is_master_eligible(node, observation.find_node(node.name)),
+            get_tier_rank(node, observation.find_node(node.name)),
+            node.name == observation.elected,
         )
 
     peers = (
         node for node in members if rank_node(node) == rank_node(members[0]) and not _can_run_ml_jobs(node, rule_input)
     )
     canary = next(peers, members[0])
-    return sorted(ordered, key=lambda node: (node.name in seen.members, node is not canary))
+    return sorted(ordered, key=lambda node: (node.name in observation.members, node is not canary))
 
 
 def list_canary_warnings(name: str | None, rule_input: RuleInput) -> tuple[str, ...]:
@@ -60,19 +60,21 @@ def list_canary_warnings(name: str | None, rule_input: RuleInput) -> tuple[str, 
 
 def list_closed_indices_at_risk(canary: str, rule_input: RuleInput) -> list[str]:
     """Return the closed indices that a rejection could delete with the canary's data."""
-    seen = rule_input.seen
+    observation = rule_input.observation
     if rule_input.kind is not TaskKind.UPGRADING or not is_data_node(
-        rule_input.cluster.get_node(canary), seen.find_node(canary)
+        rule_input.cluster.get_node(canary), observation.find_node(canary)
     ):
         return []
-    return list_closed_indices_without_routing((index.name for index in seen.indices if index.closed), seen.shards)
+    return list_closed_indices_without_routing(
+        (index.name for index in observation.indices if index.closed), observation.shards
+    )
 
 
 def _can_run_ml_jobs(node: Node, rule_input: RuleInput) -> bool:
-    member = rule_input.seen.find_node(node.name)
+    member = rule_input.observation.find_node(node.name)
     if not rule_input.canary or rule_input.kind is not TaskKind.UPGRADING or member is None:
         return False
     # Elasticsearch 6 has no `ml` role, and marks these nodes only with attributes.
-    return "ml" in rule_input.seen.jobs and (
+    return "ml" in rule_input.observation.jobs and (
         "ml" in get_node_roles(node, member) or "ml.max_open_jobs" in member.attributes
     )

@@ -92,9 +92,13 @@ def simulate_plan(rule_input: RuleInput, plan: Plan, on_move: Callable[[Move], N
     `on_move` is called for each move off an evacuated node.
     """
     release = (rule_input.image.engine is EngineKind.OPENSEARCH, rule_input.image.version)
-    seen = replace(rule_input.seen, settings=get_settings_during_move(rule_input))
-    state = build_allocation_state(seen, (*rule_input.cluster.nodes, *build_spare_nodes(plan, rule_input)), release)
-    return _PlanSimulation(state, plan, on_move, _make_evacuation_filter(rule_input)).run(rule_input.seen.settings)
+    observation = replace(rule_input.observation, settings=get_settings_during_move(rule_input))
+    state = build_allocation_state(
+        observation, (*rule_input.cluster.nodes, *build_spare_nodes(plan, rule_input)), release
+    )
+    return _PlanSimulation(state, plan, on_move, _make_evacuation_filter(rule_input)).run(
+        rule_input.observation.settings
+    )
 
 
 def _make_evacuation_filter(rule_input: RuleInput) -> Callable[[AllocationCopy], bool]:

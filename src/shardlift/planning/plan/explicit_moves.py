@@ -48,7 +48,7 @@ def plan_evacuation(
     `closed`: the nodes that must not receive copies.
     """
     release = rule_input.image.engine is EngineKind.OPENSEARCH, rule_input.image.version
-    state = build_allocation_state(rule_input.seen, rule_input.cluster.nodes, release)
+    state = build_allocation_state(rule_input.observation, rule_input.cluster.nodes, release)
     source_node = state.places.get(source)
     if source_node is None:
         return EvacuationPlan((), (), ())

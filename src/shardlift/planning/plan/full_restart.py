@@ -14,10 +14,10 @@ def plan_full_restart(rule_input: RuleInput) -> Plan:
 
     Nodes keep their data and no shard moves.
     """
-    members = rule_input.seen.members
+    members = rule_input.observation.members
     nodes = tuple(
         NodePlan(node.id, node.name, str(members[node.name].version) if node.name in members else "", fresh_data=False)
-        for node in order_nodes(rule_input.cluster.nodes, rule_input.seen)
+        for node in order_nodes(rule_input.cluster.nodes, rule_input.observation)
     )
     return Plan(
         cluster_id=rule_input.cluster.id,
@@ -38,7 +38,7 @@ def plan_full_restart(rule_input: RuleInput) -> Plan:
 def forecast_full_restart(rule_input: RuleInput, plan: Plan) -> Forecast:
     """Return the dry run of a full-cluster restart, in which every shard copy stays on its node's disk."""
     nodes = tuple(
-        NodeForecast(node.name, batch=1, drained=False, waiting=len(rule_input.seen.get_node_copies(node.name)))
+        NodeForecast(node.name, batch=1, drained=False, waiting=len(rule_input.observation.get_node_copies(node.name)))
         for node in plan.nodes
     )
     return Forecast(

@@ -45,7 +45,7 @@ def build_draft_plan(rule_input: RuleInput) -> Plan:
     """
     if rule_input.downtime:
         return plan_full_restart(rule_input)
-    members = rule_input.seen.members
+    members = rule_input.observation.members
     batches = make_batches(rule_input)
     # A node under repair cannot be the canary, because a task should not wait while a node is missing.
     ordered = (node.name for batch in batches for node in batch)
@@ -75,7 +75,7 @@ def _plan_node(node: Node, member: ObservedNode | None, rule_input: RuleInput, *
     # A canary is always evacuated, so that nothing is missing while it waits for an approval.
     drained = member is not None and (drains or (canary and with_data))
     # OpenSearch mounts indices from snapshots on nodes without a data role.
-    has_copies = member is not None and (with_data or bool(rule_input.seen.get_node_copies(node.name)))
+    has_copies = member is not None and (with_data or bool(rule_input.observation.get_node_copies(node.name)))
     return NodePlan(
         node_id=node.id,
         name=node.name,

@@ -25,8 +25,10 @@ def assign_spare_nodes(plan: Plan, rule_input: RuleInput) -> Plan:
     Otherwise the spare node's copies are relocated.
     """
     nodes = {node.name: node for node in rule_input.cluster.nodes}
-    aware = bool(rule_input.seen.settings.get_effective_value(AWARENESS_ATTRIBUTES))
-    copied = bool(rule_input.seen.shards) and all(len(copies) > 1 for copies in rule_input.seen.groups.values())
+    aware = bool(rule_input.observation.settings.get_effective_value(AWARENESS_ATTRIBUTES))
+    copied = bool(rule_input.observation.shards) and all(
+        len(copies) > 1 for copies in rule_input.observation.groups.values()
+    )
     takes_over = copied and not needs_master_eligible_spare(rule_input)
 
     def find_spare_name(node: NodePlan) -> str | None:
@@ -75,7 +77,7 @@ def build_spare_nodes(plan: Plan, rule_input: RuleInput) -> tuple[Node, ...]:
 
 def _make_spare_name(node: Node, rule_input: RuleInput, *, aware: bool) -> str:
     """Return a deterministic spare node name, so that a later task can find a spare that an earlier one left behind."""
-    member = rule_input.seen.find_node(node.name)
+    member = rule_input.observation.find_node(node.name)
     level = get_tier_rank(node, member)
     zones = f"-{node.zone}" if aware else ""
     return f"{get_spare_prefix(rule_input.cluster)}{level}{zones}"

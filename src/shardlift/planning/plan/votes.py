@@ -31,8 +31,8 @@ def predict_electorate(rule_input: RuleInput) -> Electorate:
     """Return the nodes that are expected to elect the master once all master-eligible nodes have joined."""
     masters = get_expected_masters(rule_input)
     minimum = (
-        rule_input.seen.settings.get_effective_value(MINIMUM_MASTERS)
-        if has_legacy_discovery(rule_input.seen.nodes)
+        rule_input.observation.settings.get_effective_value(MINIMUM_MASTERS)
+        if has_legacy_discovery(rule_input.observation.nodes)
         else None
     )
     return build_electorate_from_minimum(masters, masters - _find_voting_only_nodes(rule_input), minimum)
@@ -49,11 +49,14 @@ def count_stoppable_masters(rule_input: RuleInput, masters: Collection[str]) -> 
     - Only one node may stop if the voting configuration does not shrink automatically.
     - The engine limits the number of voting exclusions. Every node in the elected master's batch needs one.
     """
-    if has_legacy_discovery(rule_input.seen.nodes) or rule_input.seen.settings.get_effective_value(_SHRINK) == "false":
+    if (
+        has_legacy_discovery(rule_input.observation.nodes)
+        or rule_input.observation.settings.get_effective_value(_SHRINK) == "false"
+    ):
         return 1
     voters = len(masters) - (len(masters) % 2 == 0)
     electable = len({*masters} - _find_voting_only_nodes(rule_input))
-    exclusions = rule_input.seen.settings.get_effective_value(_EXCLUSIONS_MAX) or ""
+    exclusions = rule_input.observation.settings.get_effective_value(_EXCLUSIONS_MAX) or ""
     limit = int(exclusions) if exclusions.isdecimal() else _EXCLUSIONS_DEFAULT
     return max(min(voters - compute_majority(voters), electable - MASTERS_MIN, limit), 1)
 
@@ -63,7 +66,7 @@ def find_relocating_masters(rule_input: RuleInput) -> frozenset[str]:
 
     Missing nodes are excluded, because the task repairs them before any other node stops.
     """
-    members = rule_input.seen.members
+    members = rule_input.observation.members
     return frozenset(
         node.name
         for node in rule_input.pending_nodes
@@ -80,9 +83,9 @@ def find_temporary_master_problem(rule_input: RuleInput) -> str | None:
     Elasticsearch 6 relies on `discovery.zen.minimum_master_nodes`, which must still be a majority after a master is
     added. Otherwise two halves of the cluster could each elect a master and accept writes.
     """
-    if not has_legacy_discovery(rule_input.seen.nodes):
+    if not has_legacy_discovery(rule_input.observation.nodes):
         return None
-    value = rule_input.seen.settings.get_effective_value(MINIMUM_MASTERS)
+    value = rule_input.observation.settings.get_effective_value(MINIMUM_MASTERS)
     least = int(value) if value is not None and value.isdecimal() else 1
     masters = len(get_expected_masters(rule_input) - rule_input.spare_names) + 1
     if least >= compute_majority(masters):
@@ -96,5 +99,5 @@ def find_temporary_master_problem(rule_input: RuleInput) -> str | None:
 
 def _find_voting_only_nodes(rule_input: RuleInput) -> frozenset[str]:
     """Return the names of the nodes with the role `voting_only` (Elasticsearch 7.3 and later)."""
-    here = {member.name for member in rule_input.seen.nodes if "voting_only" in member.roles}
+    here = {member.name for member in rule_input.observation.nodes if "voting_only" in member.roles}
     return frozenset(here | {node.name for node in rule_input.missing_nodes if "voting_only" in node.roles})

@@ -34,16 +34,16 @@ class RebuildInput:
     system_indices: bool = False
 
 
-def predict_rebuild_findings(seen: Observation, hop: PlannedHop, known: RebuildInput) -> tuple[Finding, ...]:
+def predict_rebuild_findings(observation: Observation, hop: PlannedHop, known: RebuildInput) -> tuple[Finding, ...]:
     """Return the findings that `reindex` would report before this hop.
 
     All are warnings, because the path can wait before the hop, and some remedies only work at that point.
     """
     names = set(hop.rebuild)
-    indices = tuple(index for index in seen.indices if index.name in names)
-    if not indices or not seen.nodes:
+    indices = tuple(index for index in observation.indices if index.name in names)
+    if not indices or not observation.nodes:
         return ()
-    nodes = tuple(replace(node, engine=hop.engine, version=hop.version) for node in seen.nodes)
+    nodes = tuple(replace(node, engine=hop.engine, version=hop.version) for node in observation.nodes)
     bodies = {
         name: IndexBody(name, {"index.uuid": ""}, known.mappings.get(name, {}), data_stream=_infer_data_stream(name))
         for name in names
@@ -51,7 +51,7 @@ def predict_rebuild_findings(seen: Observation, hop: PlannedHop, known: RebuildI
     is_opensearch = hop.engine is EngineKind.OPENSEARCH
     in_place = {index.name for index in indices if is_opensearch and known.system_indices and is_plugin_index(index)}
     roles = IndexRoles() if is_opensearch else known.roles
-    then = replace(seen, nodes=nodes, indices=indices)
+    then = replace(observation, nodes=nodes, indices=indices)
     plan = plan_rebuilds(then, hop.image, bodies, in_place, secured=roles.may_be_secured)
     findings = [
         replace(

@@ -47,13 +47,13 @@ def has_complete_source(index: IndexBody) -> bool:
 class RebuildCheck:
     """The checks for rebuilding indices of the observed cluster, so that `image` can open them."""
 
-    def __init__(self, seen: Observation, image: Image) -> None:
-        self.oldest = min(seen.nodes, key=lambda node: node.release)
-        self._seen = seen
+    def __init__(self, observation: Observation, image: Image) -> None:
+        self.oldest = min(observation.nodes, key=lambda node: node.release)
+        self._observation = observation
         self._image = image
-        self._free_bytes = _sum_free_bytes(seen)
+        self._free_bytes = _sum_free_bytes(observation)
         self._copies: dict[str, list[ShardCopy]] = {}
-        for copy in seen.shards:
+        for copy in observation.shards:
             self._copies.setdefault(copy.index, []).append(copy)
 
     def get_size_bytes(self, index: str) -> int | None:
@@ -64,7 +64,7 @@ class RebuildCheck:
         """Return the first reason why the index cannot be rebuilt under the new name, which may be its own."""
         if is_system_index(index) and new_name != index.name:
             evidence = "the engine or a plugin stores its own data in it"
-            remedy = describe_system_index_rebuild(index, self._seen)
+            remedy = describe_system_index_rebuild(index, self._observation)
             return build_rebuild_finding(index.name, "it is a system index", evidence, remedy)
         read_only = advise_write_block(index, self._image, self.oldest.version)
         alternative = read_only + "; or " if read_only else ""
@@ -193,14 +193,16 @@ def _check_index_content(
         )
 
 
-def _sum_free_bytes(seen: Observation) -> int | None:
+def _sum_free_bytes(observation: Observation) -> int | None:
     """Return the total free bytes below the low watermark on all data nodes, or None if any disk is unknown."""
     free = 0
-    for node in seen.nodes:
+    for node in observation.nodes:
         if node.is_data_node:
             if node.disk_total_bytes is None or node.disk_available_bytes is None:
                 return None
             free += max(
-                0, node.disk_available_bytes - (get_low_watermark_headroom(seen.settings, node.disk_total_bytes) or 0)
+                0,
+                node.disk_available_bytes
+                - (get_low_watermark_headroom(observation.settings, node.disk_total_bytes) or 0),
             )
     return free

@@ -44,21 +44,21 @@ _NOT_COPIED = re.compile(
 _DEFERRED_SETTINGS = frozenset({"index.default_pipeline", "index.final_pipeline", "index.lifecycle.name"})
 
 
-def list_incompatible_indices(seen: Observation, image: Image) -> tuple[ObservedIndex, ...]:
+def list_incompatible_indices(observation: Observation, image: Image) -> tuple[ObservedIndex, ...]:
     """Return the indices that the image cannot open (rule index_compatible)."""
-    return tuple(index for index in seen.indices if find_index_incompatibility(image, index) is not None)
+    return tuple(index for index in observation.indices if find_index_incompatibility(image, index) is not None)
 
 
-def find_rebuild_problem(seen: Observation, image: Image) -> str | None:
+def find_rebuild_problem(observation: Observation, image: Image) -> str | None:
     """Return the reason why rebuilding indices on the current version is impossible or useless, or None."""
-    oldest = min(seen.nodes, key=lambda node: node.release)
+    oldest = min(observation.nodes, key=lambda node: node.release)
     if oldest.engine is EngineKind.ELASTICSEARCH and oldest.version < _FIRST_WITHOUT_TYPES:
         return f"Shardlift can only rebuild indices on Elasticsearch 7.0 or later, not on {oldest.version}"
     return find_index_version_problem(image.engine, oldest.engine, oldest.version, image.version)
 
 
 def plan_rebuilds(
-    seen: Observation,
+    observation: Observation,
     image: Image,
     bodies: Mapping[str, IndexBody],
     in_place: Collection[str] = (),
@@ -71,8 +71,8 @@ def plan_rebuilds(
     rebuild under their own names. They come first, so that Dashboards is stopped only briefly. `secured` is whether
     Elasticsearch's security may be enabled.
     """
-    old = list_incompatible_indices(seen, image)
-    check = RebuildCheck(seen, image)
+    old = list_incompatible_indices(observation, image)
+    check = RebuildCheck(observation, image)
     sizes = {index.name: check.get_size_bytes(index.name) for index in old}
     rebuilds = []
     findings = []
@@ -105,9 +105,13 @@ def exclude_blocked_rebuilds(plan: ReindexPlan, obstacles: Mapping[str, CopyObst
     return replace(plan, rebuilds=rebuilds, findings=(*plan.findings, *findings))
 
 
-def list_indices_without_snapshot(names: Iterable[str], seen: Observation) -> tuple[str, ...] | None:
+def list_indices_without_snapshot(names: Iterable[str], observation: Observation) -> tuple[str, ...] | None:
     """Return the given indices that have no backup, or None if the snapshots could not be read."""
-    return None if seen.snapshotted is None else tuple(name for name in names if name not in seen.snapshotted)
+    return (
+        None
+        if observation.snapshotted is None
+        else tuple(name for name in names if name not in observation.snapshotted)
+    )
 
 
 def make_rebuilt_index_name(index: str, version: Version) -> str:

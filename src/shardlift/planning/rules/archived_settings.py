@@ -27,7 +27,7 @@ def no_archived_settings(rule_input: RuleInput) -> Iterator[Finding]:
     advance about those that you set. It blocks if a setting is already archived, unless the target version is known to
     have removed it. It then only warns.
     """
-    settings = rule_input.seen.settings
+    settings = rule_input.observation.settings
     target = format_release(rule_input.image.reference)
     dropped = find_dropped_settings(rule_input)
     if not dropped.keys() >= {*settings.archived_keys}:
@@ -65,7 +65,7 @@ def no_archived_settings(rule_input: RuleInput) -> Iterator[Finding]:
 
 def find_dropped_settings(rule_input: RuleInput) -> dict[str, RemovedSetting]:
     """Return the cluster settings, archived or not, that the target version is known to have removed."""
-    settings = rule_input.seen.settings
+    settings = rule_input.observation.settings
     target = rule_input.image
     return {
         key: entry
@@ -76,7 +76,7 @@ def find_dropped_settings(rule_input: RuleInput) -> dict[str, RemovedSetting]:
 
 def list_removable_settings(rule_input: RuleInput) -> tuple[str, ...]:
     """Return the cluster settings that an upgrade is allowed to delete if the engine has archived them."""
-    settings = rule_input.seen.settings
+    settings = rule_input.observation.settings
     current = {key for key in {*settings.persistent, *settings.transient} if not key.startswith(ARCHIVED)}
     return tuple(sorted(current | {key.removeprefix(ARCHIVED) for key in find_dropped_settings(rule_input)}))
 
@@ -89,7 +89,7 @@ def describe_setting(key: str, value: str | None, engine: EngineKind, version: V
 
 
 def _describe_settings(rule_input: RuleInput, keys: list[str]) -> str:
-    settings = rule_input.seen.settings
+    settings = rule_input.observation.settings
     target = rule_input.image
     return format_names(
         [describe_setting(key, settings.get_effective_value(key), target.engine, target.version) for key in keys]

@@ -15,7 +15,7 @@ _SECURITY_CONFIG = "/_security/api/securityconfig"
 
 
 def _has_authentication_data(rule_input: RuleInput) -> bool:
-    readiness = rule_input.seen.readiness
+    readiness = rule_input.observation.readiness
     return readiness is not None and readiness.authentication is not None
 
 
@@ -28,16 +28,16 @@ def logins_tested(rule_input: RuleInput) -> Iterator[Finding]:
     OpenSearch, only an account with access to the security REST API can read the methods. Other accounts get a warning
     that the methods are unknown.
     """
-    ready = rule_input.seen.readiness
-    if ready is None:
+    readiness = rule_input.observation.readiness
+    if readiness is None:
         return
-    if external := [method for method in ready.authentication or () if not method.internal]:
+    if external := [method for method in readiness.authentication or () if not method.internal]:
         yield warns(
             reason="Shardlift cannot test whether users can still log in after the upgrade",
             evidence=UNTESTED + ", ".join(f"{quote_name(method.name)} ({method.type})" for method in external),
             remedy=_advise_login_test(rule_input),
         )
-    for problem in (problem for path, problem in ready.unread.items() if path.endswith(_SECURITY_CONFIG)):
+    for problem in (problem for path, problem in readiness.unread.items() if path.endswith(_SECURITY_CONFIG)):
         issues = [
             f"{rule_input.image.reference} has a known issue: {fault.what} ({fault.source})"
             for fault in find_known_issues(rule_input, assume_authentication=True)

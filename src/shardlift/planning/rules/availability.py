@@ -47,7 +47,7 @@ def nodes_present(rule_input: RuleInput) -> Iterator[Finding]:
     for node in rule_input.missing_nodes:
         if rule_input.node is not None and node.name in {rule_input.node.name, *rule_input.batch_peers}:
             continue
-        if node.name in rule_input.seen.unresponsive:
+        if node.name in rule_input.observation.unresponsive:
             yield report_unresponsive_member(rule_input, node.name)
             continue
         if node.name not in repaired:
@@ -62,7 +62,7 @@ def nodes_present(rule_input: RuleInput) -> Iterator[Finding]:
         yield report(
             node.name,
             reason=f"the node is not in the cluster; {then}",
-            evidence=f"current nodes: {format_names(sorted(rule_input.seen.members)) or 'none'}",
+            evidence=f"current nodes: {format_names(sorted(rule_input.observation.members)) or 'none'}",
             remedy=advise_diagnosis(rule_input.cluster, remedy, [node.name]),
         )
 
@@ -88,7 +88,7 @@ def members_known(rule_input: RuleInput) -> Iterator[Finding]:
     known = {node.name for node in rule_input.cluster.nodes} | rule_input.spare_names
     upgrades = rule_input.kind is TaskKind.UPGRADING
     action = "upgrade it manually, before the master-eligible nodes" if upgrades else "adopt the cluster again"
-    for member in rule_input.seen.nodes:
+    for member in rule_input.observation.nodes:
         if member.name not in known:
             yield warns(
                 member.name,
@@ -115,7 +115,7 @@ def canary_name_clear(rule_input: RuleInput) -> Iterator[Finding]:
                 evidence="the name contains a comma or an asterisk",
                 remedy=f"{without}, or change node.name",
             )
-        elif (member := rule_input.seen.find_node(node.name)) and (
+        elif (member := rule_input.observation.find_node(node.name)) and (
             member.is_named_after_container or member.reported_name
         ):
             yield blocks(
@@ -133,15 +133,15 @@ def not_leaving(rule_input: RuleInput) -> Iterator[Finding]:
     Two operations on one node would wait for each other, or one would start what the other has stopped.
     """
     for node in rule_input.nodes_to_stop:
-        if node.name in rule_input.seen.leaving and node.name in rule_input.seen.members:
-            ended = request("DELETE _nodes/{}/shutdown", rule_input.seen.members[node.name].id)
+        if node.name in rule_input.observation.leaving and node.name in rule_input.observation.members:
+            ended = request("DELETE _nodes/{}/shutdown", rule_input.observation.members[node.name].id)
             yield blocks(
                 node.name,
                 reason="another operation has registered the node for shutdown",
                 evidence="GET _nodes/shutdown lists it",
                 remedy=advise("wait for that operation to finish, then {}, and try again", ended),
             )
-    member = None if rule_input.node is None else rule_input.seen.find_node(rule_input.node.name)
+    member = None if rule_input.node is None else rule_input.observation.find_node(rule_input.node.name)
     if member is None:
         return
     for exclude in iter_external_allocation_exclusions(rule_input):
@@ -193,7 +193,7 @@ def master_quorum(rule_input: RuleInput) -> Iterator[Finding]:
     nodes, one holds the only vote, and stopping it halts the cluster. `surge` adds a third, and `--downtime` stops all
     nodes together. The rule warns if dedicated masters on Elasticsearch 6.8 change zones without a temporary master.
     """
-    if rule_input.seen.elected is None:
+    if rule_input.observation.elected is None:
         yield blocks(
             reason="the cluster has no elected master",
             evidence="the cluster state lists none",
@@ -238,16 +238,16 @@ def _find_quorum_problem(rule_input: RuleInput, masters: frozenset[str]) -> str 
     If `rule_input.node` is set, check that node's batch against the current cluster state. Otherwise, check all planned
     stops. Repairing a missing node does not reduce the number of voters, and a plan repairs such nodes first.
     """
-    seen = rule_input.seen
+    observation = rule_input.observation
     if rule_input.is_repair:
         return None
     if rule_input.node is not None:
-        minimum = seen.settings.get_effective_value(MINIMUM_MASTERS)
-        return build_electorate(seen.nodes, seen.voting, minimum).find_quorum_problem(
+        minimum = observation.settings.get_effective_value(MINIMUM_MASTERS)
+        return build_electorate(observation.nodes, observation.voting, minimum).find_quorum_problem(
             rule_input.batch_peers | {rule_input.node.name}
         )
     # A temporary master is in the cluster while any of these is down.
-    replaced = frozenset() if has_legacy_discovery(seen.nodes) else find_relocating_masters(rule_input)
+    replaced = frozenset() if has_legacy_discovery(observation.nodes) else find_relocating_masters(rule_input)
     expected = predict_electorate(rule_input)
     stopping = [node.name for node in rule_input.nodes_to_stop if node.name in masters - replaced]
     return next(filter(None, (expected.find_quorum_problem({name}) for name in stopping)), None)
@@ -267,14 +267,14 @@ def last_started_copy(rule_input: RuleInput) -> Iterator[Finding]:
     for node in rule_input.nodes_to_stop:
         if single_copies := find_single_copy_shards(rule_input, node.name):
             yield report_last_started_copies(
-                node.name, format_shard_names(single_copies), rule_input.seen.indices, other
+                node.name, format_shard_names(single_copies), rule_input.observation.indices, other
             )
 
 
 def find_single_copy_shards(rule_input: RuleInput, node: str) -> frozenset[Shard]:
     """Return the shards that would have no started copy if this node stopped, once planned repairs are done."""
-    groups = rule_input.seen.groups
-    shards = {copy.group for copy in rule_input.seen.get_node_copies(node)}
+    groups = rule_input.observation.groups
+    shards = {copy.group for copy in rule_input.observation.get_node_copies(node)}
     copies = [copy for shard in shards for copy in groups[shard]]
     single_copies = find_last_copies(copies, rule_input.batch_peers | {node})
     if rule_input.node is None and rule_input.nodes_to_repair:
@@ -291,7 +291,7 @@ def writes_go_on(rule_input: RuleInput) -> Iterator[Finding]:
     """
     room = count_evacuation_targets(rule_input) if rule_input.strategy.needs_evacuation else 0
     waiting = []
-    for index in rule_input.seen.indices:
+    for index in rule_input.observation.indices:
         wanted = index.settings.get(_ACTIVE, "1")
         copies = index.replicas + 1
         if copies > max(room, 1) and (wanted == "all" or (wanted.isdecimal() and int(wanted) >= copies)):

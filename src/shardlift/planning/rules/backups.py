@@ -44,8 +44,8 @@ def check_snapshot_coverage(rule_input: RuleInput, alternative: str) -> Iterator
 
     `alternative` is another remedy to offer, or an empty string.
     """
-    seen = rule_input.seen
-    if seen.snapshotted is None:
+    observation = rule_input.observation
+    if observation.snapshotted is None:
         yield blocks(
             reason="Shardlift cannot determine whether the indices are in a snapshot",
             evidence="GET _snapshot/_all failed",
@@ -53,20 +53,20 @@ def check_snapshot_coverage(rule_input: RuleInput, alternative: str) -> Iterator
             f"again{alternative and f'; or {alternative}'}",
         )
         return
-    missing = sorted(index.name for index in seen.indices if index.name not in seen.snapshotted)
+    missing = sorted(index.name for index in observation.indices if index.name not in observation.snapshotted)
     if missing:
         yield blocks(
             format_names(missing),
             reason=f"{pluralize(len(missing), 'index is', 'indices are')} not in any successful snapshot",
-            evidence=_explain_missing_backups(seen, missing),
+            evidence=_explain_missing_backups(observation, missing),
             remedy=advise("{}{}", _advise_taking_snapshot(rule_input), alternative and f", or {alternative}"),
             tag=FindingTag.SNAPSHOT_POSSIBLE if _can_take_snapshot(rule_input) else None,
         )
     stale = {
         name: f"{name}: {backup.snapshot} finished at {backup.ended_at:%Y-%m-%d %H:%M} UTC"
         + (f", and the newer {backup.partial} is missing shards" if backup.partial else "")
-        for name, backup in sorted(seen.backups.items())
-        if backup.ended_at is not None and (seen.at - backup.ended_at > _BACKUP_AGE_MAX or backup.partial)
+        for name, backup in sorted(observation.backups.items())
+        if backup.ended_at is not None and (observation.at - backup.ended_at > _BACKUP_AGE_MAX or backup.partial)
     }
     if stale:
         yield warns(
@@ -75,7 +75,7 @@ def check_snapshot_coverage(rule_input: RuleInput, alternative: str) -> Iterator
             evidence=format_names(list(stale.values())),
             remedy=_advise_taking_snapshot(rule_input),
         )
-    for repository in seen.repositories:
+    for repository in observation.repositories:
         yield from _check_repository_verification(rule_input, repository)
         if repository.unsafe:
             yield warns(
@@ -140,7 +140,7 @@ def suggest_snapshot_option(rule_input: RuleInput) -> str:
     return "add --snapshot to take one first" if _can_take_snapshot(rule_input) else ""
 
 
-@rule(RuleStage.PLAN, verified_if=lambda rule_input: rule_input.seen.lacking is not None)
+@rule(RuleStage.PLAN, verified_if=lambda rule_input: rule_input.observation.lacking is not None)
 def way_back_permitted(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if the account of an adopted cluster with a repository lacks the permissions for restores and rollbacks.
 
@@ -148,7 +148,7 @@ def way_back_permitted(rule_input: RuleInput) -> Iterator[Finding]:
     tests only one of them: it tries to unregister a name that no repository can have. That request appears in the audit
     log.
     """
-    if lacking := rule_input.seen.lacking:
+    if lacking := rule_input.observation.lacking:
         yield warns(
             reason="the account lacks the permissions for restores and rollbacks",
             evidence=f"missing: {format_names(lacking)}",
@@ -158,22 +158,24 @@ def way_back_permitted(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
-def _explain_missing_backups(seen: Observation, missing: list[str]) -> str:
+def _explain_missing_backups(observation: Observation, missing: list[str]) -> str:
     parts = [
-        f"{pluralize(len(seen.snapshotted), 'index is', 'indices are')} in a snapshot"
-        if seen.snapshotted
+        f"{pluralize(len(observation.snapshotted), 'index is', 'indices are')} in a snapshot"
+        if observation.snapshotted
         else "no index is in a snapshot"
     ]
-    if uncounted := list(dict.fromkeys(seen.uncounted[name] for name in missing if name in seen.uncounted)):
+    if uncounted := list(
+        dict.fromkeys(observation.uncounted[name] for name in missing if name in observation.uncounted)
+    ):
         parts.append(format_names(uncounted))
     failures = (
         repository.verification.failure
-        for repository in seen.repositories
+        for repository in observation.repositories
         if repository.verification and repository.has_failed_verification
     )
     if failure := next(failures, ""):  # warnings are not shown when a request is rejected
         parts.append(failure)
-    if read_only := [repository.name for repository in seen.repositories if repository.read_only]:
+    if read_only := [repository.name for repository in observation.repositories if repository.read_only]:
         parts.append(f"read-only repositories do not count: {format_names(read_only)}")
     return "; ".join(parts)
 
@@ -193,7 +195,7 @@ def _can_take_snapshot(rule_input: RuleInput) -> bool:
 def _find_default_repository(rule_input: RuleInput) -> ObservedRepository | None:
     cluster = rule_input.cluster
     bucket = cluster.snapshots.bucket if cluster.driver in _ADOPTED_DRIVERS else ""
-    return choose_default_repository(rule_input.seen.repositories, bucket)
+    return choose_default_repository(rule_input.observation.repositories, bucket)
 
 
 def _is_usable(repository: ObservedRepository) -> bool:
@@ -203,24 +205,26 @@ def _is_usable(repository: ObservedRepository) -> bool:
 def _advise_taking_snapshot(rule_input: RuleInput) -> str:
     """Return instructions for taking a snapshot of all indices in a working repository."""
     cluster = rule_input.cluster
-    seen = rule_input.seen
-    working = [repository for repository in seen.repositories if _is_usable(repository)]
+    observation = rule_input.observation
+    working = [repository for repository in observation.repositories if _is_usable(repository)]
     if _can_take_snapshot(rule_input):
         return advise("run `shardlift snapshot create {}`", cluster.name)
-    if not working and any(repository.unsafe for repository in seen.repositories):
+    if not working and any(repository.unsafe for repository in observation.repositories):
         return advise_repository_rotation(cluster.name)
     if not working and (
-        failed := next((repository for repository in seen.repositories if repository.has_failed_verification), None)
+        failed := next(
+            (repository for repository in observation.repositories if repository.has_failed_verification), None
+        )
     ):
         return _advise_repair(rule_input, failed)
     if not working:
         return advise("register a working repository (`shardlift docs snapshots`), and take a snapshot")
-    used = Counter(backup.repository for backup in seen.backups.values())
-    old = any(node.engine is EngineKind.ELASTICSEARCH and node.version < _CLOSED_SHARDS for node in seen.nodes)
+    used = Counter(backup.repository for backup in observation.backups.values())
+    old = any(node.engine is EngineKind.ELASTICSEARCH and node.version < _CLOSED_SHARDS for node in observation.nodes)
     take = request(
         "PUT _snapshot/{}/{}?wait_for_completion=true",
         max(working, key=lambda repository: used[repository.name]).name,
-        f"snapshot-{seen.at:%Y%m%d-%H%M%S}",
+        f"snapshot-{observation.at:%Y%m%d-%H%M%S}",
         body={"indices": "*", "expand_wildcards": "open" if old else "all"},
     )
     return advise("take one with `{}`", take)

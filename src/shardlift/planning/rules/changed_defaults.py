@@ -18,21 +18,21 @@ from shardlift.releases.changed_defaults import (
 )
 
 _CONDITIONS: Mapping[str, Callable[[Observation], bool]] = {
-    "one_data_node": lambda seen: sum(node.is_data_node for node in seen.nodes) == 1,
-    "several_data_nodes": lambda seen: sum(node.is_data_node for node in seen.nodes) > 1,
-    "awareness": lambda seen: bool(
-        seen.settings.get_effective_value("cluster.routing.allocation.awareness.attributes")
+    "one_data_node": lambda observation: sum(node.is_data_node for node in observation.nodes) == 1,
+    "several_data_nodes": lambda observation: sum(node.is_data_node for node in observation.nodes) > 1,
+    "awareness": lambda observation: bool(
+        observation.settings.get_effective_value("cluster.routing.allocation.awareness.attributes")
     ),
-    "searchable_snapshots": lambda seen: any(index.is_searchable_snapshot for index in seen.indices),
+    "searchable_snapshots": lambda observation: any(index.is_searchable_snapshot for index in observation.indices),
 }
 
 
 def _can_compare_defaults(rule_input: RuleInput) -> bool:
     """Return whether the nodes were asked for their settings, and can be upgraded directly to the target."""
-    seen, target = rule_input.seen, rule_input.image
-    if seen.readiness is None or not (seen.readiness.hosts or seen.readiness.unknown_settings):
+    observation, target = rule_input.observation, rule_input.image
+    if observation.readiness is None or not (observation.readiness.hosts or observation.readiness.unknown_settings):
         return False
-    oldest = min(seen.nodes, key=lambda node: node.release)
+    oldest = min(observation.nodes, key=lambda node: node.release)
     return find_upgrade_problem(oldest.engine, oldest.version, target.engine, target.version) is None
 
 
@@ -47,13 +47,13 @@ def defaults_unchanged(rule_input: RuleInput) -> Iterator[Finding]:
     The finding gives the effect of each change, and how to keep the old behavior where the target version allows it.
     It covers the engine's core settings. `shardlift compare` also lists minor changes, and those of plugins.
     """
-    seen, target = rule_input.seen, rule_input.image
-    oldest = min(seen.nodes, key=lambda node: node.release)
+    observation, target = rule_input.observation, rule_input.image
+    oldest = min(observation.nodes, key=lambda node: node.release)
     changes = {
         change: entry
         for entry in load_reviewed_defaults()
         if (change := entry.find_change((oldest.engine, oldest.version), (target.engine, target.version)))
-        and is_affected(seen, entry, clears_transient=rule_input.downtime)
+        and is_affected(observation, entry, clears_transient=rule_input.downtime)
     }
     if changes:
         yield warns(
@@ -61,41 +61,46 @@ def defaults_unchanged(rule_input: RuleInput) -> Iterator[Finding]:
             "that this cluster does not override",
             evidence="; ".join((f"the defaults of {oldest.version} and {target.version}", *_iter_gaps(rule_input))),
             details=tuple(change.description for change in changes),
-            remedy=advise_keeping_defaults(list(changes.values()), seen, target),
+            remedy=advise_keeping_defaults(list(changes.values()), observation, target),
         )
 
 
 def _iter_gaps(rule_input: RuleInput) -> Iterator[str]:
-    ready = rule_input.seen.readiness
-    if ready is not None and ready.unknown_settings:
-        yield f"the node settings of {format_names(sorted(ready.unknown_settings))} are unknown, and may override them"
+    readiness = rule_input.observation.readiness
+    if readiness is not None and readiness.unknown_settings:
+        node_names = format_names(sorted(readiness.unknown_settings))
+        yield f"the node settings of {node_names} are unknown, and may override them"
     if not _is_target_reviewed(rule_input):
         yield f"changes after {load_last_reviewed_versions()[rule_input.image.engine]} are unknown"
 
 
-def is_affected(seen: Observation, entry: ReviewedDefault, *, clears_transient: bool = False) -> bool:
+def is_affected(observation: Observation, entry: ReviewedDefault, *, clears_transient: bool = False) -> bool:
     """Return whether the cluster uses the default, and can notice its change."""
-    if entry.only_if is not None and not _CONDITIONS[entry.only_if](seen):
+    if entry.only_if is not None and not _CONDITIONS[entry.only_if](observation):
         return False
     if entry.place is SettingPlace.TEMPLATE:
         # The engine stores such a default in each new index, so only a different value proves that someone chose it.
-        return any(index.settings.get(entry.setting, entry.old) == entry.old for index in _iter_user_indices(seen))
+        return any(
+            index.settings.get(entry.setting, entry.old) == entry.old for index in _iter_user_indices(observation)
+        )
     names = filter(None, (entry.setting, entry.overridden_by))
-    return all(uses_default(seen, name, clears_transient=clears_transient) for name in names)
+    return all(uses_default(observation, name, clears_transient=clears_transient) for name in names)
 
 
-def uses_default(seen: Observation, setting: str, *, clears_transient: bool = False) -> bool:
+def uses_default(observation: Observation, setting: str, *, clears_transient: bool = False) -> bool:
     """Return whether any node, or any index of the application, may lack an explicit value for the setting.
 
     `clears_transient`: ignore the transient settings, as after a full-cluster restart.
     """
     if setting.startswith("index."):
-        return any(setting not in index.settings for index in _iter_user_indices(seen))
-    if setting in seen.settings.persistent or (setting in seen.settings.transient and not clears_transient):
+        return any(setting not in index.settings for index in _iter_user_indices(observation))
+    if setting in observation.settings.persistent or (
+        setting in observation.settings.transient and not clears_transient
+    ):
         return False
-    configured = {host.node for host in (seen.readiness or Readiness()).hosts if setting in host.settings}
-    return any(node.name not in configured for node in seen.nodes)
+    configured = {host.node for host in (observation.readiness or Readiness()).hosts if setting in host.settings}
+    return any(node.name not in configured for node in observation.nodes)
 
 
-def _iter_user_indices(seen: Observation) -> Iterator[ObservedIndex]:
-    return (index for index in seen.indices if not index.name.removeprefix(".ds-").startswith("."))
+def _iter_user_indices(observation: Observation) -> Iterator[ObservedIndex]:
+    return (index for index in observation.indices if not index.name.removeprefix(".ds-").startswith("."))

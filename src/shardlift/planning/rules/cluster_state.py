@@ -37,9 +37,11 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
     may be initializing, or relocating before a task, unless the node itself is under repair. Red always blocks, because
     the missing primary may be on a disk that the task empties. With `--downtime`, only red blocks.
     """
-    health = rule_input.seen.health
+    health = rule_input.observation.health
     if health.status is Health.RED:
-        lost = sorted({f"{c.index}[{c.shard}]" for c in rule_input.seen.shards if c.primary and not c.is_serving})
+        lost = sorted(
+            {f"{c.index}[{c.shard}]" for c in rule_input.observation.shards if c.primary and not c.is_serving}
+        )
         yield blocks(
             reason="the cluster is red: primary shards are missing",
             evidence=format_names(lost) or "cluster health is red",
@@ -58,17 +60,19 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
             remedy="wait until GET _cluster/health shows no relocating or initializing shards, then try again",
             tag=FindingTag.PASSES_BY_ITSELF,
         )
-    unexplained = find_unexpected_unassigned_copies(rule_input.seen)
+    unexplained = find_unexpected_unassigned_copies(rule_input.observation)
     if rule_input.nodes_to_repair:
         unexplained = tuple(
-            copy for copy in unexplained if not is_replica_awaiting_rejoin(copy, rule_input.seen.groups[copy.group])
+            copy
+            for copy in unexplained
+            if not is_replica_awaiting_rejoin(copy, rule_input.observation.groups[copy.group])
         )
     if unexplained:
         shown = [f"{c.index}[{c.shard}] {c.unassigned_reason or ''}".strip() for c in unexplained]
         first = unexplained[0]
         copy = {"index": first.index, "shard": first.shard, "primary": first.primary}
         explain = f"find the cause with {request('GET _cluster/allocation/explain', body=copy)}, and fix it"
-        enable = rule_input.seen.settings.get_effective_value(ALLOCATION_ENABLE) or "all"
+        enable = rule_input.observation.settings.get_effective_value(ALLOCATION_ENABLE) or "all"
         restricted = rule_input.node is None and enable.lower() != "all"
         yield blocks(
             reason=f"{pluralize(len(unexplained), 'shard copy is', 'shard copies are')} unassigned, "
@@ -76,17 +80,17 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
             evidence=format_names(shown),
             remedy=f"{ALLOCATION_ENABLE} is {enable}: enable shard allocation first, and wait for the replicas"
             if restricted
-            else explain + _suggest_fewer_replicas(rule_input.seen, first.index),
+            else explain + _suggest_fewer_replicas(rule_input.observation, first.index),
         )
 
 
-def _suggest_fewer_replicas(seen: Observation, name: str) -> str:
+def _suggest_fewer_replicas(observation: Observation, name: str) -> str:
     """Return remedy text that suggests lowering the replica count to drop unassigned replicas.
 
     Return an empty string if that would also delete other shard copies.
     """
-    index = next((candidate for candidate in seen.indices if candidate.name == name), None)
-    groups = [copies for (owner, _), copies in seen.groups.items() if owner == name]
+    index = next((candidate for candidate in observation.indices if candidate.name == name), None)
+    groups = [copies for (owner, _), copies in observation.groups.items() if owner == name]
     placed = {sum(copy.node is not None and not copy.search_only for copy in copies) - 1 for copies in groups}
     if index is None or len(placed) > 1 or any(is_waiting_for_node(copy) for copies in groups for copy in copies):
         return ""
@@ -102,7 +106,7 @@ def cluster_state_at_rest(rule_input: RuleInput) -> Iterator[Finding]:
 
     With a backlog, the routing table may be out of date. A running task waits for the backlog to clear.
     """
-    health = rule_input.seen.health
+    health = rule_input.observation.health
     if health.pending_tasks > _PENDING_TASKS_MAX or health.in_flight_fetch:
         yield blocks(
             reason="the elected master has a backlog",
@@ -120,7 +124,7 @@ def no_running_snapshot(rule_input: RuleInput) -> Iterator[Finding]:
     A primary cannot relocate during its snapshot, and a snapshot fails if a node stops. A running task waits up to
     `SHARDLIFT_SAFETY_TIMEOUT_S`. Consider pausing snapshot policies during the upgrade.
     """
-    running = rule_input.seen.running_snapshots
+    running = rule_input.observation.running_snapshots
     if running or running is None:
         unknown = running is None
         yield blocks(
@@ -138,7 +142,7 @@ def no_running_work(rule_input: RuleInput) -> Iterator[Finding]:
     Stopping its node would leave it incomplete. A running task waits up to `SHARDLIFT_SAFETY_TIMEOUT_S`. The rule
     ignores the update by query with which Kibana polls for its own tasks.
     """
-    work = rule_input.seen.running_work
+    work = rule_input.observation.running_work
     if work is None:
         yield blocks(
             reason="Shardlift cannot determine whether a restart would interrupt a running operation",
@@ -160,8 +164,8 @@ def no_open_searches(rule_input: RuleInput) -> Iterator[Finding]:
     They are held in the node's memory. After the stop, the next page can be a normal response with missing shards. On
     Elasticsearch, a very large number of concurrent searches can also trigger this warning.
     """
-    ready = rule_input.seen.readiness
-    open_searches = {} if ready is None else ready.open_searches
+    readiness = rule_input.observation.readiness
+    open_searches = {} if readiness is None else readiness.open_searches
     names = [node.name for node in rule_input.nodes_to_stop if node.name in open_searches]
     if names:
         yield warns(
@@ -180,7 +184,7 @@ def load_low(rule_input: RuleInput) -> Iterator[Finding]:
     """
     if not rule_input.load_check:
         return
-    for node in rule_input.seen.nodes:
+    for node in rule_input.observation.nodes:
         for metric, value, limit in list_load_metrics(node):
             if value is None or value >= limit:
                 yield blocks(

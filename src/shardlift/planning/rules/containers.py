@@ -15,7 +15,7 @@ _IN_MEMORY = frozenset({"tmpfs", "ramfs"})
 
 
 def _has_mount_info_only_from_api(rule_input: RuleInput) -> bool:
-    readiness = rule_input.seen.readiness
+    readiness = rule_input.observation.readiness
     return readiness is not None and bool(readiness.data_mounts) and not rule_input.hosts
 
 
@@ -27,13 +27,13 @@ def data_outlives_container(rule_input: RuleInput) -> Iterator[Finding]:
     a restart. It only warns about a deb or rpm inside a container, because that can be upgraded in place. Data on tmpfs
     always blocks.
     """
-    ready = rule_input.seen.readiness
-    if ready is None or not rule_input.has_operator_installation or rule_input.hosts or rule_input.hosts_later:
+    readiness = rule_input.observation.readiness
+    if readiness is None or not rule_input.has_operator_installation or rule_input.hosts or rule_input.hosts_later:
         return  # Shardlift inspects these hosts itself
     for node in rule_input.nodes_to_stop:
-        member = rule_input.seen.find_node(node.name)
-        if member is not None and node.name in ready.containers:
-            for mount in ready.data_mounts.get(node.name, ()):
+        member = rule_input.observation.find_node(node.name)
+        if member is not None and node.name in readiness.containers:
+            for mount in readiness.data_mounts.get(node.name, ()):
                 yield from _check_mount(rule_input, member, mount)
 
 
@@ -57,7 +57,7 @@ def _check_mount(rule_input: RuleInput, member: ObservedNode, mount: DataMount) 
 
 
 def _is_adopted_container_cluster(rule_input: RuleInput) -> bool:
-    readiness = rule_input.seen.readiness
+    readiness = rule_input.observation.readiness
     return readiness is not None and bool(readiness.containers) and bool(rule_input.cluster.id)
 
 
@@ -67,9 +67,9 @@ def cluster_stays_reachable(rule_input: RuleInput) -> Iterator[Finding]:
 
     Usually only one container publishes its port. Shardlift cannot monitor a rolling task while that node is down.
     """
-    ready = rule_input.seen.readiness
+    readiness = rule_input.observation.readiness
     cluster = rule_input.cluster
-    if cluster.id and ready and ready.endpoints == 1 < len(cluster.nodes) and ready.containers:
+    if cluster.id and readiness and readiness.endpoints == 1 < len(cluster.nodes) and readiness.containers:
         yield warns(
             reason="the cluster is unreachable while the node behind its only URL is down",
             evidence=f"Shardlift has one URL for {len(cluster.nodes)} nodes",

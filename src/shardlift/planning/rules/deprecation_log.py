@@ -26,7 +26,7 @@ def is_new_major_version(node: ObservedNode, target: Image) -> bool:
 
 
 def _has_logs_for_new_major(rule_input: RuleInput) -> bool:
-    nodes = rule_input.seen.nodes
+    nodes = rule_input.observation.nodes
     return bool(rule_input.deprecation_logs) and any(is_new_major_version(node, rule_input.image) for node in nodes)
 
 
@@ -80,7 +80,7 @@ def apply_log_level(rule_input: RuleInput, node: ObservedNode, log: DeprecationL
     is_below_warn = node.engine is EngineKind.OPENSEARCH or _BELOW_WARN[0] <= node.version < _BELOW_WARN[1]
     if level not in _QUIET_LEVELS and not (level == "warn" and is_below_warn):
         return log
-    layer = "transient" if setting in rule_input.seen.settings.transient else "persistent"
+    layer = "transient" if setting in rule_input.observation.settings.transient else "persistent"
     remedy = advise(
         "enable the log, and check again after your applications and periodic jobs have run: {}",
         format_cluster_setting_request(layer, setting, "INFO"),
@@ -90,9 +90,9 @@ def apply_log_level(rule_input: RuleInput, node: ObservedNode, log: DeprecationL
 
 def _find_level_override(rule_input: RuleInput, node: ObservedNode, setting: str) -> str:
     """Return the level that a cluster or node setting gives the logger. A setting also applies to all descendants."""
-    seen = rule_input.seen
-    hosts = seen.readiness.hosts if seen.readiness else ()
-    layers = [{**seen.settings.persistent, **seen.settings.transient}]
+    observation = rule_input.observation
+    hosts = observation.readiness.hosts if observation.readiness else ()
+    layers = [{**observation.settings.persistent, **observation.settings.transient}]
     layers += [dict(host.settings) for host in hosts if host.node == node.name]
     keys = setting, setting.removesuffix(".deprecation"), "logger._root", "logger.level"
     return next((layer[key].lower() for layer in layers for key in keys if key in layer), "")

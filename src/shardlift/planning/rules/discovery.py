@@ -98,7 +98,7 @@ def bootstrap_over(rule_input: RuleInput) -> Iterator[Finding]:
 
 def check_first_election(rule_input: RuleInput, *, can_roll: bool) -> Iterator[Finding]:
     """Yield a finding if an adopted cluster would elect no master after a full-cluster restart from Elasticsearch 6."""
-    master = rule_input.seen.find_node(rule_input.seen.elected or "")
+    master = rule_input.observation.find_node(rule_input.observation.elected or "")
     target = rule_input.image
     is_upgrade = rule_input.kind is TaskKind.UPGRADING
     if not (is_upgrade and _is_checked(rule_input) and master and needs_first_election(master, target)):
@@ -129,7 +129,7 @@ def check_first_election(rule_input: RuleInput, *, can_roll: bool) -> Iterator[F
 
 
 def _advise_first_election(rule_input: RuleInput, config: DiscoveryConfig, *, can_roll: bool) -> str:
-    nodes = rule_input.seen.nodes
+    nodes = rule_input.observation.nodes
     if len(nodes) == 1:
         return advise_setting(config, DISCOVERY_TYPE, "single-node")
     masters = ",".join(node.name for node in nodes if node.is_master_eligible)
@@ -145,20 +145,20 @@ class _DiscoveryCheck:
     """The checks of one cluster. A node whose host was not read is judged by the settings that it runs with."""
 
     def __init__(self, rule_input: RuleInput) -> None:
-        seen = rule_input.seen
-        ready = seen.readiness
+        observation = rule_input.observation
+        readiness = observation.readiness
         self._input = rule_input
-        self._containers = ready.containers if ready else frozenset()
-        self._masters = [node for node in seen.nodes if node.is_master_eligible]
-        self._addresses = {node.address for node in seen.nodes}
+        self._containers = readiness.containers if readiness else frozenset()
+        self._masters = [node for node in observation.nodes if node.is_master_eligible]
+        self._addresses = {node.address for node in observation.nodes}
         self._running = {
             host.node: DiscoveryConfig(host.settings, self._locate_settings(host.node), uncertainty=_RUNNING)
-            for host in (ready.hosts if ready else ())
-            if ready and host.settings and host.node not in ready.unknown_settings
+            for host in (readiness.hosts if readiness else ())
+            if readiness and host.settings and host.node not in readiness.unknown_settings
         }
         readable = {name: config for name, config in rule_input.discovery.items() if not config.read_error}
         self.configs = self._running | readable
-        self.stopping = [member for node in rule_input.nodes_to_stop if (member := seen.find_node(node.name))]
+        self.stopping = [member for node in rule_input.nodes_to_stop if (member := observation.find_node(node.name))]
 
     def _locate_settings(self, name: str) -> str:
         if name in self._containers:
@@ -240,11 +240,11 @@ class _DiscoveryCheck:
         return predict_reachability(self.configs[node.name], node.name, address, wanted, self._addresses)
 
     def _is_listed(self, node: ObservedNode) -> bool:
-        others = (other for other in self._input.seen.nodes if other is not node)
+        others = (other for other in self._input.observation.nodes if other is not node)
         return any(self._predict_reachability(other, [node]) is not Reachability.IMPOSSIBLE for other in others)
 
     def _can_elect_without(self, node: ObservedNode) -> bool:
-        voting = self._input.seen.voting
+        voting = self._input.observation.voting
         voters = voting.config_ids if voting and voting.config_ids else {master.id for master in self._masters}
         return 2 * len(voters - {node.id}) > len(voters)
 
@@ -254,7 +254,7 @@ class _DiscoveryCheck:
         running = self._running.get(node.name)
         if running is None or running is config:
             return
-        master = self.configs.get(self._input.seen.elected or "", running) if self._input.downtime else running
+        master = self.configs.get(self._input.observation.elected or "", running) if self._input.downtime else running
         name, expected = (source.settings.get("cluster.name", str(node.engine)) for source in (config, master))
         if name != expected and "$" not in name + expected:
             yield blocks(

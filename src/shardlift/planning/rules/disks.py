@@ -74,10 +74,10 @@ def empty_disk_room(rule_input: RuleInput) -> Iterator[Finding]:
     """
     if not (rule_input.unsaved or rule_input.new_hosts):
         return
-    members = rule_input.seen.members
+    members = rule_input.observation.members
     for node in rule_input.nodes_to_stop:
         host, member = rule_input.new_hosts.get(node.name), members.get(node.name)
-        needed = sum(copy.size_bytes or 0 for copy in rule_input.seen.get_node_copies(node.name))
+        needed = sum(copy.size_bytes or 0 for copy in rule_input.observation.get_node_copies(node.name))
         free = host.free_bytes if host is not None else member.disk_available_bytes if member is not None else None
         if free is None or free >= needed:
             continue
@@ -101,7 +101,7 @@ def dead_node_is_down(rule_input: RuleInput) -> Iterator[Finding]:
     The node rejoins empty, and its shards have one copy fewer until the engine has rebuilt them.
     """
     for node in rule_input.nodes_to_stop if rule_input.unsaved else ():
-        if copies := sum(copy.is_serving for copy in rule_input.seen.get_node_copies(node.name)):
+        if copies := sum(copy.is_serving for copy in rule_input.observation.get_node_copies(node.name)):
             yield warns(
                 node.name,
                 reason="the node is still in the cluster, and would rejoin without its data",
@@ -122,7 +122,7 @@ def disk_room(rule_input: RuleInput) -> Iterator[Finding]:
     if rule_input.strategy is Strategy.SURGE:
         return
     report = blocks if rule_input.strategy is Strategy.DRAIN else warns
-    data = [node for node in rule_input.seen.nodes if node.is_data_node and not node.is_dedicated_frozen_node]
+    data = [node for node in rule_input.observation.nodes if node.is_data_node and not node.is_dedicated_frozen_node]
     unknown = next((node for node in data if node.disk_used_bytes is None), None)
     if unknown is not None:
         yield report(
@@ -160,7 +160,9 @@ def _get_pool_key(node: ObservedNode, attribute: str, forced: Collection[str]) -
 
 
 def _find_space_problem(rule_input: RuleInput, node: ObservedNode, pool: _DiskPool) -> str | None:
-    sizes = [_estimate_copy_bytes(rule_input.seen, copy) for copy in rule_input.seen.get_node_copies(node.name)]
+    sizes = [
+        _estimate_copy_bytes(rule_input.observation, copy) for copy in rule_input.observation.get_node_copies(node.name)
+    ]
     known = [size for size in sizes if size is not None]
     # If a copy's size is unknown, use the node's disk usage as an upper bound.
     need = sum(known) if len(known) == len(sizes) else max(node.disk_used_bytes or 0, sum(known))
@@ -177,11 +179,11 @@ def _find_space_problem(rule_input: RuleInput, node: ObservedNode, pool: _DiskPo
     return f"its largest shard is {format_size(largest)}, and no other node has more than {format_size(room)} free"
 
 
-def _estimate_copy_bytes(seen: Observation, copy: ShardCopy) -> int | None:
+def _estimate_copy_bytes(observation: Observation, copy: ShardCopy) -> int | None:
     """Return the copy's size in bytes. An initializing copy reports none, so use the shard's largest other copy."""
     if copy.size_bytes is None and copy.state is CopyState.INITIALIZING:
         return max(
-            (other.size_bytes for other in seen.groups[copy.group] if other.size_bytes is not None), default=None
+            (other.size_bytes for other in observation.groups[copy.group] if other.size_bytes is not None), default=None
         )
     return copy.size_bytes
 
@@ -198,11 +200,11 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
     warns if the disk already prevents writes or new indices, because Kibana and Dashboards then cannot start after an
     upgrade.
     """
-    settings = rule_input.seen.settings
+    settings = rule_input.observation.settings
     settings = replace(settings, transient={}) if rule_input.downtime else settings
     if not is_disk_threshold_enabled(settings):
         return
-    for node in rule_input.seen.nodes:
+    for node in rule_input.observation.nodes:
         if not node.is_data_node or node.is_dedicated_frozen_node:
             continue
         free = node.disk_available_bytes
@@ -243,14 +245,14 @@ def _find_existing_disk_problem(rule_input: RuleInput, node: ObservedNode, after
     """
 
     def is_above_watermark_before_and_after(data_node: ObservedNode, watermark: _Watermark) -> bool:
-        return _is_above_watermark(data_node, watermark, rule_input.seen.settings) and _is_above_watermark(
+        return _is_above_watermark(data_node, watermark, rule_input.observation.settings) and _is_above_watermark(
             data_node, watermark, after
         )
 
     def is_index_creation_blocked() -> bool:
         data = [
             data_node
-            for data_node in rule_input.seen.nodes
+            for data_node in rule_input.observation.nodes
             if data_node.is_data_node and not data_node.is_dedicated_frozen_node
         ]
         enforced = len(data) > 1 or node.version >= _FIRST_ENFORCED_ALONE[node.engine]
@@ -278,7 +280,7 @@ def _check_disk_after_restart(
     rule_input: RuleInput, node: ObservedNode, settings: ClusterSettings
 ) -> Iterator[Finding]:
     """Yield findings about a full-cluster restart of a node whose disk usage is unknown or above the low watermark."""
-    seen = rule_input.seen
+    observation = rule_input.observation
     free = node.disk_available_bytes
     total = node.disk_total_bytes
     is_only_data_node = len(get_expected_data_nodes(rule_input)) == 1
@@ -287,10 +289,11 @@ def _check_disk_after_restart(
         return _is_above_watermark(node, watermark, in_force)
 
     replicated = any(
-        sum(other.is_serving for other in seen.groups[copy.group]) > 1 for copy in seen.get_node_copies(node.name)
+        sum(other.is_serving for other in observation.groups[copy.group]) > 1
+        for copy in observation.get_node_copies(node.name)
     )
     if is_node_above_watermark(get_flood_stage_headroom) and not is_node_above_watermark(
-        get_flood_stage_headroom, seen.settings
+        get_flood_stage_headroom, observation.settings
     ):
         report = blocks
         reason = "after the restart, the disk would be above the flood stage, which blocks all writes"
@@ -299,7 +302,7 @@ def _check_disk_after_restart(
     elif is_only_data_node and free is not None and total is not None:
         target = rule_input.image
         already = node.version >= _FIRST_ENFORCED_ALONE[node.engine] and is_node_above_watermark(
-            get_high_watermark_headroom, seen.settings
+            get_high_watermark_headroom, observation.settings
         )
         if (
             already
@@ -314,7 +317,7 @@ def _check_disk_after_restart(
             warns,
             f"the disk usage is above the low watermark or unknown, so the node may not accept {refused}",
         )
-    transient = any(key.startswith(WATERMARK_LOW.partition("watermark")[0]) for key in seen.settings.transient)
+    transient = any(key.startswith(WATERMARK_LOW.partition("watermark")[0]) for key in observation.settings.transient)
     yield report(
         node.name,
         reason=reason,

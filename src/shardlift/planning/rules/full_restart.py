@@ -83,18 +83,18 @@ def all_nodes_stop(rule_input: RuleInput) -> Iterator[Finding]:
     """
     cluster = rule_input.cluster
     for node in rule_input.missing_nodes:
-        if node.name in rule_input.seen.unresponsive:
+        if node.name in rule_input.observation.unresponsive:
             yield report_unresponsive_member(rule_input, node.name)
             continue
         yield blocks(
             node.name,
             reason="the node is not in the cluster, but all nodes must stop and start together",
-            evidence=f"current nodes: {format_names(sorted(rule_input.seen.members)) or 'none'}",
+            evidence=f"current nodes: {format_names(sorted(rule_input.observation.members)) or 'none'}",
             remedy=f"check its log and start it; when {node.url} responds and GET _cat/nodes lists it, try again",
         )
     known = {node.name for node in cluster.nodes}
     adopt = advise_adoption(cluster)
-    for member in rule_input.seen.nodes:
+    for member in rule_input.observation.nodes:
         if member.name not in known:
             yield blocks(
                 member.name,
@@ -111,7 +111,7 @@ def no_transient_settings(rule_input: RuleInput) -> Iterator[Finding]:
     Make the ones you need persistent. The rule blocks if one of them overrides a persistent value that restricts shard
     allocation or makes the cluster read-only, because that value would take effect after the restart.
     """
-    settings = rule_input.seen.settings
+    settings = rule_input.observation.settings
     lost = {key: value for key, value in sorted(settings.transient.items()) if settings.persistent.get(key) != value}
     for key, harmless in _HARMLESS.items():
         if key in lost and (hidden := settings.persistent.get(key, harmless)).lower() != harmless:
@@ -142,7 +142,7 @@ def cluster_can_form(rule_input: RuleInput) -> Iterator[Finding]:
     loopback without discovery settings. It only warns if you manage the hosts yourself, or have added the setting.
     """
     yield from check_first_election(rule_input, can_roll=not needs_full_restart(rule_input))
-    ready = rule_input.seen.readiness
+    readiness = rule_input.observation.readiness
     masters = get_expected_masters(rule_input)
     counts = {
         "nodes": len(masters | get_expected_data_nodes(rule_input)),
@@ -150,7 +150,9 @@ def cluster_can_form(rule_input: RuleInput) -> Iterator[Finding]:
     }
     counts["master_nodes"] = len(masters)
     for host in (
-        _drop_removed_settings(entry, rule_input) for entry in (ready.hosts if ready else ()) if entry.node in masters
+        _drop_removed_settings(entry, rule_input)
+        for entry in (readiness.hosts if readiness else ())
+        if entry.node in masters
     ):
         if never := _describe_unmet_node_count_setting(host, "gateway.recover_after_", counts):
             yield blocks(
@@ -162,11 +164,11 @@ def cluster_can_form(rule_input: RuleInput) -> Iterator[Finding]:
             continue
         expects = any(f"gateway.expected_{kind}" in host.settings for kind in counts)
         time = host.settings.get(_RECOVER_AFTER_TIME)
-        if waits := _describe_unmet_node_count_setting(host, "gateway.expected_", counts) or (time and not expects):
+        if wait_text := _describe_unmet_node_count_setting(host, "gateway.expected_", counts) or (time and not expects):
             yield warns(
                 host.node,
                 reason=f"after the restart, the cluster will wait {time or '5m'} before it starts any shard",
-                evidence=waits if isinstance(waits, str) else f"{_RECOVER_AFTER_TIME} is {time}",
+                evidence=wait_text if isinstance(wait_text, str) else f"{_RECOVER_AFTER_TIME} is {time}",
                 remedy="remove this line from the node's configuration file, or expect a longer downtime",
             )
 

@@ -86,8 +86,8 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
     knows the target release. For an Elasticsearch release that Shardlift does not know, the build dates of the node and
     the package decide whether the target is the older release. The rule warns if the dates are missing or too close.
     """
-    seen = {(node.engine, node.version) for node in rule_input.seen.nodes}
-    for engine, version in sorted(seen):
+    releases = {(node.engine, node.version) for node in rule_input.observation.nodes}
+    for engine, version in sorted(releases):
         reason = find_upgrade_problem(engine, version, rule_input.image.engine, rule_input.image.version)
         if reason is not None:
             yield blocks(
@@ -101,7 +101,7 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
             yield from check_release_order(rule_input, engine, version)
 
     yield from _check_release_known(rule_input)
-    candidates = [node.name for node in rule_input.seen.nodes if node.unfinished]
+    candidates = [node.name for node in rule_input.observation.nodes if node.unfinished]
     if candidates:
         yield blocks(
             format_names(candidates),
@@ -110,10 +110,10 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
             remedy="create a new cluster with a final release, and copy the indices with the reindex API",
         )
     yield from _check_mixed_versions(
-        rule_input, {version for engine, version in seen if engine is EngineKind.ELASTICSEARCH}
+        rule_input, {version for engine, version in releases if engine is EngineKind.ELASTICSEARCH}
     )
     # The default distribution of Elasticsearch has X-Pack, and each of its nodes has this attribute.
-    licensed = [node.name for node in rule_input.seen.nodes if node.attributes.get("xpack.installed") == "true"]
+    licensed = [node.name for node in rule_input.observation.nodes if node.attributes.get("xpack.installed") == "true"]
     if licensed and rule_input.image.engine is EngineKind.OPENSEARCH:
         yield blocks(
             reason="a rolling upgrade from Elasticsearch with X-Pack to OpenSearch is not possible",
@@ -183,7 +183,7 @@ def index_compatible(rule_input: RuleInput) -> Iterator[Finding]:
     `shardlift docs paths#old-indices` for the remedies. In an upgrade path, it warns about each index that Shardlift
     cannot rebuild between the hops, and about Elasticsearch roles that do not cover a rebuilt index.
     """
-    for index in rule_input.seen.indices:
+    for index in rule_input.observation.indices:
         reason = find_index_incompatibility(rule_input.image, index)
         if reason is not None:
             yield blocks(
@@ -198,14 +198,14 @@ def _advise_index_rebuild(rule_input: RuleInput, index: ObservedIndex) -> str:
     """Return the remedy for an index that is too old. Shardlift can rebuild indices only in registered clusters."""
     cluster = rule_input.cluster
     name = index.name
-    oldest = min(rule_input.seen.nodes, key=lambda node: node.release, default=None)
+    oldest = min(rule_input.observation.nodes, key=lambda node: node.release, default=None)
     if oldest is None:
         return "check again when the nodes respond, because the remedy depends on their version"
     if is_system_index(index) and not (
         cluster.id and is_disposable_index(index, oldest, secured=rule_input.has_operator_installation)
     ):
         registered = cluster.name if cluster.id else ""
-        return describe_system_index_rebuild(index, rule_input.seen, registered, rule_input.image.reference)
+        return describe_system_index_rebuild(index, rule_input.observation, registered, rule_input.image.reference)
     if is_stack_index(index, rule_input.image):
         return UPGRADE_ASSISTANT
     options = (
@@ -245,7 +245,7 @@ def plugins_available(rule_input: RuleInput) -> Iterator[Finding]:
     if rule_input.image_plugins is None:
         return
     offered = {plugin.name for plugin in rule_input.image_plugins}
-    for node in rule_input.seen.nodes:
+    for node in rule_input.observation.nodes:
         missing = sorted(
             {plugin.name for plugin in node.plugins if not is_built_in_plugin(plugin.name, rule_input.image)} - offered
         )
@@ -275,7 +275,7 @@ def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
     yield from _check_separate_installations(rule_input)
     for name, host in rule_input.hosts.items():
         if name in nodes and host.installed.kind != "compose":  # see `compose_project_ready`
-            member = rule_input.seen.find_node(name)
+            member = rule_input.observation.find_node(name)
             running = str(member.version) if member else host.installed.version
             yield from _check_package_available(name, host, rule_input.image, running)
             yield from _check_plugins_available(name, host, rule_input.image)

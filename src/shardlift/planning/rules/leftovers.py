@@ -45,7 +45,7 @@ class ForeignExclusion:
 
 def iter_external_allocation_exclusions(rule_input: RuleInput) -> Iterator[ForeignExclusion]:
     """Yield every `cluster.routing.allocation.exclude.*` setting that matches a node and was not set by this task."""
-    settings = rule_input.seen.settings
+    settings = rule_input.observation.settings
     for key in sorted({*settings.persistent, *settings.transient, *settings.defaults}):
         if not key.startswith(_EXCLUDE):
             continue
@@ -57,7 +57,9 @@ def iter_external_allocation_exclusions(rule_input: RuleInput) -> Iterator[Forei
             if token not in rule_input.own_tokens
             and (
                 hit := {
-                    node.name for node in rule_input.seen.nodes if is_filter_match(node, attribute, (token,), "exclude")
+                    node.name
+                    for node in rule_input.observation.nodes
+                    if is_filter_match(node, attribute, (token,), "exclude")
                 }
             )
         }
@@ -91,7 +93,7 @@ def voting_exclusions_clean(rule_input: RuleInput) -> Iterator[Finding]:
 
     An exclusion reduces the number of votes, so the next stop could leave the cluster without a master.
     """
-    voting = rule_input.seen.voting
+    voting = rule_input.observation.voting
     if voting is not None and voting.excluded_names - rule_input.own_tokens:
         yield blocks(
             reason="another operation has excluded nodes from voting",
@@ -110,7 +112,7 @@ def allocation_enabled(rule_input: RuleInput) -> Iterator[Finding]:
     Otherwise shards can neither leave an evacuated node nor return to a restarted one. Manual restarts often leave this
     setting behind.
     """
-    settings = rule_input.seen.settings
+    settings = rule_input.observation.settings
     value = settings.get_effective_value(ALLOCATION_ENABLE)
     if value is not None and value.lower() != "all":
         yield blocks(
@@ -119,7 +121,7 @@ def allocation_enabled(rule_input: RuleInput) -> Iterator[Finding]:
             remedy=format_settings_reset(settings, {ALLOCATION_ENABLE: "all"}),
             tag=FindingTag.ALLOCATION_CAN_BE_ENABLED,
         )
-    for index in rule_input.seen.indices:
+    for index in rule_input.observation.indices:
         index_value = index.settings.get(_INDEX_ENABLE, "all")
         if index_value.lower() != "all":
             yield blocks(
@@ -138,7 +140,7 @@ def cluster_writable(rule_input: RuleInput) -> Iterator[Finding]:
     version. The rule warns about blocks that can prevent Kibana, Dashboards or another application from starting:
     `cluster.blocks.create_index`, the flood-stage block on an index, and a read-only Kibana or security index.
     """
-    settings = rule_input.seen.settings
+    settings = rule_input.observation.settings
     yield from _find_write_blocks(rule_input)
     for key in READ_ONLY:
         if settings.get_effective_value(key) == "true":
@@ -160,8 +162,8 @@ def cluster_writable(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _find_write_blocks(rule_input: RuleInput) -> Iterator[Finding]:
-    settings = rule_input.seen.settings
-    indices = rule_input.seen.indices
+    settings = rule_input.observation.settings
+    indices = rule_input.observation.indices
     after = replace(settings, transient={}) if rule_input.downtime else settings
     if after.get_effective_value(_CREATE_INDEX_BLOCK) == "true":
         yield warns(

@@ -70,7 +70,7 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
 
 def _check_untranslated_settings(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
     config = rule_input.discovery.get(name)
-    node = rule_input.seen.find_node(name)
+    node = rule_input.observation.find_node(name)
     target = rule_input.image
     if config is None or config.read_error or node is None:
         return
@@ -95,16 +95,16 @@ def _check_untranslated_settings(name: str, host: HostReport, rule_input: RuleIn
             reason=f"{target.reference} enables security by default, which requires TLS between nodes",
             evidence=f"{SECURITY} is not set",
             remedy=advise("{}; or set up TLS, and set it to true", advise_setting(config, SECURITY, "false"))
-            if _is_known_to_be_unsecured(rule_input.seen.readiness)
+            if _is_known_to_be_unsecured(rule_input.observation.readiness)
             else KEEP_SECURITY_REMEDY,
         )
 
 
-def _is_known_to_be_unsecured(ready: Readiness | None) -> bool:
+def _is_known_to_be_unsecured(readiness: Readiness | None) -> bool:
     """Return whether Shardlift needs no login. Client certificates and anonymous access require security settings."""
-    if ready is None or ready.sends_credentials or ready.unknown_settings:
+    if readiness is None or readiness.sends_credentials or readiness.unknown_settings:
         return False
-    return not any(key.startswith("xpack.security.") for host in ready.hosts for key in host.settings)
+    return not any(key.startswith("xpack.security.") for host in readiness.hosts for key in host.settings)
 
 
 def _check_data_path_can_be_emptied(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
@@ -164,7 +164,7 @@ def _check_keystore_password(name: str, host: HostReport, rule_input: RuleInput)
 
 def check_host_environment(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
     """Yield findings about the host's unit, other programs, clock and certificates that could prevent a rejoin."""
-    now_s = rule_input.seen.at.timestamp()
+    now_s = rule_input.observation.at.timestamp()
     upgrades = rule_input.kind is TaskKind.UPGRADING
     unit = host.unit or "UNIT"
     # Each unmask command removes only its own kind of mask. A masked unit cannot be enabled.

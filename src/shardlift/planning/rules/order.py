@@ -59,10 +59,10 @@ def unavailable_budget(rule_input: RuleInput) -> Iterator[Finding]:
     node is always allowed.
     """
     stopping = {node.name for node in rule_input.nodes_to_stop}
-    ignored = {*rule_input.seen.unresponsive} - stopping  # `nodes_present` reports these
+    ignored = {*rule_input.observation.unresponsive} - stopping  # `nodes_present` reports these
     out = [node.name for node in rule_input.missing_nodes if node.name not in ignored]
     if not rule_input.batches and rule_input.node is None and len(out) > rule_input.budget:
-        state = "down or not responding" if rule_input.seen.unresponsive else "not in the cluster"
+        state = "down or not responding" if rule_input.observation.unresponsive else "not in the cluster"
         yield _report_too_many_nodes_down(
             rule_input,
             rule_input.cluster.name,
@@ -71,8 +71,8 @@ def unavailable_budget(rule_input: RuleInput) -> Iterator[Finding]:
     for batch in _iter_batches(rule_input):
         others = sorted(batch.down - batch.names)
         if batch.healthy_nodes and len(others) + len(batch.nodes) > rule_input.budget:
-            seen = f"{len(batch.nodes)} would stop together; not in the cluster: {format_names(others) or 'none'}"
-            yield _report_too_many_nodes_down(rule_input, str(batch), seen)
+            evidence = f"{len(batch.nodes)} would stop together; not in the cluster: {format_names(others) or 'none'}"
+            yield _report_too_many_nodes_down(rule_input, str(batch), evidence)
 
 
 def _report_too_many_nodes_down(rule_input: RuleInput, subject: str, evidence: str) -> Finding:
@@ -93,11 +93,11 @@ def tier_order(rule_input: RuleInput) -> Iterator[Finding]:
     Lifecycle policies move data to colder nodes, and a shard cannot relocate to an older node. Master-eligible nodes
     follow all others, again by tier. Nodes under repair go first, and the elected master goes last.
     """
-    seen = rule_input.seen
+    observation = rule_input.observation
     placed = {
         node.name: (is_master_eligible(node, member), get_tier_rank(node, member))
         for node in rule_input.pending_nodes
-        if (member := seen.find_node(node.name)) is not None and node.name != seen.elected
+        if (member := observation.find_node(node.name)) is not None and node.name != observation.elected
     }
     remaining = Counter(placed.values())
     for batch in _iter_batches(rule_input):
@@ -148,7 +148,7 @@ def last_old_master(rule_input: RuleInput) -> Iterator[Finding]:
 
     Once only newer nodes can be elected, the cluster may reject an old node that restarts.
     """
-    members = rule_input.seen.members
+    members = rule_input.observation.members
     target = rule_input.image.engine is EngineKind.OPENSEARCH, rule_input.image.version
     old = {
         node.name: is_master_eligible(node, members.get(node.name))
@@ -175,13 +175,15 @@ def no_shared_shards(rule_input: RuleInput) -> Iterator[Finding]:
 
     A shard with a copy on every data node needs a started copy outside the batch instead.
     """
-    everywhere = {index.name for index in rule_input.seen.indices if index.is_auto_expanded_to_all}
+    everywhere = {index.name for index in rule_input.observation.indices if index.is_auto_expanded_to_all}
     for batch in _iter_batches(rule_input):
         if len(batch.nodes) < 2:  # noqa: PLR2004  # sharing takes two
             continue
-        count = Counter(copy.group for node in batch.nodes for copy in rule_input.seen.get_node_copies(node.name))
+        count = Counter(
+            copy.group for node in batch.nodes for copy in rule_input.observation.get_node_copies(node.name)
+        )
         twice = [group for group, number in count.items() if number > 1]
-        copies = [copy for group in twice if group[0] in everywhere for copy in rule_input.seen.groups[group]]
+        copies = [copy for group in twice if group[0] in everywhere for copy in rule_input.observation.groups[group]]
         lost = find_last_copies(copies, batch.names)
         shared = [group for group in twice if group[0] not in everywhere or group in lost]
         if shared:
@@ -200,9 +202,9 @@ def tier_stays(rule_input: RuleInput) -> Iterator[Finding]:
     A tier with one node causes a warning, because its data is unavailable during the restart, or must be relocated to
     another tier.
     """
-    members = rule_input.seen.members
+    members = rule_input.observation.members
     nodes_by_role: dict[str, set[str]] = {}
-    for member in rule_input.seen.nodes:
+    for member in rule_input.observation.nodes:
         for role in member.roles:
             if role == "data" or role.startswith("data_"):
                 nodes_by_role.setdefault(role, set()).add(member.name)

@@ -76,7 +76,7 @@ def list_overreplicated_indices(rule_input: RuleInput) -> list[ObservedIndex]:
         rule_input.kind is not TaskKind.UPGRADING and room >= _COPIES_LEFT_MIN
     ):
         return []
-    return [index for index in rule_input.seen.indices if index.primaries and get_min_replicas(index) + 1 > room]
+    return [index for index in rule_input.observation.indices if index.primaries and get_min_replicas(index) + 1 > room]
 
 
 def count_evacuation_targets(rule_input: RuleInput) -> int:
@@ -101,8 +101,8 @@ def zones_present(rule_input: RuleInput) -> Iterator[Finding]:
     Otherwise the copies reserved for that zone stay unassigned. A data node without the attribute receives no shards,
     and causes a warning.
     """
-    settings = rule_input.seen.settings
-    data = [node for node in rule_input.seen.nodes if node.is_data_node]
+    settings = rule_input.observation.settings
+    data = [node for node in rule_input.observation.nodes if node.is_data_node]
     names = {node.name for node in data}
     for attribute in parse_list_setting(settings.get_effective_value(AWARENESS_ATTRIBUTES)):
         key = get_forced_awareness_key(attribute)
@@ -142,10 +142,10 @@ def closed_indices_replicated(rule_input: RuleInput) -> Iterator[Finding]:
     The engine does not relocate an index that was closed before Elasticsearch 7.2, so it would be lost when its node is
     emptied. Open the index during the task, or upgrade with `in_place`.
     """
-    closed = [index for index in rule_input.seen.indices if index.closed and index.primaries]
+    closed = [index for index in rule_input.observation.indices if index.closed and index.primaries]
     if not (rule_input.strategy.needs_evacuation or rule_input.unsaved) or not closed:
         return
-    routed = {copy.index for copy in rule_input.seen.shards}
+    routed = {copy.index for copy in rule_input.observation.shards}
     for index in closed:
         if index.name not in routed:
             yield blocks(
@@ -170,7 +170,11 @@ def shard_limit_room(rule_input: RuleInput) -> Iterator[Finding]:
     nodes count, but a transient limit does not. The rule also warns if the limit leaves no room for a new index after
     the task, or fewer than 10 shards for the migration of Kibana or Dashboards.
     """
-    settings = replace(rule_input.seen.settings, transient={}) if rule_input.downtime else rule_input.seen.settings
+    settings = (
+        replace(rule_input.observation.settings, transient={})
+        if rule_input.downtime
+        else rule_input.observation.settings
+    )
     target = rule_input.image
     all_nodes = len(get_expected_data_nodes(rule_input))
     nodes = all_nodes if rule_input.downtime else count_evacuation_targets(rule_input)
@@ -179,20 +183,21 @@ def shard_limit_room(rule_input: RuleInput) -> Iterator[Finding]:
     value = settings.get_effective_value(_SHARDS_MAX) or str(_SHARDS_MAX_DEFAULT)
     shards = sum(
         index.primaries * (index.replicas + 1)
-        for index in rule_input.seen.indices
+        for index in rule_input.observation.indices
         if not index.closed and index.settings.get(_LIMIT_GROUP) != "frozen"  # those have a limit of their own
     )
     if value.startswith("-") or (value.isdecimal() and int(value) * nodes >= shards):
         yield from _find_exhausted_limit(rule_input, shards)
         return
     enforced = all(
-        node.engine is EngineKind.OPENSEARCH or node.version >= _FIRST_SHARDS_MAX for node in rule_input.seen.nodes
+        node.engine is EngineKind.OPENSEARCH or node.version >= _FIRST_SHARDS_MAX
+        for node in rule_input.observation.nodes
     )
     lasting = not value.isdecimal() or int(value) * all_nodes < shards
     enforced |= lasting and (target.engine is EngineKind.OPENSEARCH or target.version >= _FIRST_SHARDS_MAX)
     report = blocks if enforced else warns
     cleared = " without the transient value" * (
-        rule_input.downtime and _SHARDS_MAX in rule_input.seen.settings.transient
+        rule_input.downtime and _SHARDS_MAX in rule_input.observation.settings.transient
     )
     enough = format_settings_update(settings, {_SHARDS_MAX: _suggest_limit(shards, nodes)})
     yield report(
@@ -212,22 +217,24 @@ def _find_exhausted_limit(rule_input: RuleInput, shards: int) -> Iterator[Findin
 
     Transient limits are ignored for a full-cluster restart, which clears them.
     """
-    seen = rule_input.seen
+    observation = rule_input.observation
     target = rule_input.image
     if target.engine is EngineKind.ELASTICSEARCH and target.version < _FIRST_SHARDS_MAX:
         return
-    after = replace(seen.settings, transient={}) if rule_input.downtime else seen.settings
+    after = replace(observation.settings, transient={}) if rule_input.downtime else observation.settings
     values = {
         _SHARDS_MAX: after.get_effective_value(_SHARDS_MAX) or str(_SHARDS_MAX_DEFAULT),
         _CLUSTER_SHARDS_MAX: after.get_effective_value(_CLUSTER_SHARDS_MAX) or "-1",
     }
     nodes = {_SHARDS_MAX: len(get_expected_data_nodes(rule_input)), _CLUSTER_SHARDS_MAX: 1}
     totals = {key: int(value) * nodes[key] for key, value in values.items() if value.isdecimal()}
-    needed = _MIGRATION_SHARDS if any(index.name.startswith(".kibana") for index in seen.indices) else _INDEX_SHARDS
+    needed = (
+        _MIGRATION_SHARDS if any(index.name.startswith(".kibana") for index in observation.indices) else _INDEX_SHARDS
+    )
     if not totals or min(totals.values()) >= shards + needed:
         return
     key = min(totals, key=totals.__getitem__)
-    cleared = " without the transient value" if rule_input.downtime and key in seen.settings.transient else ""
+    cleared = " without the transient value" if rule_input.downtime and key in observation.settings.transient else ""
     # One request raises both limits, because OpenSearch rejects a node limit above the cluster limit.
     raised = {
         setting: limit for setting in totals if (limit := _suggest_limit(shards, nodes[setting])) > int(values[setting])
@@ -248,7 +255,7 @@ def searchable_snapshots(rule_input: RuleInput) -> Iterator[Finding]:
     `search` with other roles, and dedicated `search` nodes while such indices exist. Upgrade those manually, with the
     role `warm`.
     """
-    names = [index.name for index in rule_input.seen.indices if index.is_searchable_snapshot]
+    names = [index.name for index in rule_input.observation.indices if index.is_searchable_snapshot]
     yield from _check_search_role(rule_input, mounted=bool(names))
     if names:
         yield warns(
@@ -265,7 +272,7 @@ def searchable_snapshots(rule_input: RuleInput) -> Iterator[Finding]:
 def _check_search_role(rule_input: RuleInput, *, mounted: bool) -> Iterator[Finding]:
     if rule_input.image.engine is not EngineKind.OPENSEARCH or rule_input.image.version < _WARM:
         return
-    for node in rule_input.seen.nodes:
+    for node in rule_input.observation.nodes:
         if "search" not in node.roles or node.version >= _WARM:
             continue
         if len(node.roles) > 1:
@@ -291,9 +298,9 @@ def dangling_indices(rule_input: RuleInput) -> Iterator[Finding]:
 
     An evacuation does not relocate them, so they are lost when their node is emptied. Import or delete them.
     """
-    dangling = rule_input.seen.dangling
+    dangling = rule_input.observation.dangling
     if dangling is None:
-        elastic = (node for node in rule_input.seen.nodes if node.engine is EngineKind.ELASTICSEARCH)
+        elastic = (node for node in rule_input.observation.nodes if node.engine is EngineKind.ELASTICSEARCH)
         too_old = any(node.version < _FIRST_DANGLING for node in elastic)
         yield warns(
             reason="there may be dangling indices, which are lost when a node is evacuated",

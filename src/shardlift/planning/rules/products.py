@@ -30,10 +30,10 @@ def wazuh_supported(rule_input: RuleInput) -> Iterator[Finding]:
     version. There is no upgrade from Wazuh 4 to 5, which contains OpenSearch 3. See `shardlift docs
     clusters#wazuh-and-graylog`.
     """
-    seen = rule_input.seen
+    observation = rule_input.observation
     target = rule_input.image
-    indexers = [node for node in seen.nodes if detect_product(node.home) is WAZUH]
-    alerts = [index.name for index in seen.indices if index.name.startswith(_WAZUH_INDEX)]
+    indexers = [node for node in observation.nodes if detect_product(node.home) is WAZUH]
+    alerts = [index.name for index in observation.indices if index.name.startswith(_WAZUH_INDEX)]
     if any(node.version < _OPENSEARCH_3 <= target.version for node in indexers):
         yield warns(
             reason=f"Wazuh has no upgrade to {target.reference}: the Wazuh 5 package cannot replace Wazuh 4",
@@ -44,7 +44,7 @@ def wazuh_supported(rule_input: RuleInput) -> Iterator[Finding]:
     elif indexers:
         yield _warn_about_bundled_engine(rule_input, WAZUH, "server and dashboard")
     elif alerts and any(
-        (node.engine, node.version.major) != (target.engine, target.version.major) for node in seen.nodes
+        (node.engine, node.version.major) != (target.engine, target.version.major) for node in observation.nodes
     ):
         yield warns(
             reason="Wazuh uses this cluster, and officially supports only its own indexer",
@@ -62,16 +62,16 @@ def graylog_supported(rule_input: RuleInput) -> Iterator[Finding]:
     Graylog 7.0 and earlier do not start with OpenSearch 3. The cluster does not reveal the Graylog version, so the rule
     never blocks.
     """
-    seen = rule_input.seen
+    observation = rule_input.observation
     target = rule_input.image
-    if any(detect_product(node.home) is DATA_NODE for node in seen.nodes):
+    if any(detect_product(node.home) is DATA_NODE for node in observation.nodes):
         yield _warn_about_bundled_engine(rule_input, DATA_NODE, "servers")
         return
-    templates = () if seen.readiness is None else seen.readiness.templates
+    templates = () if observation.readiness is None else observation.readiness.templates
     signs = [template.path for template in templates if template.path == _GRAYLOG_TEMPLATE]
-    signs += [index.name for index in seen.indices if _GRAYLOG_INDEX.fullmatch(index.name)]
+    signs += [index.name for index in observation.indices if _GRAYLOG_INDEX.fullmatch(index.name)]
     line = target.engine, target.version.major, target.version.minor
-    if signs and any((node.engine, node.version.major, node.version.minor) != line for node in seen.nodes):
+    if signs and any((node.engine, node.version.major, node.version.minor) != line for node in observation.nodes):
         yield warns(
             reason=f"Graylog uses this cluster, and {_describe_graylog_support(target)}",
             evidence=format_names(signs),
@@ -89,7 +89,7 @@ def _describe_graylog_support(target: Image) -> str:
 
 
 def _warn_about_bundled_engine(rule_input: RuleInput, product: Product, others: str) -> Finding:
-    nodes = [node for node in rule_input.seen.nodes if detect_product(node.home) is product]
+    nodes = [node for node in rule_input.observation.nodes if detect_product(node.home) is product]
     return warns(
         reason=f"the engine is part of {product.name}, and {product.vendor} supports only the bundled version",
         evidence=f"{format_names([node.name for node in nodes])} run from {nodes[0].home}",

@@ -42,8 +42,8 @@ def known_faults(rule_input: RuleInput) -> Iterator[Finding]:
     safer upgrade path. An issue that the running version already has is only reported if the upgrade itself triggers
     it. For the list, see `shardlift docs troubleshooting#known-issues`.
     """
-    ready = rule_input.seen.readiness
-    unknown = ready is None or ready.authentication is None
+    readiness = rule_input.observation.readiness
+    unknown = readiness is None or readiness.authentication is None
     for fault in find_known_issues(rule_input, assume_authentication=unknown):
         if unknown and fault.authentication is not None and fault.blocks:
             continue  # an assumption must not block; `logins_tested` reports the issue
@@ -61,41 +61,43 @@ def find_known_issues(rule_input: RuleInput, *, assume_authentication: bool) -> 
     With `assume_authentication`, include the issues of every authentication method.
     """
     image = rule_input.image
-    seen = rule_input.seen
-    ready = rule_input.seen.readiness
+    observation = rule_input.observation
+    readiness = rule_input.observation.readiness
     faults = list_release_issues(image.engine, image.version)
-    features = {plugin.name for node in seen.nodes for plugin in node.plugins} | {index.name for index in seen.indices}
+    features = {plugin.name for node in observation.nodes for plugin in node.plugins} | {
+        index.name for index in observation.indices
+    }
     for setting in {fault.setting for fault in faults if fault.setting is not None}:
         key, _, value = setting.partition("=")
         if _is_setting_in_effect(rule_input, key, value) or any(
-            index.settings.get(key) == value for index in seen.indices
+            index.settings.get(key) == value for index in observation.indices
         ):
             features.add(setting)
     indices = {fault.documents for fault in faults if fault.documents is not None}
     features |= {format_documents_condition(index) for index in indices if _may_have_documents(rule_input, index)}
     if _may_have_remote_cluster(rule_input):
         features.add(REMOTE_CLUSTER)
-    if ready is not None:
-        features |= {"type=nested"} if ready.nested_documents else set()
-        features |= {trait for method in ready.authentication or () for trait in method.traits}
+    if readiness is not None:
+        features |= {"type=nested"} if readiness.nested_documents else set()
+        features |= {trait for method in readiness.authentication or () for trait in method.traits}
     if assume_authentication:
         features |= {fault.authentication for fault in faults if fault.authentication is not None}
     return [fault for fault in faults if fault.is_applicable(find_old_releases(rule_input), features)]
 
 
 def _may_have_documents(rule_input: RuleInput, index: str) -> bool:
-    seen = rule_input.seen
-    sizes = [copy.size_bytes for copy in seen.shards if copy.index == index and copy.primary]
+    observation = rule_input.observation
+    sizes = [copy.size_bytes for copy in observation.shards if copy.index == index and copy.primary]
     is_empty = bool(sizes) and all(size is not None and size <= _EMPTY_SHARD_BYTES_MAX for size in sizes)
-    return not is_empty and any(observed.name == index for observed in seen.indices)
+    return not is_empty and any(observed.name == index for observed in observation.indices)
 
 
 def _may_have_remote_cluster(rule_input: RuleInput) -> bool:
-    settings = rule_input.seen.settings
-    ready = rule_input.seen.readiness
-    if ready is None or ready.unknown_settings:
+    settings = rule_input.observation.settings
+    readiness = rule_input.observation.readiness
+    if readiness is None or readiness.unknown_settings:
         return True
-    layers = settings.persistent, settings.transient, *(host.settings for host in ready.hosts)
+    layers = settings.persistent, settings.transient, *(host.settings for host in readiness.hosts)
     return any(is_remote_cluster_setting(key) for layer in layers for key in layer)
 
 
@@ -107,7 +109,7 @@ def find_old_releases(rule_input: RuleInput) -> set[tuple[EngineKind, Version]]:
     """Return the releases that the upgrade replaces. A node that is down is assumed to have the recorded release."""
     cluster = rule_input.cluster
     target = rule_input.image
-    releases = {(node.engine, node.version) for node in rule_input.seen.nodes}
+    releases = {(node.engine, node.version) for node in rule_input.observation.nodes}
     releases |= {(cluster.engine, cluster.version)} if rule_input.nodes_to_repair else set()
     return releases - {(target.engine, target.version)}
 
@@ -122,13 +124,13 @@ def is_release_change(rule_input: RuleInput) -> bool:
 
 def _list_nodes_with_setting(rule_input: RuleInput, key: str, value: str) -> list[str]:
     """Return the nodes whose configuration file sets `key` to `value`."""
-    ready = rule_input.seen.readiness
-    return [] if ready is None else [host.node for host in ready.hosts if host.settings.get(key) == value]
+    readiness = rule_input.observation.readiness
+    return [] if readiness is None else [host.node for host in readiness.hosts if host.settings.get(key) == value]
 
 
 def _is_setting_in_effect(rule_input: RuleInput, key: str, value: str) -> bool:
     """Return whether the setting has this value on any node. A cluster setting overrides the configuration files."""
-    settings = rule_input.seen.settings
+    settings = rule_input.observation.settings
     if key in settings.transient or key in settings.persistent:
         return settings.get_effective_value(key) == value
     return settings.get_effective_value(key) == value or bool(_list_nodes_with_setting(rule_input, key, value))
@@ -142,17 +144,17 @@ def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
     rejected request. Old indices are covered by `index_compatible`. With host access, the rule omits the node settings
     that Shardlift translates, such as `node.master`.
     """
-    ready = rule_input.seen.readiness
+    readiness = rule_input.observation.readiness
     target = rule_input.image
-    running = {(node.engine, node.version.major + 1) for node in rule_input.seen.nodes}
-    if ready is None or (target.engine, target.version.major) not in running:
+    running = {(node.engine, node.version.major + 1) for node in rule_input.observation.nodes}
+    if readiness is None or (target.engine, target.version.major) not in running:
         return
     if target.engine is not EngineKind.ELASTICSEARCH:
         return
-    if ready.deprecations is None:
+    if readiness.deprecations is None:
         yield warns(
             reason="Shardlift cannot determine whether the cluster uses features that the target version has removed",
-            evidence=ready.unread.get(_DEPRECATIONS, f"GET {_DEPRECATIONS} failed"),
+            evidence=readiness.unread.get(_DEPRECATIONS, f"GET {_DEPRECATIONS} failed"),
             remedy=advise(
                 "read the breaking changes in Elasticsearch {}; if the account lacks a privilege, `shardlift "
                 "cluster role elasticsearch` prints a role that has it",
@@ -161,8 +163,8 @@ def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
         )
         return
     groups: dict[tuple[str, str, bool], list[Deprecation]] = {}
-    too_old = {index.name for index in rule_input.seen.indices if find_index_incompatibility(target, index)}
-    for deprecation in ready.deprecations:
+    too_old = {index.name for index in rule_input.observation.indices if find_index_incompatibility(target, index)}
+    for deprecation in readiness.deprecations:
         # `index_compatible` reports old indices.
         is_old = deprecation.rebuild or (deprecation.group == "index_settings" and deprecation.subject in too_old)
         is_own = (
@@ -188,7 +190,7 @@ def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
 def _can_translate(rule_input: RuleInput, deprecation: Deprecation) -> bool:
     """Return whether the deprecation is about a line in the nodes' files that Shardlift can rename or remove."""
     match = _DEPRECATED_SETTING.match(deprecation.message) if deprecation.group == "node_settings" else None
-    settings = rule_input.seen.settings
+    settings = rule_input.observation.settings
     if match is None or match[1] in {*settings.persistent, *settings.transient}:
         return False
     removed = find_removed_setting(match[1], rule_input.image.engine, rule_input.image.version)
@@ -197,7 +199,7 @@ def _can_translate(rule_input: RuleInput, deprecation: Deprecation) -> bool:
 
 def _advise_deprecation_fix(rule_input: RuleInput, deprecations: list[Deprecation]) -> str:
     """Return a request that resolves a group of identical deprecations, or a pointer to their documentation."""
-    settings = rule_input.seen.settings
+    settings = rule_input.observation.settings
     deprecation = deprecations[0]
     # The engine also reports cluster settings under `node_settings`.
     if not deprecation.subject and {*settings.persistent, *settings.transient}.intersection(deprecation.settings):
@@ -228,13 +230,13 @@ def security_documents_current(rule_input: RuleInput) -> Iterator[Finding]:
     deletes their index first, so back them up. Only an administrator can check the format. Other accounts get a warning
     with the request to send, unless OpenSearch 2 created the security index.
     """
-    ready = rule_input.seen.readiness
+    readiness = rule_input.observation.readiness
     target = rule_input.image
-    if ready is None or target.engine is not EngineKind.OPENSEARCH or target.version.major < _OPENSEARCH_3:
+    if readiness is None or target.engine is not EngineKind.OPENSEARCH or target.version.major < _OPENSEARCH_3:
         return
-    if all(node.version.major >= _OPENSEARCH_3 for node in rule_input.seen.nodes):
+    if all(node.version.major >= _OPENSEARCH_3 for node in rule_input.observation.nodes):
         return
-    if ready.old_security:
+    if readiness.old_security:
         yield blocks(
             reason="the security configuration is in an old format that the target version cannot read",
             evidence=f"GET {_SECURITY} reports that it can be migrated",
@@ -245,10 +247,10 @@ def security_documents_current(rule_input: RuleInput) -> Iterator[Finding]:
                 request("POST _plugins/_security/api/migrate"),
             ),
         )
-    elif _SECURITY in ready.unread and not _has_recent_security_index(rule_input):
+    elif _SECURITY in readiness.unread and not _has_recent_security_index(rule_input):
         yield warns(
             reason="Shardlift cannot determine whether the target version can read the security configuration",
-            evidence=ready.unread[_SECURITY],
+            evidence=readiness.unread[_SECURITY],
             remedy=f'as an administrator, send GET {_SECURITY}: the response must be "already migrated"',
         )
 
@@ -259,7 +261,7 @@ def _has_recent_security_index(rule_input: RuleInput) -> bool:
         (index.name, index.created_by) == (_SECURITY_INDEX, EngineKind.OPENSEARCH)
         and index.created_on is not None
         and index.created_on.major >= _OPENSEARCH_3 - 1
-        for index in rule_input.seen.indices
+        for index in rule_input.observation.indices
     )
 
 
@@ -283,9 +285,9 @@ def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
     in a node's file. Before a new major version of Elasticsearch, it warns about Beats, Logstash, Kibana and clients
     that are two major versions older. It sees only the recent clients of the node that it queries.
     """
-    ready = rule_input.seen.readiness
+    readiness = rule_input.observation.readiness
     target = rule_input.image
-    settings = rule_input.seen.settings
+    settings = rule_input.observation.settings
     if find_removed_setting(OVERRIDE, target.engine, target.version) and _is_setting_in_effect(
         rule_input, OVERRIDE, "true"
     ):
@@ -303,11 +305,11 @@ def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
                 join_remedies(", ", steps),
             ),
         )
-    if ready is None or target.engine is not EngineKind.ELASTICSEARCH:
+    if readiness is None or target.engine is not EngineKind.ELASTICSEARCH:
         return
     old = sorted(
         agent
-        for agent in ready.agents
+        for agent in readiness.agents
         if (match := _ELASTIC_PROGRAM.search(agent)) and int(match[2]) < target.version.major - 1
     )
     if old:
@@ -330,13 +332,13 @@ def own_java_fits(rule_input: RuleInput) -> Iterator[Finding]:
     A variable such as `OPENSEARCH_JAVA_HOME` overrides the bundled JVM. Remove it from `/etc/default` or
     `/etc/sysconfig`, or point it to a newer JVM. The rule applies to adopted clusters.
     """
-    ready = rule_input.seen.readiness
+    readiness = rule_input.observation.readiness
     target = rule_input.image
-    if ready is None or not rule_input.has_operator_installation:
+    if readiness is None or not rule_input.has_operator_installation:
         return
     started = {name for name, host in rule_input.hosts.items() if host.rehearsal and host.rehearsal.starts}
-    started |= ready.containers  # the container image includes its own Java
-    doubtful = (host for host in ready.hosts if _has_incompatible_java(host, target) and host.node not in started)
+    started |= readiness.containers  # the container image includes its own Java
+    doubtful = (host for host in readiness.hosts if _has_incompatible_java(host, target) and host.node not in started)
     nodes = [f"{host.node} (Java {host.java})" for host in doubtful]
     if nodes:
         variable = "OPENSEARCH_JAVA_HOME" if target.engine is EngineKind.OPENSEARCH else "ES_JAVA_HOME"
@@ -366,18 +368,18 @@ def jvm_options_fit(rule_input: RuleInput) -> Iterator[Finding]:
     the file. Otherwise, move your own lines to `jvm.options.d`, and use the vendor's new file. Containers are only
     affected if you mount the file.
     """
-    ready = rule_input.seen.readiness
+    readiness = rule_input.observation.readiness
     target = rule_input.image
-    members = rule_input.seen.members
-    if ready is None or rule_input.can_translate_config:
+    members = rule_input.observation.members
+    if readiness is None or rule_input.can_translate_config:
         return
     for old in list_incompatible_jvm_options(target.engine, target.version):
         first = target.engine is EngineKind.OPENSEARCH, old.refused[target.engine]
         nodes = [
             host.node
-            for host in ready.hosts
+            for host in readiness.hosts
             if host.node in members
-            and host.node not in ready.containers
+            and host.node not in readiness.containers
             and (old.collector is None or old.collector in host.collectors)
             and (members[host.node].release < first or _has_incompatible_java(host, target))
         ]
@@ -402,11 +404,11 @@ def certificates_valid(rule_input: RuleInput) -> Iterator[Finding]:
     upgrade from one day before expiry. For a URL, it only warns, because the certificate may belong to a proxy. Only
     Elasticsearch lists transport certificates; check those of OpenSearch and of the other nodes manually.
     """
-    ready = rule_input.seen.readiness
-    at = rule_input.seen.at
-    if ready is None:
+    readiness = rule_input.observation.readiness
+    at = rule_input.observation.at
+    if readiness is None:
         return
-    for path, end in sorted(ready.expiry.items()):
+    for path, end in sorted(readiness.expiry.items()):
         if end - at < _EXPIRES_SOON:
             report = blocks if end - at < _EXPIRES_NOW and rule_input.kind is TaskKind.UPGRADING else warns
             yield report(
@@ -414,9 +416,9 @@ def certificates_valid(rule_input: RuleInput) -> Iterator[Finding]:
                 evidence=f"{path} is valid until {end:%Y-%m-%d %H:%M} UTC",
                 remedy="renew the certificates on all nodes; GET _ssl/certificates shows those of one node",
             )
-    listed = set(ready.expiry.values())
-    for end in sorted({end for end in ready.served.values() if end - at < _EXPIRES_SOON} - listed):
-        urls = sorted(url for url, its_end in ready.served.items() if its_end == end)
+    listed = set(readiness.expiry.values())
+    for end in sorted({end for end in readiness.served.values() if end - at < _EXPIRES_SOON} - listed):
+        urls = sorted(url for url, its_end in readiness.served.items() if its_end == end)
         yield warns(
             reason="a certificate is about to expire; clients and Shardlift will then reject it, and a node that "
             "uses it cannot rejoin",

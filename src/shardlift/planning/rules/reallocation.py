@@ -43,7 +43,7 @@ def copies_can_return(rule_input: RuleInput) -> Iterator[Finding]:
                 suggest_reallocation_remedy(rule_input, copy.index, decider, copy.objection.node or "") or ""
             )
         by_cause.setdefault((decider, remedies[copy.index, decider]), []).append(copy)
-    minors = {(node.engine, node.version.major, node.version.minor) for node in rule_input.seen.nodes}
+    minors = {(node.engine, node.version.major, node.version.minor) for node in rule_input.observation.nodes}
     for (decider, fix), copies in islice(by_cause.items(), _FINDINGS_MAX):
         at_least = "at least " if len(unassignable) == _COPIES_MAX else ""
         objection = copies[0].objection
@@ -68,7 +68,11 @@ def list_unassignable_copies(rule_input: RuleInput) -> list[UnassignableCopy]:
         if not rule_input.downtime and any(finding.severity is Severity.BLOCK for finding in zones_present(rule_input)):
             skipped.append("awareness")
     unassignable = find_unassignable_copies(
-        rule_input.seen, _predict_settings_after_stop(rule_input), target, _iter_planned_rejoins(rule_input), skipped
+        rule_input.observation,
+        _predict_settings_after_stop(rule_input),
+        target,
+        _iter_planned_rejoins(rule_input),
+        skipped,
     )
     return list(islice(unassignable, _COPIES_MAX))
 
@@ -77,7 +81,7 @@ def suggest_reallocation_remedy(rule_input: RuleInput, index: str, decider: str,
     """Return the remedy for a decider that keeps a replica of the index off the node, or None if none is known."""
     if decider in _RELOCATION_DECIDERS:
         return suggest_allocation_remedy(rule_input, index, decider)
-    aware_of = rule_input.seen.settings.get_effective_value(AWARENESS_ATTRIBUTES)
+    aware_of = rule_input.observation.settings.get_effective_value(AWARENESS_ATTRIBUTES)
     return {
         "awareness": f"add a data node whose {aware_of} differs from that of {quote_name(node)}",
         "disk_threshold": f"free up disk space on {quote_name(node)}, or add a data node",
@@ -112,7 +116,7 @@ def _predict_settings_after_stop(rule_input: RuleInput) -> ClusterSettings:
         if rule_input.node is None
         else {}
     )
-    settings = rule_input.seen.settings
+    settings = rule_input.observation.settings
     layers = []
     for layer in (settings.persistent, settings.transient, settings.defaults):
         kept = dict(layer)

@@ -16,14 +16,14 @@ def check_release_order(rule_input: RuleInput, engine: EngineKind, source: Versi
     target = rule_input.image.version
     if not requires_release_order(engine, source, rule_input.image.engine, target):
         return
-    observed = dict(rule_input.seen.readiness.build_dates) if rule_input.seen.readiness else {}
+    observed = dict(rule_input.observation.readiness.build_dates) if rule_input.observation.readiness else {}
     for host in rule_input.hosts.values():
         observed |= host.build_dates
     order = find_release_order(engine, source, target, observed)
     evidence = "; ".join(_describe_dates(engine, version, observed) for version in (source, target))
     if order is ReleaseOrder.OUT_OF_ORDER:
         # An upgrade that has started cannot change its target, so a refusal would leave the cluster with two versions.
-        has_started = any(node.version == target for node in rule_input.seen.nodes)
+        has_started = any(node.version == target for node in rule_input.observation.nodes)
         yield (warns if has_started else blocks)(
             reason=f"{target} is an older release than {source}, and Elastic does not support this upgrade",
             evidence=evidence,

@@ -29,11 +29,11 @@ def no_removed_settings(rule_input: RuleInput) -> Iterator[Finding]:
     restart archives the setting. It blocks if Shardlift would have to remove a line that protects the node. Otherwise
     it warns, because a file can only be changed together with the version.
     """
-    ready = rule_input.seen.readiness
-    if ready is None:
+    readiness = rule_input.observation.readiness
+    if readiness is None:
         return
     templates = _group_by_setting(
-        (template.path, _list_keys_and_pairs(template.settings)) for template in ready.templates
+        (template.path, _list_keys_and_pairs(template.settings)) for template in readiness.templates
     )
     for key, paths, removed in _iter_removed_settings(rule_input, templates):
         report = warns if removed.usual else blocks
@@ -44,13 +44,13 @@ def no_removed_settings(rule_input: RuleInput) -> Iterator[Finding]:
             f"the setting{_describe_replacement(key, removed)}",
         )
     indices = _group_by_setting(
-        (index.name, _get_retained_settings(rule_input, index)) for index in rule_input.seen.indices
+        (index.name, _get_retained_settings(rule_input, index)) for index in rule_input.observation.indices
     )
     yield from _check_archived_settings(rule_input, indices)
     # Elasticsearch tolerates such settings on old indices. Its deprecation API reports them, and those in files too.
     if rule_input.image.engine is EngineKind.OPENSEARCH:
         yield from _check_index_settings(rule_input, indices)
-    yield from _check_node_settings(rule_input, ready)
+    yield from _check_node_settings(rule_input, readiness)
 
 
 def _get_retained_settings(rule_input: RuleInput, index: ObservedIndex) -> Iterable[str]:
@@ -86,7 +86,7 @@ def _iter_removed_settings(
     rule_input: RuleInput, users: Mapping[str, list[str]]
 ) -> Iterator[tuple[str, list[str], RemovedSetting]]:
     """Yield the settings that the oldest node supports and the target version does not."""
-    oldest = min(rule_input.seen.nodes, key=lambda node: node.release)
+    oldest = min(rule_input.observation.nodes, key=lambda node: node.release)
     removed_by_key = {
         key: removed
         for key in users
@@ -109,7 +109,7 @@ def _advise_static_setting_removal(rule_input: RuleInput, names: list[str], key:
 
     Indices are closed one at a time, so that only one is unavailable.
     """
-    index = next(index for index in rule_input.seen.indices if index.name == names[0])
+    index = next(index for index in rule_input.observation.indices if index.name == names[0])
     remove = format_index_update([index.name], {key: None})
     others = "; then repeat this for the other indices" if len(names) > 1 else ""
     if index.closed:
@@ -126,7 +126,8 @@ def _advise_static_setting_removal(rule_input: RuleInput, names: list[str], key:
 def _check_archived_settings(rule_input: RuleInput, indices: Mapping[str, list[str]]) -> Iterator[Finding]:
     # OpenSearch's `MetadataUpdateSettingsService` treats archived settings as static.
     static = any(
-        node.engine is EngineKind.OPENSEARCH and node.version.major >= _OPENSEARCH_2 for node in rule_input.seen.nodes
+        node.engine is EngineKind.OPENSEARCH and node.version.major >= _OPENSEARCH_2
+        for node in rule_input.observation.nodes
     )
     for key in sorted(indices):
         if key.startswith(_ARCHIVED):
@@ -176,20 +177,20 @@ def _check_index_settings(rule_input: RuleInput, indices: Mapping[str, list[str]
             )
 
 
-def _check_node_settings(rule_input: RuleInput, ready: Readiness) -> Iterator[Finding]:
+def _check_node_settings(rule_input: RuleInput, readiness: Readiness) -> Iterator[Finding]:
     """Yield findings about removed settings in the nodes' configuration files.
 
     A node also reports settings that it added itself. These are skipped, because they are not in its files.
     """
     file = f"{rule_input.image.engine}.yml"
     translated = rule_input.can_translate_config
-    files = _group_by_setting((host.node, _list_keys_and_pairs(host.settings)) for host in ready.hosts)
-    plugins = {node.name: {plugin.name for plugin in node.plugins} for node in rule_input.seen.nodes}
+    files = _group_by_setting((host.node, _list_keys_and_pairs(host.settings)) for host in readiness.hosts)
+    plugins = {node.name: {plugin.name for plugin in node.plugins} for node in rule_input.observation.nodes}
     for key, listing, removed in _iter_removed_settings(rule_input, files):
         nodes = [name for name in listing if removed.added_by not in plugins.get(name, ())]
         stops = removed.decide and translated
         # Where Shardlift edits the file, it reads the file itself, and the rehearsal reports each change.
-        if removed.automatic or not nodes or not (stops or (not translated and ready.deprecations is None)):
+        if removed.automatic or not nodes or not (stops or (not translated and readiness.deprecations is None)):
             continue
         if stops:
             remedy = str(removed.alternative)

@@ -29,13 +29,13 @@ def is_replica_balance_enforced(settings: ClusterSettings) -> bool:
     return settings.get_effective_value(BALANCE) == "true"
 
 
-def check_replica_balance(seen: Observation, change: ForcedZones, final: Sequence[str]) -> Iterator[Finding]:
+def check_replica_balance(observation: Observation, change: ForcedZones, final: Sequence[str]) -> Iterator[Finding]:
     """Yield findings about how a change of the forced zones affects new indices.
 
     `final` lists the forced zones after the change. The existing indices serve as examples of those that clients and
     rollovers will create.
     """
-    settings = seen.settings
+    settings = observation.settings
     if not is_replica_balance_enforced(settings):
         return
     sizes = {
@@ -47,7 +47,7 @@ def check_replica_balance(seen: Observation, change: ForcedZones, final: Sequenc
     if before % after:
         unfit = [
             index.name
-            for index in seen.indices
+            for index in observation.indices
             if _is_replica_count_allowed(index, before) and not _is_replica_count_allowed(index, after)
         ]
         yield (blocks if unfit else warns)(

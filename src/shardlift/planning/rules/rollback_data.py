@@ -81,15 +81,15 @@ def way_back_exists(rule_input: RuleInput) -> Iterator[Finding]:
             )
 
 
-def find_storage_problems(seen: Observation) -> dict[str, str]:
+def find_storage_problems(observation: Observation) -> dict[str, str]:
     """Return the reasons why nodes cannot save rollback data, keyed by node name.
 
     This checks only each node's effective settings, so it applies to every installation type.
     """
-    ready = seen.readiness or Readiness(unknown_settings=frozenset(seen.members))
+    readiness = observation.readiness or Readiness(unknown_settings=frozenset(observation.members))
     unknown = "GET _nodes/settings does not show the node's paths, so it may store data outside its data paths"
-    problems = dict.fromkeys(sorted(ready.unknown_settings), unknown)
-    return problems | {host.node: cause for host in ready.hosts if (cause := find_external_storage(host.settings))}
+    problems = dict.fromkeys(sorted(readiness.unknown_settings), unknown)
+    return problems | {host.node: cause for host in readiness.hosts if (cause := find_external_storage(host.settings))}
 
 
 def _iter_rollback_obstacles(rule_input: RuleInput) -> Iterator[tuple[str, str, str]]:
@@ -123,14 +123,14 @@ def kept_files_fit(rule_input: RuleInput) -> Iterator[Finding]:
     finalize`, so a node's disk usage can double. The rule warns if that would exceed a watermark. It blocks if it would
     exceed the flood stage, which blocks writes, and the disk is already above the high watermark.
     """
-    for node in rule_input.seen.nodes if rule_input.can_save_rollback_data else ():
-        data = sum(copy.size_bytes or 0 for copy in rule_input.seen.get_node_copies(node.name))
+    for node in rule_input.observation.nodes if rule_input.can_save_rollback_data else ():
+        data = sum(copy.size_bytes or 0 for copy in rule_input.observation.get_node_copies(node.name))
         if data and not node.is_dedicated_frozen_node and (finding := _check_rollback_space(rule_input, node, data)):
             yield finding
 
 
 def _check_rollback_space(rule_input: RuleInput, node: ObservedNode, data: int) -> Finding | None:
-    settings = replace(rule_input.seen.settings, transient={})  # the restart clears them
+    settings = replace(rule_input.observation.settings, transient={})  # the restart clears them
     free = node.disk_available_bytes
     total = node.disk_total_bytes
     soon = advise("monitor the disk, and run `shardlift task finalize {}` soon", rule_input.cluster.name)

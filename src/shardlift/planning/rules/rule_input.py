@@ -29,7 +29,7 @@ from shardlift.planning.allocation import limits
 
 @dataclass(frozen=True, slots=True)
 class RuleInput(RuleOptions):
-    """The input for checking whether `cluster`, observed as `seen`, may change to `image` using `strategy`.
+    """The input for checking whether `cluster`, observed as `observation`, may change to `image` using `strategy`.
 
     Rules check the whole plan, unless `node` or `batches` is set.
 
@@ -67,7 +67,7 @@ class RuleInput(RuleOptions):
     `node_s`: the seconds that a node was down in the cluster's last task, or None if unknown.
     """
 
-    seen: Observation
+    observation: Observation
     cluster: Cluster
     image: Image
     strategy: Strategy
@@ -112,14 +112,14 @@ class RuleInput(RuleOptions):
     @property
     def zone_attribute(self) -> str:
         """The name of the node attribute that holds the zone."""
-        return limits.detect_zone_attribute(self.seen.settings, self.seen.nodes, self.cluster.nodes)
+        return limits.detect_zone_attribute(self.observation.settings, self.observation.nodes, self.cluster.nodes)
 
     @property
     def spare_names(self) -> frozenset[str]:
         """Names of the spare nodes that Shardlift has added."""
         known = {node.name for node in self.cluster.nodes}
         prefix = get_spare_prefix(self.cluster)
-        return frozenset(name for name in self.seen.members if name.startswith(prefix) and name not in known)
+        return frozenset(name for name in self.observation.members if name.startswith(prefix) and name not in known)
 
     @property
     def nodes_to_stop(self) -> tuple[Node, ...]:
@@ -169,7 +169,7 @@ class RuleInput(RuleOptions):
     @property
     def missing_nodes(self) -> tuple[Node, ...]:
         """The nodes that have left the cluster or do not respond."""
-        return tuple(node for node in self.cluster.nodes if node.name not in self.seen.members)
+        return tuple(node for node in self.cluster.nodes if node.name not in self.observation.members)
 
     @property
     def nodes_to_repair(self) -> tuple[Node, ...]:
@@ -185,7 +185,7 @@ class RuleInput(RuleOptions):
     @property
     def is_repair(self) -> bool:
         """Whether `node` is already missing from the cluster, so that working on it does not reduce availability."""
-        return self.node is not None and self.node.name not in self.seen.members
+        return self.node is not None and self.node.name not in self.observation.members
 
 
 def get_spare_prefix(cluster: Cluster) -> str:

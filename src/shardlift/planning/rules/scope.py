@@ -85,7 +85,7 @@ def rule(
 
 
 def has_readiness_data(rule_input: RuleInput) -> bool:
-    return rule_input.seen.readiness is not None
+    return rule_input.observation.readiness is not None
 
 
 def has_host_reports(rule_input: RuleInput) -> bool:

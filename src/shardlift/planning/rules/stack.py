@@ -42,23 +42,23 @@ def others_in_order(rule_input: RuleInput) -> Iterator[Finding]:
     start only the new version, because two versions overwrite each other's saved objects. Kibana must follow each minor
     or major upgrade of Elasticsearch, including each hop of an upgrade path.
     """
-    seen = rule_input.seen
+    observation = rule_input.observation
     target = rule_input.image
-    if seen.readiness is None:
+    if observation.readiness is None:
         return
     dashboards = _list_dashboards_indices(rule_input)
     if dashboards and (source := _find_source_version(rule_input)):
         yield _warn_about_kibana(rule_input, source)
     elif dashboards and any(
-        (node.engine, node.version.major) != (target.engine, target.version.major) for node in seen.nodes
+        (node.engine, node.version.major) != (target.engine, target.version.major) for node in observation.nodes
     ):
         yield warns(
             reason="Kibana or OpenSearch Dashboards uses this cluster, and running two versions of it loses changes",
             evidence=format_names(dashboards),
             remedy="stop all its instances before the upgrade; after the last node, start only the new version",
         )
-    files = (key for host in seen.readiness.hosts for key in host.settings)
-    keys = {*seen.settings.persistent, *seen.settings.transient, *files}
+    files = (key for host in observation.readiness.hosts for key in host.settings)
+    keys = {*observation.settings.persistent, *observation.settings.transient, *files}
     if any(map(_is_monitoring_exporter_setting, keys)):
         yield warns(
             reason="the cluster sends metrics to a monitoring cluster, which must not run an older version",
@@ -67,7 +67,7 @@ def others_in_order(rule_input: RuleInput) -> Iterator[Finding]:
         )
     remotes = {key.split(".")[2] for key in keys if is_remote_cluster_setting(key)}
     line = target.engine, target.version.major, target.version.minor
-    if remotes and any((node.engine, node.version.major, node.version.minor) != line for node in seen.nodes):
+    if remotes and any((node.engine, node.version.major, node.version.minor) != line for node in observation.nodes):
         yield warns(
             reason="the cluster has remote clusters, so the upgrade order matters",
             evidence=format_names(sorted(remotes)),
@@ -81,7 +81,7 @@ def _is_monitoring_exporter_setting(key: str) -> bool:
 
 
 def _list_dashboards_indices(rule_input: RuleInput) -> list[str]:
-    return [index.name for index in rule_input.seen.indices if index.name.startswith(_DASHBOARDS)]
+    return [index.name for index in rule_input.observation.indices if index.name.startswith(_DASHBOARDS)]
 
 
 def _warn_about_kibana(rule_input: RuleInput, source: Version) -> Finding:
@@ -120,7 +120,7 @@ def enterprise_search_removed(rule_input: RuleInput) -> Iterator[Finding]:
     App Search, Workplace Search and the web crawler have no version 9. Their indices can remain after you have removed
     the servers, so the rule never blocks.
     """
-    indices = [index.name for index in rule_input.seen.indices if index.name.startswith(".ent-search")]
+    indices = [index.name for index in rule_input.observation.indices if index.name.startswith(".ent-search")]
     if indices and rule_input.image.version.major == _FIRST_WITHOUT_ENTERPRISE_SEARCH:
         yield warns(
             reason="Enterprise Search has used this cluster, and does not work with Elasticsearch 9",
@@ -141,7 +141,7 @@ def latest_patch_first(rule_input: RuleInput) -> Iterator[Finding]:
     Elastic recommends that release, because patches also fix the deprecation checks and the migrations.
     """
     target = rule_input.image
-    source, *others = {node.version for node in rule_input.seen.nodes} or {target.version}
+    source, *others = {node.version for node in rule_input.observation.nodes} or {target.version}
     patches = [
         version
         for version in list_known_releases(target.engine)

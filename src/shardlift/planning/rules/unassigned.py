@@ -11,19 +11,19 @@ from shardlift.planning.allocation.state import AllocationState, ReplicationGrou
 _LEFT = "NODE_LEFT"
 
 
-def find_unexpected_unassigned_copies(seen: Observation) -> tuple[ShardCopy, ...]:
+def find_unexpected_unassigned_copies(observation: Observation) -> tuple[ShardCopy, ...]:
     """Return the unassigned copies that neither mixed node versions nor `auto_expand_replicas` explain.
 
     A replica is never allocated to an older node than its primary (NodeVersionAllocationDecider). If the primary is on
     an upgraded node, its replica waits for another suitable upgraded node. An unassigned primary is always returned.
     """
-    waiting = tuple(copy for copy in seen.shards if copy.state is CopyState.UNASSIGNED)
-    releases = {node.release for node in seen.nodes}
-    expanding = {index.name for index in seen.indices if index.has_auto_expand_replicas}
+    waiting = tuple(copy for copy in observation.shards if copy.state is CopyState.UNASSIGNED)
+    releases = {node.release for node in observation.nodes}
+    expanding = {index.name for index in observation.indices if index.has_auto_expand_replicas}
     groups = {copy.group for copy in waiting if len(releases) > 1 or copy.index in expanding}
     if not groups or not releases:
         return waiting
-    state = build_allocation_state(seen, (), max(releases))
+    state = build_allocation_state(observation, (), max(releases))
     explained = {
         key
         for key in groups

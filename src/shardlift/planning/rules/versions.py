@@ -14,7 +14,7 @@ from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 def check_installed_version(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
     """Yield findings if the node would run a different version after its next start."""
     image = rule_input.image
-    member = rule_input.seen.find_node(name)
+    member = rule_input.observation.find_node(name)
     installs = rule_input.kind is TaskKind.UPGRADING and any(node.name == name for node in rule_input.pending_nodes)
     engine, running = (member.engine, member.version) if member else (image.engine, image.version)
     installed = host.installed.find_next_version(engine)

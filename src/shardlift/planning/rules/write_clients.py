@@ -28,10 +28,10 @@ def write_clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
     the OpenSearch version number for a very old one. No API shows what clients send, so the rule warns for every
     adopted cluster on these hops, and lists the indices and templates that suggest a shipper.
     """
-    seen = rule_input.seen
+    observation = rule_input.observation
     target = rule_input.image
-    templates = [template.path for template in seen.readiness.templates] if seen.readiness else []
-    names = (*templates, *(index.name for index in seen.indices))
+    templates = [template.path for template in observation.readiness.templates] if observation.readiness else []
+    names = (*templates, *(index.name for index in observation.indices))
     signs = [name for name in names if name.rpartition("/")[2].startswith(_SHIPPERS)]
     if not signs and not rule_input.has_operator_installation:
         return
@@ -40,7 +40,7 @@ def write_clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
         evidence = f"shippers use {format_names(signs)}"
     elif rule_input.deprecation_logs:
         evidence = "the deprecation log shows only recent requests"
-    oldest = min(seen.nodes, key=lambda node: node.release)
+    oldest = min(observation.nodes, key=lambda node: node.release)
     opensearch = target.engine is EngineKind.OPENSEARCH
     beats = f"for Beats 7.12 or older, set the cluster setting {OVERRIDE} to true"
     if oldest.version.major < _FIRST_WITHOUT_TYPES[oldest.engine] and (
@@ -70,15 +70,15 @@ def date_formats_compatible(rule_input: RuleInput) -> Iterator[Finding]:
     and `Z` no longer accepts `+01:00`. Existing indices keep working, so the failure appears with the template's next
     index.
     """
-    ready = rule_input.seen.readiness
+    readiness = rule_input.observation.readiness
     target = rule_input.image
     from_6 = any(
         (node.engine, node.version.major) == (EngineKind.ELASTICSEARCH, _LAST_WITH_JODA)
-        for node in rule_input.seen.nodes
+        for node in rule_input.observation.nodes
     )
-    if ready is None or not from_6 or target.version.major == _LAST_WITH_JODA:
+    if readiness is None or not from_6 or target.version.major == _LAST_WITH_JODA:
         return
-    for template, formats in ready.date_formats.items():
+    for template, formats in readiness.date_formats.items():
         if changed := [
             date_format
             for date_format in formats

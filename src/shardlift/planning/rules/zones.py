@@ -31,7 +31,7 @@ def plan_forced_zones(rule_input: RuleInput) -> ForcedZones | None:
 
     All data nodes count, including those that do not move and those that Shardlift does not manage.
     """
-    settings = rule_input.seen.settings
+    settings = rule_input.observation.settings
     attribute = rule_input.zone_attribute
     key = get_forced_awareness_key(attribute)
     forced = parse_list_setting(settings.get_effective_value(key))
@@ -53,7 +53,7 @@ def plan_forced_zones(rule_input: RuleInput) -> ForcedZones | None:
 
 def get_settings_during_move(rule_input: RuleInput) -> ClusterSettings:
     """Return the cluster settings that apply while nodes change zones."""
-    settings = rule_input.seen.settings
+    settings = rule_input.observation.settings
     change = plan_forced_zones(rule_input)
     if change is None:
         return settings
@@ -94,7 +94,7 @@ def find_zone_spread_problem(
 
 def _can_enable_awareness(rule_input: RuleInput) -> bool:
     return rule_input.spreads and not parse_list_setting(
-        rule_input.seen.settings.get_effective_value(AWARENESS_ATTRIBUTES)
+        rule_input.observation.settings.get_effective_value(AWARENESS_ATTRIBUTES)
     )
 
 
@@ -104,9 +104,9 @@ def _find_awareness_problem(rule_input: RuleInput) -> str | None:
     zones = rule_input.to_zones
     later = (
         replace(node, attributes={**node.attributes, attribute: zones[node.name]}) if node.name in zones else node
-        for node in rule_input.seen.nodes
+        for node in rule_input.observation.nodes
     )
-    return find_zone_spread_problem(later, rule_input.seen.indices, attribute)
+    return find_zone_spread_problem(later, rule_input.observation.indices, attribute)
 
 
 def _warn_about_awareness(rule_input: RuleInput) -> Finding:
@@ -137,7 +137,7 @@ def zone_ceiling(rule_input: RuleInput) -> Iterator[Finding]:
     With the OpenSearch setting `awareness.balance`, a new index's number of copies must be a multiple of the number of
     forced zones. The rule blocks if an index like the current ones could not be created after the task.
     """
-    settings = rule_input.seen.settings
+    settings = rule_input.observation.settings
     attribute = rule_input.zone_attribute
     if not rule_input.to_zones:
         return
@@ -151,7 +151,7 @@ def zone_ceiling(rule_input: RuleInput) -> Iterator[Finding]:
     after = _count_nodes_by_zone(rule_input, rule_input.to_zones)
     change = plan_forced_zones(rule_input)
     final = forced if change is None else change.get_final_zones(forced, after)
-    for index in rule_input.seen.indices:
+    for index in rule_input.observation.indices:
         copies = get_min_replicas(index) + 1
         room = _count_allocatable_copies(copies, after, final)
         if not index.primaries or room >= min(copies, _count_allocatable_copies(copies, before, forced)):
@@ -176,7 +176,7 @@ def zone_ceiling(rule_input: RuleInput) -> Iterator[Finding]:
             remedy="if another tool manages this list, update it after the move; if the task fails or is aborted, "
             "Shardlift restores the old list",
         )
-        yield from check_replica_balance(rule_input.seen, change, final)
+        yield from check_replica_balance(rule_input.observation, change, final)
 
 
 def _check_auto_expanded_indices(
@@ -186,9 +186,13 @@ def _check_auto_expanded_indices(
 
     `nodes` counts data nodes per zone after the move.
     """
-    names = [index.name for index in rule_input.seen.indices if index.is_auto_expanded_to_all]
+    names = [index.name for index in rule_input.observation.indices if index.is_auto_expanded_to_all]
     room = _count_allocatable_copies(nodes.total(), nodes, forced)
-    if names and room < nodes.total() and not all(node.has_auto_expand_exemption for node in rule_input.seen.nodes):
+    if (
+        names
+        and room < nodes.total()
+        and not all(node.has_auto_expand_exemption for node in rule_input.observation.nodes)
+    ):
         yield warns(
             format_names(names),
             reason=f"the cluster will stay yellow: only {room} of {nodes.total()} copies can be allocated",
@@ -199,7 +203,7 @@ def _check_auto_expanded_indices(
 
 def _check_other_awareness_attributes(rule_input: RuleInput) -> Iterator[Finding]:
     attribute = rule_input.zone_attribute
-    aware = parse_list_setting(rule_input.seen.settings.get_effective_value(AWARENESS_ATTRIBUTES))
+    aware = parse_list_setting(rule_input.observation.settings.get_effective_value(AWARENESS_ATTRIBUTES))
     for other in aware:
         if other != attribute:
             yield warns(
@@ -214,7 +218,9 @@ def _count_nodes_by_zone(rule_input: RuleInput, to_zones: Mapping[str, str]) -> 
     """Count the data nodes in each zone. A missing node is counted in its last known zone."""
     zone = {node.name: node.zone for node in rule_input.cluster.nodes}
     attribute = rule_input.zone_attribute
-    zone |= {node.name: node.attributes[attribute] for node in rule_input.seen.nodes if node.attributes.get(attribute)}
+    zone |= {
+        node.name: node.attributes[attribute] for node in rule_input.observation.nodes if node.attributes.get(attribute)
+    }
     return Counter(to_zones.get(name, zone[name]) for name in get_expected_data_nodes(rule_input) if name in zone)
 
 

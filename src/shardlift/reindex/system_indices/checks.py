@@ -38,18 +38,18 @@ class SystemIndexChecker:
         self._hosts = hosts
         self._settings: dict[str, StartupSettings] = {}
 
-    async def select_indices(self, seen: Observation, bodies: Mapping[str, IndexBody]) -> frozenset[str]:
+    async def select_indices(self, observation: Observation, bodies: Mapping[str, IndexBody]) -> frozenset[str]:
         """Return the indices in `bodies` that must be rebuilt as system indices.
 
         These indices must keep their names, and their documents must not be copied to another index in the cluster.
         """
         if self._engine.system_indices is None:
             return frozenset()
-        if bodies and has_security_plugin(seen):
+        if bodies and has_security_plugin(observation):
             await self._read_settings()
         return frozenset(
             index.name
-            for index in seen.indices
+            for index in observation.indices
             if index.name in bodies
             and (is_plugin_index(index) or is_protected_index(index.name, self._settings.values()))
         )
@@ -89,10 +89,10 @@ class SystemIndexChecker:
         has_security_index = any(map(is_security_index, indices))
         if has_security_index:
             await self._read_settings()
-        seen = await self._engine.observe(
+        observation = await self._engine.observe(
             readiness=has_security_index, backups=True, abandoned=cluster.abandoned, verifications=cluster.verifications
         )
-        facts = RebuildFacts(cluster, seen, api is not None and await api.is_unrestricted(), self._settings)
+        facts = RebuildFacts(cluster, observation, api is not None and await api.is_unrestricted(), self._settings)
         return tuple(
             build_rebuild_finding(index.name, obstacle.reason, obstacle.evidence, obstacle.remedy)
             for index in indices
@@ -109,9 +109,9 @@ class SystemIndexChecker:
         self._settings = self._settings or dict(await map_concurrently(self._cluster.nodes, read_node_settings))
 
 
-async def can_read_protected_indices(engine: Engine, seen: Observation) -> bool:
+async def can_read_protected_indices(engine: Engine, observation: Observation) -> bool:
     api = engine.system_indices
-    return api is not None and has_security_plugin(seen) and await api.is_unrestricted()
+    return api is not None and has_security_plugin(observation) and await api.is_unrestricted()
 
 
 async def find_unfinished_rebuilds(database: Database, cluster: Cluster, engine: Engine) -> tuple[Rebuild, ...]:

@@ -39,13 +39,13 @@ _Unmet = Iterator[tuple[Requirement, CopyObstacle]]
 class RebuildFacts:
     """The information needed to check whether a system index can be rebuilt.
 
-    `seen`: a cluster observation that includes backups.
+    `observation`: a cluster observation that includes backups.
     `unrestricted`: whether the client has the admin certificate, or the cluster has no security.
     `settings`: the startup settings by node name, which are needed only for the security index.
     """
 
     cluster: Cluster
-    seen: Observation
+    observation: Observation
     unrestricted: bool
     settings: Mapping[str, StartupSettings]
 
@@ -58,8 +58,8 @@ def is_security_index(index: IndexBody) -> bool:
     return index.name == SECURITY_INDEX or index.mappings.get("properties", {}).keys() >= _SECURITY_FIELDS
 
 
-def has_security_plugin(seen: Observation) -> bool:
-    return any(plugin.name == "opensearch-security" for node in seen.nodes for plugin in node.plugins)
+def has_security_plugin(observation: Observation) -> bool:
+    return any(plugin.name == "opensearch-security" for node in observation.nodes for plugin in node.plugins)
 
 
 def build_certificate_obstacle() -> CopyObstacle:
@@ -72,36 +72,38 @@ def build_certificate_obstacle() -> CopyObstacle:
 
 def find_unmet_requirements(facts: RebuildFacts, index: IndexBody) -> dict[Requirement, CopyObstacle]:
     unmet = dict((*_check_cluster(facts), *_check_index(facts, index.name)))
-    if is_security_index(index) and has_security_plugin(facts.seen):
+    if is_security_index(index) and has_security_plugin(facts.observation):
         unmet.update(_check_security(facts))
     return unmet
 
 
 def _check_cluster(facts: RebuildFacts) -> _Unmet:
-    seen = facts.seen
+    observation = facts.observation
     if not facts.unrestricted:
         yield Requirement.ADMIN_CERTIFICATE, build_certificate_obstacle()
-    if missing := sorted({node.name for node in facts.cluster.nodes} - {node.name for node in seen.nodes}):
+    if missing := sorted({node.name for node in facts.cluster.nodes} - {node.name for node in observation.nodes}):
         remedy = "start these nodes, or adopt the cluster again if they were removed"
         yield Requirement.ALL_NODES, CopyObstacle("nodes are missing from the cluster", format_names(missing), remedy)
-    if seen.health.status is Health.RED:
+    if observation.health.status is Health.RED:
         remedy = "find the cause with GET _cluster/allocation/explain, and fix it"
         yield Requirement.ALL_PRIMARIES, CopyObstacle("primaries are unassigned", "cluster health is red", remedy)
     key = "cluster.routing.allocation.enable"
-    if (value := (seen.settings.get_effective_value(key) or "all").lower()) != "all":
+    if (value := (observation.settings.get_effective_value(key) or "all").lower()) != "all":
         reason = "its new shard copies could not be allocated"
         yield Requirement.ALLOCATION, CopyObstacle(reason, f"{key} is {value}", "reset that cluster setting")
 
 
 def _check_index(facts: RebuildFacts, name: str) -> _Unmet:
-    seen = facts.seen
-    size_bytes = sum(copy.size_bytes or 0 for copy in seen.shards if copy.index == name and copy.primary)
+    observation = facts.observation
+    size_bytes = sum(copy.size_bytes or 0 for copy in observation.shards if copy.index == name and copy.primary)
     if size_bytes > SIZE_MAX_BYTES:
         evidence = f"its primaries have {format_size(size_bytes)}, and the limit is {format_size(SIZE_MAX_BYTES)}"
         remedy = "delete old documents with the plugin that owns the index, then force merge it"
         yield Requirement.SIZE, CopyObstacle("it is too large to save in Shardlift's database", evidence, remedy)
-    if name not in (seen.snapshotted or ()):
-        evidence = "the snapshots could not be read" if seen.snapshotted is None else "no usable snapshot contains it"
+    if name not in (observation.snapshotted or ()):
+        evidence = (
+            "the snapshots could not be read" if observation.snapshotted is None else "no usable snapshot contains it"
+        )
         remedy = advise("run `shardlift snapshot create {}`", facts.cluster.name)
         yield Requirement.SNAPSHOT, CopyObstacle("a system index requires a snapshot", evidence, remedy)
 
@@ -110,7 +112,7 @@ def _check_security(facts: RebuildFacts) -> _Unmet:
     unread = StartupSettings(unknown="it joined after the cluster was adopted")
     causes = [
         f"{node.name}: {cause}"
-        for node in facts.seen.nodes
+        for node in facts.observation.nodes
         if (cause := find_security_auto_init_evidence(facts.settings.get(node.name, unread)))
     ]
     if causes:
@@ -119,7 +121,7 @@ def _check_security(facts: RebuildFacts) -> _Unmet:
             Requirement.NO_DEFAULT_INIT,
             CopyObstacle(reason, format_names(causes), _advise_disabling_security_auto_init(facts)),
         )
-    if facts.seen.readiness is not None and facts.seen.readiness.old_security:
+    if facts.observation.readiness is not None and facts.observation.readiness.old_security:
         remedy = "follow the remedy of the rule security_documents_current, which also recreates the index"
         obstacle = CopyObstacle("its documents are in an old format", "the plugin can migrate them", remedy)
         yield Requirement.CURRENT_FORMAT, obstacle

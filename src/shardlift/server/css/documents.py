@@ -77,14 +77,14 @@ class NodeStep(CssDocument):
     end_time: Time = Field(validation_alias="end", description="UTC; empty until it ends")
 
     @classmethod
-    def from_row(cls, task: Task, row: StepRow, waits: Wait | None) -> Self:
+    def from_row(cls, task: Task, row: StepRow, wait: Wait | None) -> Self:
         """Build the document for a sub-step.
 
         Some clients show only the steps, so the description includes the reason for a wait or a failure.
         """
         if row.status in {StepStatus.WAITING, StepStatus.RUNNING}:
-            waits = row.waits or waits
-            desc = SubStep(row.order).desc + (f" Waiting for {waits}." if waits else "")
+            wait = row.waits or wait
+            desc = SubStep(row.order).desc + (f" Waiting for {wait}." if wait else "")
             # The sub-step may be awaiting a retry, so discard the previous attempt's text and start time.
             begin = row.begin if row.status is StepStatus.RUNNING else None
             return cls.model_validate(replace(row, desc=desc, begin=begin, end=None))

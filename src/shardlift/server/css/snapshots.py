@@ -206,7 +206,7 @@ async def create_snapshot(caller: CssCluster) -> SnapshotAnswer:
         snapshot = await caller.service.snapshots.create(
             caller.cluster, body.name, description=body.description, indices=body.indices
         )
-    return SnapshotAnswer(backup=CreatedSnapshot(id=snapshot.id, name=snapshot.seen.name))
+    return SnapshotAnswer(backup=CreatedSnapshot(id=snapshot.id, name=snapshot.observed.name))
 
 
 @router.get("/index_snapshots", summary="ListSnapshots: the cluster's snapshots")
@@ -221,7 +221,7 @@ async def list_snapshots(caller: CssCluster) -> SnapshotList:
         restored = {restore.snapshot: _RESTORE_STATUS[restore.status] for restore in restores}
     return SnapshotList(
         backups=[
-            _build_snapshot_detail(caller.cluster, snapshot, restored.get(snapshot.seen.name, ""))
+            _build_snapshot_detail(caller.cluster, snapshot, restored.get(snapshot.observed.name, ""))
             for snapshot in snapshots
         ]
     )
@@ -392,7 +392,7 @@ def _translate_errors() -> Iterator[None]:
 
 
 def _build_snapshot_detail(cluster: Cluster, snapshot: Snapshot, restore_status: str) -> SnapshotDetail:
-    info = snapshot.seen
+    info = snapshot.observed
     backup_type, method = _AUTOMATIC if snapshot.automatic else _MANUAL
     started, ended = (int(at.timestamp() * 1000) if at else 0 for at in (info.started_at, info.ended_at))
     version = info.version.partition("-")[0] or str(cluster.version)

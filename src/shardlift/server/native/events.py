@@ -114,7 +114,7 @@ async def _parse_last_event_id(last_event_id: LastEvent = None) -> tuple[str, in
 )
 @authorize_as(Permission.READ)
 async def task_events(
-    caller: CallerDep, task: TaskDep, seen: Annotated[int, Depends(_parse_last_revision)]
+    caller: CallerDep, task: TaskDep, known_revision: Annotated[int, Depends(_parse_last_revision)]
 ) -> EventStream:
     """Stream a task's changes as server-sent events.
 
@@ -125,25 +125,29 @@ async def task_events(
     After an hour, the stream closes without an `end` event. A client that reconnects with `Last-Event-ID` receives one
     event for each sub-step that has changed in the meantime.
     """
-    return EventStream(_encode_events(_iter_task_events(caller, task, seen)))
+    return EventStream(_encode_events(_iter_task_events(caller, task, known_revision)))
 
 
-async def _iter_task_events(caller: Caller, task: Task, seen: int) -> AsyncIterator[ServerSentEvent]:
+async def _iter_task_events(caller: Caller, task: Task, known_revision: int) -> AsyncIterator[ServerSentEvent]:
     deadline_s = caller.clock.elapsed_s() + STREAM_MAX_S
-    seen = seen if seen <= task.revision else _NO_REVISION
+    known_revision = known_revision if known_revision <= task.revision else _NO_REVISION
     yield ServerSentEvent(comment="events of a task", retry=_RETRY_MS)
     while True:  # until the deadline or the end of the task
-        if task.revision > seen:
-            for event in _build_task_events(task, seen, caller.clock.now(), str(task.revision)):
+        if task.revision > known_revision:
+            for event in _build_task_events(task, known_revision, caller.clock.now(), str(task.revision)):
                 yield event
-            seen = task.revision
+            known_revision = task.revision
         if task.status is not TaskStatus.RUNNING:
-            yield ServerSentEvent(event="end", data={"task_id": task.id, "status": str(task.status)}, id=str(seen))
+            yield ServerSentEvent(
+                event="end", data={"task_id": task.id, "status": str(task.status)}, id=str(known_revision)
+            )
             return
         if caller.clock.elapsed_s() >= deadline_s:
             return
         try:
-            changed = await caller.service.task_changes.wait_for_task_change(task.id, seen, HEARTBEAT_S, caller.token)
+            changed = await caller.service.task_changes.wait_for_task_change(
+                task.id, known_revision, HEARTBEAT_S, caller.token
+            )
         except (NotFoundError, SignedOutError):
             return  # the cluster was deleted or the key was revoked
         if changed is None:
@@ -224,9 +228,11 @@ async def _encode_events(events: AsyncIterator[ServerSentEvent]) -> AsyncIterato
         yield format_sse_event(data_str=data, event=event.event, id=event.id, retry=event.retry, comment=event.comment)
 
 
-def _build_task_events(task: Task, seen: int, now: datetime, event_id: str) -> list[ServerSentEvent]:
-    """Return events for the task's changes since revision `seen`. Only the last event carries the ID."""
-    rows = [row for row in task.steps if row.revision > seen and (row.begin or seen != _NO_REVISION)]
+def _build_task_events(task: Task, known_revision: int, now: datetime, event_id: str) -> list[ServerSentEvent]:
+    """Return events for the task's changes since revision `known_revision`. Only the last event carries the ID."""
+    rows = [
+        row for row in task.steps if row.revision > known_revision and (row.begin or known_revision != _NO_REVISION)
+    ]
     rows.sort(key=lambda row: row.revision)  # stable sort: simultaneous changes stay in plan order
     steps = [ServerSentEvent(event="step", data=StepDocument.model_validate(row)) for row in rows]
     return [*steps, ServerSentEvent(event="task", data=TaskHead.from_task(task, now), id=event_id)]

@@ -95,10 +95,10 @@ class ExistingAnswer(CheckAnswer):
 
     @classmethod
     def from_report(cls, report: UrlCheckReport) -> ExistingAnswer:
-        seen = report.seen
+        observation = report.observation
         image = report.image
         check = CheckAnswer.model_validate(report.check)
-        running = sorted({(node.release, f"{node.engine}:{node.version}") for node in seen.nodes})
+        running = sorted({(node.release, f"{node.engine}:{node.version}") for node in observation.nodes})
         route = None
         if report.path is not None:
             route = attach_summary(
@@ -109,12 +109,12 @@ class ExistingAnswer(CheckAnswer):
             cluster=report.cluster.name,
             running=[name for _, name in running],
             target=image.reference,
-            nodes=len(seen.nodes),
-            upgraded=sum((node.engine, node.version) == (image.engine, image.version) for node in seen.nodes),
-            restarting=detect_ongoing_restart(seen),
+            nodes=len(observation.nodes),
+            upgraded=sum((node.engine, node.version) == (image.engine, image.version) for node in observation.nodes),
+            restarting=detect_ongoing_restart(observation),
             refused=list(report.refused),
-            indices=len(seen.indices),
-            shards=len(seen.shards),
+            indices=len(observation.indices),
+            shards=len(observation.shards),
             duration_low_s=report.low_s,
             duration_high_s=report.high_s,
             adopt_with=report.adopt_with,

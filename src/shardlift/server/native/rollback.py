@@ -93,4 +93,6 @@ async def finalize(caller: CallerDep, task: TaskDep) -> FinalizeAnswer:
     """Delete an upgrade's rollback data. After this, no rollback is possible, and the cluster can be upgraded again."""
     result = await caller.service.rollbacks.finalize(task)
     cluster = await caller.service.load_cluster(task.cluster_id)
-    return FinalizeAnswer(cluster_id=cluster.id, cluster_name=cluster.name, kept=result.kept, left=list(result.left))
+    return FinalizeAnswer(
+        cluster_id=cluster.id, cluster_name=cluster.name, kept=result.rollback_data, left=list(result.host_errors)
+    )

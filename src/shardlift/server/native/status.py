@@ -173,7 +173,7 @@ async def _build_status(caller: Caller, state: ClusterState, *, of_task: bool) -
         facts=[FactDocument.model_validate(fact) for fact in all_facts],
         nodes=[NodeLineDocument.model_validate(node) for node in nodes],
         interrupted=state.is_interrupted,
-        connection_problem=state.seen.connection_problem,
+        connection_problem=state.reading.connection_problem,
         unresponsive_nodes=list(state.unresponsive_nodes),
         canary_problem=state.canary_problem,
     )

@@ -21,7 +21,7 @@ def build_status_line(state: ClusterState) -> NowDocument:
         away_nodes=sorted(state.expected_down_nodes),
         down_nodes=list(state.down_nodes),
         interrupted=state.is_interrupted,
-        connection_problem=state.seen.connection_problem,
+        connection_problem=state.reading.connection_problem,
         unresponsive_nodes=list(state.unresponsive_nodes),
         canary_problem=state.canary_problem,
     )

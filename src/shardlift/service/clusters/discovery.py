@@ -107,15 +107,15 @@ def build_observed_cluster(
     )
 
 
-def _build_node(seen: ObservedNode, image_id: str, attribute: str) -> Node:
-    address, _, port = seen.address.rpartition(":")
+def _build_node(member: ObservedNode, image_id: str, attribute: str) -> Node:
+    address, _, port = member.address.rpartition(":")
     return Node(
-        id=seen.id,
+        id=member.id,
         cluster_id="",
-        name=seen.name,
-        instance_type=get_instance_type(seen),
-        roles=tuple(sorted(seen.roles)),
-        zone=seen.attributes.get(attribute, ""),
+        name=member.name,
+        instance_type=get_instance_type(member),
+        roles=tuple(sorted(member.roles)),
+        zone=member.attributes.get(attribute, ""),
         address=address.strip("[]"),
         http_port=0,
         transport_port=int(port),
@@ -123,8 +123,8 @@ def _build_node(seen: ObservedNode, image_id: str, attribute: str) -> Node:
     )
 
 
-def get_instance_type(seen: ObservedNode) -> InstanceType:
+def get_instance_type(member: ObservedNode) -> InstanceType:
     """Return the CSS instance type that corresponds to the node's roles."""
-    if seen.is_data_node:
+    if member.is_data_node:
         return InstanceType.ESS
-    return InstanceType.MASTER if seen.is_master_eligible else InstanceType.CLIENT
+    return InstanceType.MASTER if member.is_master_eligible else InstanceType.CLIENT

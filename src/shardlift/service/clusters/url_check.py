@@ -53,7 +53,7 @@ class UrlCheckReport:
     """
 
     cluster: Cluster
-    seen: Observation
+    observation: Observation
     image: Image
     check: CheckReport
     low_s: float | None
@@ -65,7 +65,7 @@ class UrlCheckReport:
     @property
     def adopt_with(self) -> str | None:
         """The `cluster adopt` option to suggest for these nodes: `compose`, `here` or None."""
-        if self.seen.readiness is not None and self.seen.readiness.containers:
+        if self.observation.readiness is not None and self.observation.readiness.containers:
             return "compose"
         return "here" if self.is_local and all(is_local_address(node.address) for node in self.cluster.nodes) else None
 
@@ -81,38 +81,43 @@ async def check_cluster_by_url(backend: ClusterBackend, access: Access, request:
     validate_full_restart_options(request.policy, request.strategy, request.batch_size)
     engine, name = await connect_to_cluster(access)
     async with engine:
-        seen = await observe_cluster_for_check(engine, SystemClock(), readiness=True)
-        upgrade = _resolve_upgrade(backend, name, seen, request)
+        observation = await observe_cluster_for_check(engine, SystemClock(), readiness=True)
+        upgrade = _resolve_upgrade(backend, name, observation, request)
         rebuilds = RebuildInput()
         if upgrade.needs_path:
-            rebuilds = await fetch_rebuild_input(engine, seen, upgrade.target, system_indices=request.system_indices)
+            rebuilds = await fetch_rebuild_input(
+                engine, observation, upgrade.target, system_indices=request.system_indices
+            )
     cluster = upgrade.cluster
     intent = build_upgrade_intent(upgrade.cluster, request)
-    check, _ = await _check_hop(seen, cluster, upgrade.target, intent)
-    low_s, high_s = (None, None) if check.forecast is None else _estimate_duration_s(seen, check.forecast)
+    check, _ = await _check_hop(observation, cluster, upgrade.target, intent)
+    low_s, high_s = (None, None) if check.forecast is None else _estimate_duration_s(observation, check.forecast)
     if high_s is not None:
-        check = replace(check, findings=check.findings + warn_about_new_indices(name, seen, high_s))
+        check = replace(check, findings=check.findings + warn_about_new_indices(name, observation, high_s))
     if check.needs_downtime:
         check = replace(
-            check, with_downtime=(await _check_hop(seen, cluster, upgrade.target, as_full_cluster_restart(intent)))[0]
+            check,
+            with_downtime=(await _check_hop(observation, cluster, upgrade.target, as_full_cluster_restart(intent)))[0],
         )
     path = None
     if upgrade.needs_path:
-        first, rule_input = await _check_hop(seen, cluster, upgrade.require_upgrade_path()[0], intent)
+        first, rule_input = await _check_hop(observation, cluster, upgrade.require_upgrade_path()[0], intent)
         path = UpgradePathReport("", await check_hops(first, rule_input, upgrade.hops, None, rebuilds))
     is_local = await asyncio.to_thread(is_local_address, urlsplit(access.urls[0]).hostname or "")
     refused = tuple(sorted(engine.refused))
-    return UrlCheckReport(cluster, seen, upgrade.target, check, low_s, high_s, refused, is_local, path)
+    return UrlCheckReport(cluster, observation, upgrade.target, check, low_s, high_s, refused, is_local, path)
 
 
-def _resolve_upgrade(backend: ClusterBackend, name: str, seen: Observation, request: UpgradeRequest) -> ResolvedUpgrade:
+def _resolve_upgrade(
+    backend: ClusterBackend, name: str, observation: Observation, request: UpgradeRequest
+) -> ResolvedUpgrade:
     """Resolve the target image and the hops for an observed cluster.
 
     A bare version such as `3.4` refers to the engine that the cluster runs. It does not have to be in the catalog.
     """
     releases = add_known_releases(backend.list_images())
-    running = {f"{node.engine}:{node.version}" for node in seen.nodes}
-    engine, latest = choose_next_release({(node.engine, node.version) for node in seen.nodes}, releases)
+    running = {f"{node.engine}:{node.version}" for node in observation.nodes}
+    engine, latest = choose_next_release({(node.engine, node.version) for node in observation.nodes}, releases)
 
     def find_image(ref: str) -> Image:
         named = backend.catalog.normalize_reference(ref, engine)
@@ -123,40 +128,44 @@ def _resolve_upgrade(backend: ClusterBackend, name: str, seen: Observation, requ
 
     target, via = find_image(request.image or str(latest)), [find_image(ref) for ref in request.via]
     cluster = build_observed_cluster(
-        name, seen.nodes, detect_zone_attribute(seen.settings, seen.nodes), seen.at, get_image_id
+        name,
+        observation.nodes,
+        detect_zone_attribute(observation.settings, observation.nodes),
+        observation.at,
+        get_image_id,
     )
     return ResolvedUpgrade(request, cluster, target, find_hops(cluster, target, via, backend.list_images(), releases))
 
 
 async def _check_hop(
-    seen: Observation, cluster: Cluster, image: Image, intent: Intent
+    observation: Observation, cluster: Cluster, image: Image, intent: Intent
 ) -> tuple[CheckReport, RuleInput]:
-    rule_input = await build_rule_input(seen, None, cluster, image, intent)
-    plan, forecast, findings = await run_in_thread_if_large(seen, plan_and_forecast, rule_input)
+    rule_input = await build_rule_input(observation, None, cluster, image, intent)
+    plan, forecast, findings = await run_in_thread_if_large(observation, plan_and_forecast, rule_input)
     return CheckReport.from_findings(rule_input, findings, plan, forecast), rule_input
 
 
-def detect_ongoing_restart(seen: Observation) -> str | None:
+def detect_ongoing_restart(observation: Observation) -> str | None:
     """Return evidence that someone is currently restarting nodes, or None if there is none.
 
     The evidence is a missing node while shard allocation is restricted or, on Elasticsearch, a node that is registered
     for shutdown.
     """
-    if seen.leaving:
-        return f"registered for shutdown: {', '.join(sorted(seen.leaving))}"
-    enable = seen.settings.get_effective_value(ALLOCATION_ENABLE) or "all"
-    waiting = sum(copy.unassigned_reason in _NODE_DOWN_REASONS for copy in seen.shards)
+    if observation.leaving:
+        return f"registered for shutdown: {', '.join(sorted(observation.leaving))}"
+    enable = observation.settings.get_effective_value(ALLOCATION_ENABLE) or "all"
+    waiting = sum(copy.unassigned_reason in _NODE_DOWN_REASONS for copy in observation.shards)
     if enable == "all" or not waiting:
         return None
     return f"{ALLOCATION_ENABLE} is {enable!r}; shard copies waiting for a missing node: {waiting}"
 
 
-def _estimate_duration_s(seen: Observation, forecast: Forecast) -> tuple[float, float]:
+def _estimate_duration_s(observation: Observation, forecast: Forecast) -> tuple[float, float]:
     """Return low and high estimates of the upgrade duration, in seconds.
 
     The estimates cover restarting the nodes and copying shard data at the cluster's recovery rate limit.
     """
-    limit = parse_size_setting(seen.settings.get_effective_value(RECOVERY_LIMIT) or "")
+    limit = parse_size_setting(observation.settings.get_effective_value(RECOVERY_LIMIT) or "")
     return estimate_duration_range_s(
         max((node.batch for node in forecast.nodes), default=0), forecast.size_bytes, limit
     )

@@ -156,26 +156,26 @@ class Comparisons:
         """Return the comparison with a host assigned. Fail early on any problem that would stop the job later."""
         nodes = [_resolve_node(cluster, request.on)] if request.on else list(cluster.nodes)
         async with self._backend.open_engine(cluster) as engine:
-            seen = await engine.observe(backups=True, abandoned=cluster.abandoned)
-            members = {node: seen.members[node.name] for node in nodes if node.name in seen.members}
+            observation = await engine.observe(backups=True, abandoned=cluster.abandoned)
+            members = {node: observation.members[node.name] for node in nodes if node.name in observation.members}
             if not members:
                 names = format_names([node.name for node in nodes])
                 raise RefusedError(f"{names} is not currently in the cluster", remedy="choose another host with --on")
             oldest = min(members.values(), key=lambda member: member.release)
             _require_comparable(cluster, oldest, image)
             assert engine.samples is not None, "a cluster with SSH is real"
-            await _require_readable_indices(cluster, seen, engine.samples, request.indices)
+            await _require_readable_indices(cluster, observation, engine.samples, request.indices)
         source = f"{oldest.engine}:{oldest.version}"
         candidates = [node for node, member in members.items() if member.release == oldest.release]
-        candidates.sort(key=lambda node: (not members[node].is_data_node, node.name == seen.elected))
+        candidates.sort(key=lambda node: (not members[node].is_data_node, node.name == observation.elected))
         return replace(
             comparison,
             source=source,
-            node=await self._choose_sandbox_node(cluster, candidates[:_CANDIDATE_HOSTS_MAX], seen, source),
+            node=await self._choose_sandbox_node(cluster, candidates[:_CANDIDATE_HOSTS_MAX], observation, source),
         )
 
     async def _choose_sandbox_node(
-        self, cluster: Cluster, nodes: Sequence[Node], seen: Observation, source: str
+        self, cluster: Cluster, nodes: Sequence[Node], observation: Observation, source: str
     ) -> str:
         """Return the first node whose host has enough resources, preferring hosts with the snapshot repositories."""
         hosts = self._backend.get_cluster_driver(cluster)
@@ -190,7 +190,7 @@ class Comparisons:
 
         rooms = dict(zip((node.name for node in nodes), await map_concurrently(nodes, fetch_resources), strict=True))
         shortages = {
-            name: index_selection.describe_capacity_problem(room, seen.settings) for name, room in rooms.items()
+            name: index_selection.describe_capacity_problem(room, observation.settings) for name, room in rooms.items()
         }
         if suitable := [name for name in rooms if not shortages[name]]:
             return min(suitable, key=lambda name: not rooms[name].repositories)
@@ -204,10 +204,10 @@ class Comparisons:
 
     def _build_job(self, cluster: Cluster, image: Image, comparison: Comparison) -> Job:
         job = build_job(cluster, JobKind.COMPARE, image.id, self._clock.now())
-        waits = Wait(
+        wait = Wait(
             WaitKind.OTHER, str(job.progress["stage"]), until=job.created_at + timedelta(seconds=_RESERVATION_S)
         )
-        return replace(job, waits=waits, comparison=comparison, worker=self._worker)
+        return replace(job, waits=wait, comparison=comparison, worker=self._worker)
 
     @needs_permission(Permission.SEE)  # A check reports the result of the latest comparison.
     async def list_recent(self, cluster: Cluster, limit: int = 20) -> tuple[Job, ...]:
@@ -290,7 +290,7 @@ def _require_comparable(cluster: Cluster, node: ObservedNode, image: Image) -> N
 
 
 async def _require_readable_indices(
-    cluster: Cluster, seen: Observation, samples: SamplesApi, patterns: Sequence[str]
+    cluster: Cluster, observation: Observation, samples: SamplesApi, patterns: Sequence[str]
 ) -> None:
     """Raise an error if a pattern matches no index, or if the data can be neither restored nor sampled.
 
@@ -299,7 +299,7 @@ async def _require_readable_indices(
     catalog = index_selection.IndexCatalog()
     usable = [
         candidate.name
-        for candidate in seen.indices
+        for candidate in observation.indices
         if not index_selection.describe_index_exclusion(candidate, patterns)
     ]
     async for index in samples.iter_index_metadata(usable if patterns else ()):
@@ -312,7 +312,7 @@ async def _require_readable_indices(
         reason = next(
             (
                 index_selection.describe_index_exclusion(candidate)
-                for candidate in seen.indices
+                for candidate in observation.indices
                 if candidate.name == pattern
             ),
             "there is no such index",
@@ -328,7 +328,7 @@ async def _require_readable_indices(
             f"cluster {cluster.name} has no index to compare",
             remedy="create an index first; system indices are not compared",
         )
-    if seen.backups.keys().isdisjoint(matched):
+    if observation.backups.keys().isdisjoint(matched):
         try:
             async with aclosing(samples.scroll_documents(matched[0])) as pages:
                 await anext(pages, None)

@@ -45,11 +45,11 @@ _VERSION_CHANGE_STEP = SubStep.NODE_REPLACEMENT
 class FinalizeResult:
     """The result of finalizing an upgrade.
 
-    `left` has a message for each host that did not delete its rollback data. The runner retries those hosts.
+    `host_errors` has a message for each host that did not delete its rollback data. The runner retries those hosts.
     """
 
-    kept: RollbackData
-    left: tuple[str, ...] = ()
+    rollback_data: RollbackData
+    host_errors: tuple[str, ...] = ()
 
 
 @deny_by_default
@@ -104,19 +104,20 @@ class RollbackService:
         return await self._store.load_task(rollback.id)
 
     async def _start_rollback(
-        self, driver: RollbackDriver, cluster: Cluster, kept: RollbackData, deadline_s: float | None
+        self, driver: RollbackDriver, cluster: Cluster, rollback_data: RollbackData, deadline_s: float | None
     ) -> Task:
         """Check that the cluster can be rolled back, and store the rollback task.
 
         `deadline_s` is the deadline for the rehearsal. If it is None, the rehearsal is skipped.
         """
-        upgrade = await self._store.load_task(kept.task_id)
+        upgrade = await self._store.load_task(rollback_data.task_id)
         gap = await self._create_claim(cluster).require_unclaimed()
         async with self._backend.open_engine(cluster) as engine:
             await require_same_nodes(cluster, engine, upgrade.total)
         try:
             known = await map_concurrently(
-                cluster.nodes, lambda node: verify_rollback_data(driver, node, kept.task_id, kept.version)
+                cluster.nodes,
+                lambda node: verify_rollback_data(driver, node, rollback_data.task_id, rollback_data.version),
             )
         except DriverError as error:
             raise RefusedError(
@@ -126,9 +127,9 @@ class RollbackService:
         unknown = [node.name for node, is_known in zip(cluster.nodes, known, strict=True) if not is_known]
         if unknown and driver.inspects:
             cause = f"The host agent on {format_names(unknown)} is too old to report the version in its rollback data"
-            warnings += (f"{cause}. If that is not {kept.version}, the node is not started.",)
+            warnings += (f"{cause}. If that is not {rollback_data.version}, the node is not started.",)
         if deadline_s is not None:
-            warnings += await rehearse_rollback(driver, cluster, kept, deadline_s - self._clock.elapsed_s())
+            warnings += await rehearse_rollback(driver, cluster, rollback_data, deadline_s - self._clock.elapsed_s())
         version = str(self._backend.get_target_image(cluster, upgrade.image_id).version)
         rollback = create_rollback_task(upgrade, cluster, version, self._clock.now())
         await add_recovery_task(self._store.database, replace(rollback, plan=replace(rollback.plan, warnings=warnings)))
@@ -171,7 +172,7 @@ class RollbackService:
                 await jobs.resume(path.id)
         return FinalizeResult(rollback_data, leftovers)
 
-    async def _authorize_finalize(self, cluster: Cluster, kept: RollbackData) -> None:
+    async def _authorize_finalize(self, cluster: Cluster, rollback_data: RollbackData) -> None:
         """Raise NotPermittedError if the caller may not finalize the upgrade.
 
         Finalizing deletes the rollback data. Once an administrator has started a rollback that needs this data,
@@ -180,7 +181,7 @@ class RollbackService:
         if has_permission(Permission.ROLL_BACK):
             return
         _, rollbacks = await self._store.list_tasks(cluster.id, TaskKind.ROLLING_BACK)
-        if any(rollback.plan.undoes == kept.task_id and not rollback.plan.automatic for rollback in rollbacks):
+        if any(rollback.plan.undoes == rollback_data.task_id and not rollback.plan.automatic for rollback in rollbacks):
             require_permission(
                 Permission.ROLL_BACK, "finalize an upgrade after an administrator has started its rollback"
             )

@@ -14,7 +14,7 @@ _CAUSES_MAX = 3
 
 
 async def rehearse_rollback(
-    driver: RollbackDriver, cluster: Cluster, kept: RollbackData, timeout_s: float
+    driver: RollbackDriver, cluster: Cluster, rollback_data: RollbackData, timeout_s: float
 ) -> tuple[str, ...]:
     """Test that the old version starts on every host, and return a warning if any result is inconclusive.
 
@@ -31,7 +31,7 @@ async def rehearse_rollback(
     async def rehearse_node(node: Node) -> tuple[str, Rehearsal]:
         try:
             async with active_timeout(timeout_s - stopwatch.elapsed_s()):
-                return node.name, await driver.rehearse_rollback(node, task_id=kept.task_id)
+                return node.name, await driver.rehearse_rollback(node, task_id=rollback_data.task_id)
         except DriverError as error:
             return node.name, Rehearsal(starts=None, cause=error.message)
         except TimeoutError:
@@ -44,7 +44,7 @@ async def rehearse_rollback(
     if failed := {name: result.cause for name, result in results if result.starts is False}:
         raise RefusedError(
             f"cluster {cluster.name} cannot be rolled back: "
-            f"{kept.release} failed its rehearsal on {_format_causes(failed)}",
+            f"{rollback_data.release} failed its rehearsal on {_format_causes(failed)}",
             remedy=advise(
                 "no node was stopped; fix the cause and try again, or skip the rehearsal with "
                 "`shardlift task rollback {} --no-rehearse`",
@@ -52,7 +52,11 @@ async def rehearse_rollback(
             ),
         )
     unknown = {name: result.cause for name, result in results if result.starts is None}
-    return (f"Shardlift could not verify that {kept.release} starts on {_format_causes(unknown)}.",) if unknown else ()
+    return (
+        (f"Shardlift could not verify that {rollback_data.release} starts on {_format_causes(unknown)}.",)
+        if unknown
+        else ()
+    )
 
 
 def _format_causes(causes: dict[str, str]) -> str:

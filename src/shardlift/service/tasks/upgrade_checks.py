@@ -94,7 +94,7 @@ class UpgradeChecker:
         backend = self._admission.backend
         async with backend.open_engine(upgrade.cluster) as engine:
             rebuilds = await fetch_rebuild_input(
-                engine, rule_input.seen, upgrade.target, system_indices=upgrade.request.system_indices
+                engine, rule_input.observation, upgrade.target, system_indices=upgrade.request.system_indices
             )
         return await check_hops(first, rule_input, upgrade.hops, backend.get_cluster_driver(upgrade.cluster), rebuilds)
 
@@ -147,7 +147,7 @@ class UpgradeChecker:
                 value=str(plan.strategy),
                 remedy="choose the strategy in_place or drain",
             )
-        return await run_in_thread_if_large(rule_input.seen, build_runbook, rule_input, plan)
+        return await run_in_thread_if_large(rule_input.observation, build_runbook, rule_input, plan)
 
 
 def _add_blocking_findings(check: CheckReport, findings: tuple[Finding, ...]) -> CheckReport:

@@ -241,9 +241,9 @@ class Upgrades:
             job = replace(job, group_id=group_id)
             jobs.append(replace(job, after=jobs[-1].id, waits=make_queue_wait(clusters[index - 1])) if index else job)
         await self._jobs.add(*jobs)
-        if (act := get_audit_entry()) is not None:
+        if (audit_entry := get_audit_entry()) is not None:
             for member in clusters[:-1]:  # The request's own audit record covers the last cluster.
-                await self._audit.record(replace(act, cluster_id=member.id), ACCEPTED)
+                await self._audit.record(replace(audit_entry, cluster_id=member.id), ACCEPTED)
         return group_id or jobs[0].id
 
     async def _load_group_clusters(self, requests: Sequence[UpgradeRequest]) -> list[Cluster]:

@@ -77,12 +77,12 @@ class ActiveTaskSummarizer(TaskSummarizer):
     """Summarizes a task that is making progress."""
 
     def summarize_preparation(self) -> Summary:
-        waits = self.task.waits
-        assert waits is not None, "a task in this phase has a wait reason"
-        hosts = raw_hosts if isinstance(raw_hosts := waits.evidence.get("hosts"), dict) else {}
+        wait = self.task.waits
+        assert wait is not None, "a task in this phase has a wait reason"
+        hosts = raw_hosts if isinstance(raw_hosts := wait.evidence.get("hosts"), dict) else {}
         busy = [text("{}: {}", as_node_name(node), activity) for node, activity in list(hosts.items())[:_HOSTS_MAX]]
         suffix = format_count(len(hosts) - len(busy), "more host") if len(hosts) > len(busy) else ""
-        now = text("{}.", join_text((*busy, suffix), "; ")) if hosts else as_message(f"Waiting for {waits.reason}.")
+        now = text("{}.", join_text((*busy, suffix), "; ")) if hosts else as_message(f"Waiting for {wait.reason}.")
         phase_fact = Fact("Nodes remaining", str(self._remaining_nodes), "No node stops until all hosts are ready")
         headline = text("{}: preparing the hosts for the {}", self._cluster_name, self._kind_label)
         return self._build_summary(headline, now, phase_fact, self._make_action(ActionKind.PAUSE))
@@ -151,9 +151,9 @@ class ActiveTaskSummarizer(TaskSummarizer):
         if not rows:
             return "Preparing the next step."
         row = rows[0]
-        waits = text(" Waiting for {}.", as_message(row.waits.reason)) if row.waits is not None else ""
+        wait_text = text(" Waiting for {}.", as_message(row.waits.reason)) if row.waits is not None else ""
         if row.is_work_done:
-            return text("All nodes are done. Restoring the cluster settings.{}", waits)
+            return text("All nodes are done. Restoring the cluster settings.{}", wait_text)
         moved, remaining_bytes = next(
             (
                 (gone, remaining)
@@ -167,7 +167,7 @@ class ActiveTaskSummarizer(TaskSummarizer):
             return text("Evacuating {}: {}. The node is still serving requests.", as_node_name(row.node), so_far)
         activity = describe_node_activity(row, self._target if self.task.kind in IMAGE_CHANGING_KINDS else "")
         suffix = f", along with {format_count(len(rows) - 1, 'other node')}" if len(rows) > 1 else ""
-        return text("{} is {}{}.{}", as_node_name(row.node), activity, suffix, waits)
+        return text("{} is {}{}.{}", as_node_name(row.node), activity, suffix, wait_text)
 
     def _build_progress_fact(self) -> Fact:
         task = self.task

@@ -65,7 +65,7 @@ class EndedTaskSummarizer(TaskSummarizer):
                 self._kind_label,
                 as_message(truncate_cause(self.task.fail_message or "")),
             )
-            return self._build_summary(headline, "", phase_fact, retry, act="Yes")
+            return self._build_summary(headline, "", phase_fact, retry, required_action="Yes")
         name = as_node_name(row.node)
         cause = get_short_failure_cause(row)
         log = get_failure_log(row)
@@ -76,20 +76,20 @@ class EndedTaskSummarizer(TaskSummarizer):
             describe_failed_step(row),
             as_message(to_sentence(cause).removesuffix(".")),
         )
-        runs = next((node.version for node in cluster_state.seen.nodes if node.name == row.node), None)
+        runs = next((node.version for node in cluster_state.reading.nodes if node.name == row.node), None)
         state = text("{} is running {}.", name, runs) if runs else ""
         if row.node in cluster_state.down_nodes:
             state = text("{} is down.", name)
         if (
-            cluster_state.seen.health is None
+            cluster_state.reading.health is None
             and has_left_cluster_down(self.task)
             and (since := find_downtime_start(self.task))
         ):
-            now = "is still down" if cluster_state.seen.problem else "may still be down"
+            now = "is still down" if cluster_state.reading.problem else "may still be down"
             state = text("The cluster went down {}, and {}.", format_time_phrase(since, cluster_state.now), now)
         detail = text("The {} has stopped. {}", self._kind_label, state)
         summary = self._build_summary(
-            headline, detail, phase_fact, act="Yes", reason="The task does not continue automatically"
+            headline, detail, phase_fact, required_action="Yes", reason="The task does not continue automatically"
         )
         todo = (*self._build_remedy_steps(row), Step("Then retry the task", actions=(retry,)))
         return replace(
@@ -148,7 +148,7 @@ class EndedTaskSummarizer(TaskSummarizer):
         )
         now = (
             ""
-            if cluster_state.superseded or cluster_state.seen.health is None
+            if cluster_state.superseded or cluster_state.reading.health is None
             else f"Currently, {describe_node_versions(cluster_state)}."
         )
         label = "Upgrade the remaining nodes" if cluster_state.finished_nodes else "Plan a new upgrade"

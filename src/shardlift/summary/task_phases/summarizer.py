@@ -56,10 +56,16 @@ class TaskSummarizer:
         return record.who if (record := self._find_audit_record(action)) else "an operator"
 
     def _build_summary(
-        self, headline: str, detail: str, phase_fact: Fact, *actions: SummaryAction, act: str = "No", reason: str = ""
+        self,
+        headline: str,
+        detail: str,
+        phase_fact: Fact,
+        *actions: SummaryAction,
+        required_action: str = "No",
+        reason: str = "",
     ) -> Summary:
         cluster_state = self.cluster_state
-        first = build_action_required_fact(cluster_state, may_act=self.may_act, answer=act, reason=reason)
+        first = build_action_required_fact(cluster_state, may_act=self.may_act, answer=required_action, reason=reason)
         return Summary(
             cluster_state.state,
             headline,

@@ -33,9 +33,9 @@ from shardlift.summary.wording import (
 )
 
 
-def list_closed_gates(waits: Wait | None) -> list[str]:
+def list_closed_gates(wait: Wait | None) -> list[str]:
     """Return the `--gate` names of the gates that are blocking a task."""
-    return [GATES[rule] for rule in waits.rules if rule in GATES] if waits else []
+    return [GATES[rule] for rule in wait.rules if rule in GATES] if wait else []
 
 
 def describe_closed_gate(finding: Mapping[str, str]) -> str:
@@ -94,15 +94,19 @@ class WaitingTaskSummarizer(TaskSummarizer):
         assert self.task.between_nodes is not None, "a task in this phase is between nodes"
         reason = as_message(f"Waiting for {self.task.between_nodes.reason}.")
         headline = text("{} is waiting, because the cluster or one of its hosts is unreachable", self._cluster_name)
-        act = "If this persists"
+        required_action = "If this persists"
         explanation = "Shardlift retries automatically"
         if CONNECTION_PROBLEM in self.task.between_nodes.evidence:
             headline = text("{} rejects Shardlift's credentials", self._cluster_name)
-            act, explanation = "Yes", "The task continues with valid credentials"
+            required_action, explanation = "Yes", "The task continues with valid credentials"
         if self.cluster_state.is_in_downtime:
-            act, explanation = "Yes", "The cluster stays down until then"
+            required_action, explanation = "Yes", "The cluster stays down until then"
         return self._build_summary(
-            headline, reason, Fact("Nodes remaining", str(self._remaining_nodes)), act=act, reason=explanation
+            headline,
+            reason,
+            Fact("Nodes remaining", str(self._remaining_nodes)),
+            required_action=required_action,
+            reason=explanation,
         )
 
     def summarize_pending_approval(self) -> Summary:
@@ -137,33 +141,33 @@ class WaitingTaskSummarizer(TaskSummarizer):
             actions.append(self._make_action(ActionKind.REJECT, text("Reject {}", canary)))
             detail = text("{} Rejection reverts the canary to its old version, and ends the upgrade.", detail)
         if not is_final:
-            return self._build_summary(headline, detail, phase_fact, *actions, act="Yes", reason=reason)
+            return self._build_summary(headline, detail, phase_fact, *actions, required_action="Yes", reason=reason)
         detail = join_text((detail, describe_point_of_no_return(cluster_state.snapshots, cluster_state.now)))
-        summary = self._build_summary(headline, detail, phase_fact, *actions, act="Yes", reason=reason)
+        summary = self._build_summary(headline, detail, phase_fact, *actions, required_action="Yes", reason=reason)
         return replace(
             summary, facts=(*summary.facts, describe_last_snapshot(cluster_state.snapshots, cluster_state.now))
         )
 
     def summarize_manual_step(self) -> Summary:
-        waits = self.task.waits
-        assert waits is not None, "a task in this phase has a wait reason"
-        node = str(waits.evidence.get("node", ""))
-        todo = read_remedy(waits.evidence, "todo")
+        wait = self.task.waits
+        assert wait is not None, "a task in this phase has a wait reason"
+        node = str(wait.evidence.get("node", ""))
+        todo = read_remedy(wait.evidence, "todo")
         name = as_node_name(node)
         commands = todo.commands
         phase_fact = Fact("Next", "Shardlift continues automatically", text("when {} has rejoined", name))
         prefix = f"{self._cluster_name} is waiting for {self._audience}"
         if not todo:  # there is a problem on the hosts
-            problem = str(waits.evidence.get("problem", ""))
+            problem = str(wait.evidence.get("problem", ""))
             headline = text("{}: {}", prefix, as_message(truncate_cause(problem))) if problem else prefix
-            detail = as_message(to_sentence(problem or f"Waiting for {waits.reason}"))
-            return self._build_summary(headline, detail, phase_fact, act="Yes", reason="Immediately")
+            detail = as_message(to_sentence(problem or f"Waiting for {wait.reason}"))
+            return self._build_summary(headline, detail, phase_fact, required_action="Yes", reason="Immediately")
         instruction = _refer_to_commands(todo)
-        came_back = "came_back_as" in waits.evidence
+        came_back = "came_back_as" in wait.evidence
         if get_absent_nodes(self.task).get(node) is not Absence.DUE and not came_back:
             headline = text("{} is waiting for {} to rejoin", self._cluster_name, name)
             hint = as_message(f"If the work on its host was interrupted, {instruction}.")
-            summary = self._build_summary(headline, hint, phase_fact, act="Only if it does not rejoin")
+            summary = self._build_summary(headline, hint, phase_fact, required_action="Only if it does not rejoin")
             return replace(summary, commands=commands)
         instruction = f"it rejoined with its old version: {instruction}" if came_back else instruction
         headline = text("{}: {} on {}", prefix, "run this command" if commands else "complete this step", name)
@@ -173,7 +177,7 @@ class WaitingTaskSummarizer(TaskSummarizer):
             as_message(to_sentence(instruction)),
             phase_fact,
             self._make_action(ActionKind.PAUSE),
-            act="Yes",
+            required_action="Yes",
             reason=reason,
         )
         return replace(summary, commands=commands)
@@ -203,7 +207,12 @@ class WaitingTaskSummarizer(TaskSummarizer):
         phase_fact = self._build_remaining_time_fact("After resuming", format_count(self._remaining_nodes, "more node"))
         resume = self._make_action(ActionKind.RESUME, main=True)
         return self._build_summary(
-            headline, detail, phase_fact, resume, act="Yes", reason="The task does not continue automatically"
+            headline,
+            detail,
+            phase_fact,
+            resume,
+            required_action="Yes",
+            reason="The task does not continue automatically",
         )
 
 

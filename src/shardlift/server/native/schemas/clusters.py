@@ -122,8 +122,8 @@ class SnapshotDocument(Document):
     """One snapshot."""
 
     snapshot_id: str = Field(validation_alias="id", description="Snapshot ID, the same as in the CSS API")
-    name: str = make_nested_field("seen.name", "Its name, also in the engine's repository `shardlift`")
-    state: str = make_nested_field("seen.state", "IN_PROGRESS, SUCCESS, PARTIAL (shards are missing) or FAILED")
+    name: str = make_nested_field("observed.name", "Its name, also in the engine's repository `shardlift`")
+    state: str = make_nested_field("observed.state", "IN_PROGRESS, SUCCESS, PARTIAL (shards are missing) or FAILED")
     description: str = Field(description="Description from the request")
     automatic: bool = Field(description="Whether a policy took it")
     skipped: list[str] = Field(
@@ -132,20 +132,20 @@ class SnapshotDocument(Document):
         description="Only in the response that starts it: objects that Shardlift could not save for a later restore",
     )
     unsafe: bool = make_nested_field(
-        "seen.unsafe", "Whether it may contain files from a rolled-back upgrade, and so does not count as a backup"
+        "observed.unsafe", "Whether it may contain files from a rolled-back upgrade, and so does not count as a backup"
     )
     verification: str = make_nested_field(
-        "seen.verification",
+        "observed.verification",
         "Its repository's verification: `passed`, `unverified`, or `failed`, which does not count as a backup",
     )
     verification_error: str = Field(
         description="Why the repository's latest verification failed or could not run; otherwise empty"
     )
     version: str = make_nested_field(
-        "seen.version", "Engine version that took it, or a range of versions; empty if unknown"
+        "observed.version", "Engine version that took it, or a range of versions; empty if unknown"
     )
-    indices: list[str] = make_nested_field("seen.indices", "Names of the indices in it")
-    shards: int = make_nested_field("seen.shards", "Total number of shards")
-    failed_shards: int = make_nested_field("seen.failed_shards", "Number of missing shards")
-    started_at: Timestamp | None = make_nested_field("seen.started_at", "ISO 8601, UTC")
-    ended_at: Timestamp | None = make_nested_field("seen.ended_at", "ISO 8601, UTC; null while it is running")
+    indices: list[str] = make_nested_field("observed.indices", "Names of the indices in it")
+    shards: int = make_nested_field("observed.shards", "Total number of shards")
+    failed_shards: int = make_nested_field("observed.failed_shards", "Number of missing shards")
+    started_at: Timestamp | None = make_nested_field("observed.started_at", "ISO 8601, UTC")
+    ended_at: Timestamp | None = make_nested_field("observed.ended_at", "ISO 8601, UTC; null while it is running")

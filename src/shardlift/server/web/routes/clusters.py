@@ -198,7 +198,7 @@ async def _render_snapshots(
         restore=restore or Form({}),
         notes=[*iter_restore_problems(asdict(report))] if report else (),
         commands=report.commands if report else (),
-        restorable=[(snapshot.seen.name,) * 2 for snapshot in snapshots if snapshot.seen.state in _RESTORABLE],
+        restorable=[(snapshot.observed.name,) * 2 for snapshot in snapshots if snapshot.observed.state in _RESTORABLE],
         targets=[("", cluster.name), *((other.id, other.name) for other in others if other.id != cluster.id)],
         restores=[
             (

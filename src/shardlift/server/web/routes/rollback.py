@@ -57,7 +57,7 @@ async def finalize(visit: VisitorDep, task_id: str) -> Response:
     task = await visit.load_task(task_id)
     form = Form(visit.form)
     try:
-        leftovers = (await visit.service.rollbacks.finalize(task)).left
+        leftovers = (await visit.service.rollbacks.finalize(task)).host_errors
     except ShardliftError as error:
         form.add_error(visit, error)
         return await _render_confirmation(visit, task, "finalize", form)

@@ -53,13 +53,13 @@ class NodeRow:
 
 def build_node_rows(state: ClusterState, survey: ClusterDetails | None, elected: str | None = None) -> list[NodeRow]:
     """Return a table row for each node, listing nodes that are down first."""
-    members = {observed.name: observed for observed in state.seen.nodes}
+    members = {observed.name: observed for observed in state.reading.nodes}
     rows = []
-    unknown = state.seen.health is None and not state.is_in_downtime
+    unknown = state.reading.health is None and not state.is_in_downtime
     for node in state.cluster.nodes:
         member = members.get(node.name)
         absent = "down" if node.name in state.down_nodes else "unknown" if unknown else "away"
-        absent = "not responding" if node.name in state.seen.unresponsive else absent
+        absent = "not responding" if node.name in state.reading.unresponsive else absent
         total = member.disk_total_bytes if member is not None else None
         marks = tuple(_iter_watermarks(survey.settings, total)) if survey is not None and total else ()
         copies = survey.copies.get(node.name, 0) if survey is not None and member is not None else None
@@ -90,8 +90,8 @@ def compare_canary_metrics(
     state: ClusterState, canary: str, comparison: CanaryComparison | None
 ) -> Iterator[tuple[str, str, str, bool]]:
     """Yield (label, canary value, old nodes' values, needs attention) for each metric."""
-    new = next((node for node in state.seen.nodes if node.name == canary), None)
-    old = [node for node in state.seen.nodes if node.name != canary]
+    new = next((node for node in state.reading.nodes if node.name == canary), None)
+    old = [node for node in state.reading.nodes if node.name != canary]
     if comparison is not None and canary in comparison.search_ms:
         latency = comparison.search_ms[canary]
         others = [search_ms for name, search_ms in comparison.search_ms.items() if name != canary and search_ms]

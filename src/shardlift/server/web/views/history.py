@@ -128,8 +128,8 @@ def describe_planned_options(plan: Plan | None, policy: Policy) -> Iterator[tupl
     if plan is not None:
         yield from _describe_plan(plan)
     first = next((node.name for node in plan.nodes if node.canary), "") if plan else ""
-    waits = text("{} goes first, and waits for approval", as_node_name(first) if first else "One node")
-    yield "Canary", waits if policy.canary else "None"
+    wait_text = text("{} goes first, and waits for approval", as_node_name(first) if first else "One node")
+    yield "Canary", wait_text if policy.canary else "None"
     yield from _describe_policy(policy)
 
 

@@ -204,7 +204,7 @@ def _build_curves(state: ClusterState, task: Task, lanes: Sequence[Lane], axis: 
         yield build_cumulative_curve(
             "Data moved", axis, [*so_far, (until, moved)], rest, now=format_bytes(moved), note=note
         )
-    now = state.seen.load if task.status is TaskStatus.RUNNING else None
+    now = state.reading.load if task.status is TaskStatus.RUNNING else None
     searches = build_latency_curve("Searches", series, lambda load: load.search_ms, axis, now, now_s=until)
     writes = build_latency_curve("Writes", series, lambda load: load.write_ms, axis, now, now_s=until)
     yield from filter(None, (searches, writes))
