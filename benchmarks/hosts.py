@@ -192,9 +192,9 @@ async def measure_upgrade(books: BooksCluster, dataset: Dataset, command: list[s
     return UpgradeMeasurement(
         wall_s=wall_s,
         downtime_s=tuple([await task for task in watching]),
-        sent=sum(tally.sent for tally in tallies),
-        failed_at_first=sum(tally.connections_refused + tally.first_try_failed for tally in tallies),
-        failed=sum(tally.failed for tally in tallies),
+        sent=sum(stats.sent for stats in tallies),
+        failed_at_first=sum(stats.connections_refused + stats.first_try_failed for stats in tallies),
+        failed=sum(stats.failed for stats in tallies),
         lost=len(verified.lost),
         sent_bytes=moved,
     )

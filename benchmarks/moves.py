@@ -216,8 +216,8 @@ async def open_simulated_cluster(nodes: int, copies: int, copy_bytes: int) -> As
 @asynccontextmanager
 async def open_real_cluster(options: DemoOptions, small_indices: int) -> AsyncIterator[BenchmarkCluster]:
     """Yield a cluster of real nodes with `small_indices` additional indices of 6 shard copies each."""
-    async with open_demo_environment(options, print_progress) as stage:
-        async with ClusterClient(stage.urls, timeout_s=60, deadline_s=120) as client:
+    async with open_demo_environment(options, print_progress) as environment:
+        async with ClusterClient(environment.urls, timeout_s=60, deadline_s=120) as client:
             body = json.dumps({"settings": {"index": {"number_of_shards": 3, "number_of_replicas": 1}}}).encode()
             for number in range(small_indices):
                 await require_response(
@@ -227,7 +227,7 @@ async def open_real_cluster(options: DemoOptions, small_indices: int) -> AsyncIt
         # Without this wait, the reported data size is too small and the first node has to wait for its retention
         # leases.
         await asyncio.sleep(_STATS_REFRESH_WAIT_S)
-        yield BenchmarkCluster(stage.service, stage.cluster, stage.target, stage.service.clock)
+        yield BenchmarkCluster(environment.service, environment.cluster, environment.target, environment.service.clock)
 
 
 async def run_benchmark(where: str, nodes: int, strategy: str, args: argparse.Namespace) -> dict[str, object]:

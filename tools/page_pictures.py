@@ -63,11 +63,11 @@ async def run(directory: Path) -> None:
         print(text, file=sys.stderr)
 
     async with (
-        open_demo_environment(DemoOptions(documents=8000), print_progress) as stage,
-        run_demo_server(stage.settings.home) as url,
+        open_demo_environment(DemoOptions(documents=8000), print_progress) as environment,
+        run_demo_server(environment.settings.home) as url,
     ):
-        site = WebUiServer(stage.settings.home, urlsplit(url).port or 0)
-        await run_under_load(stage, lambda: asyncio.to_thread(take_screenshots, site, directory), print_progress)
+        site = WebUiServer(environment.settings.home, urlsplit(url).port or 0)
+        await run_under_load(environment, lambda: asyncio.to_thread(take_screenshots, site, directory), print_progress)
 
 
 def main() -> None:

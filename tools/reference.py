@@ -138,7 +138,7 @@ def error_kinds() -> Iterator[str]:
         if isinstance(kind, type) and issubclass(kind, errors.ShardliftError)
     }
     rows = (
-        (f"`{code}`", kind.exit_code, http_errors.to_native_error(kind("")).row.status, extract_summary(kind.__doc__))
+        (f"`{code}`", kind.exit_code, http_errors.to_native_error(kind("")).spec.status, extract_summary(kind.__doc__))
         for code, kind in sorted(kinds.items(), key=lambda item: (item[1].exit_code, item[0]))
     )
     return format_table(("`error`", "Exit code", "HTTP status", "Description"), rows)

@@ -234,26 +234,28 @@ _KINDS = {kind.code: kind for kind in (UsageError, NotFoundError, BusyError, Fen
 _KINDS["master_key"] = UsageError  # an unusable master key has the same exit code as an invalid setting
 
 
-def deserialize_error(document: Mapping[str, Any], usual: type[ShardliftError] = ShardliftError) -> ShardliftError:
+def deserialize_error(
+    document: Mapping[str, Any], default_type: type[ShardliftError] = ShardliftError
+) -> ShardliftError:
     """Deserialize an error from the output of `as_dict`.
 
-    An error of an unknown kind becomes an instance of `usual`, and keeps its code.
+    An error of an unknown kind becomes an instance of `default_type`, and keeps its code.
     """
-    error = _create_error(document, usual)
+    error = _create_error(document, default_type)
     error.connection_problem = next(
         (known for known in ConnectionProblem if known == document.get("connection_problem")), None
     )
     return error
 
 
-def _create_error(document: Mapping[str, Any], usual: type[ShardliftError]) -> ShardliftError:
+def _create_error(document: Mapping[str, Any], default_type: type[ShardliftError]) -> ShardliftError:
     message = str(document["message"])
     remedy = document.get("remedy")
     if remedy is not None:
         remedy = Remedy(remedy, (line for line in document.get("commands") or () if line in remedy))
     if document.get("error") == RefusedError.code:
         return RefusedError(message, _parse_findings(document), remedy=remedy)
-    kind = _KINDS.get(str(document.get("error")), usual)
+    kind = _KINDS.get(str(document.get("error")), default_type)
     field = document.get("field")
     error = kind(message, field=None if field is None else str(field), value=document.get("value"), remedy=remedy)
     error.code = str(document.get("error") or kind.code)

@@ -128,7 +128,7 @@ class SharedLink:
     """
 
     id: str
-    by: str
+    shared_by: str
     wall: bool
     until: datetime | None
     guests: int

@@ -59,7 +59,7 @@ class RequestResult:
 class ClusterClient:
     """An HTTP client that sends each request to any responsive node of a cluster.
 
-    An attempt fails on a broken connection, a timeout, a 429 or 5xx status, or a response that the `good` callback
+    An attempt fails on a broken connection, a timeout, a 429 or 5xx status, or a response that the `is_valid` callback
     rejects. The client then tries the next node, and backs off after each pass through all nodes. `deadline_s` limits
     the total time. `login` (username and password) and `tls` are for secured clusters.
     """
@@ -94,7 +94,9 @@ class ClusterClient:
     async def __aexit__(self, *_: object) -> None:
         await self._http.close()
 
-    async def send_request(self, call: ClientRequest, *, good: Callable[[Any], bool] | None = None) -> RequestResult:
+    async def send_request(
+        self, call: ClientRequest, *, is_valid: Callable[[Any], bool] | None = None
+    ) -> RequestResult:
         """Send a request, retrying until the deadline.
 
         Every node is tried at least once before the request fails. The result lists the errors of all attempts.
@@ -108,7 +110,7 @@ class ClusterClient:
             url = self._urls[(first + attempt) % len(self._urls)]
             outcome = await self.send_to_node(url, call, again=attempt > 0)
             unsent = unsent or (attempt == 0 and outcome.unsent)
-            if outcome.ok and good is not None and not good(outcome.body):
+            if outcome.ok and is_valid is not None and not is_valid(outcome.body):
                 outcome = RequestResult(0, outcome.body, (f"{url}: the response is incomplete",))
             errors += outcome.errors
             tried_enough = attempt + 1 >= len(self._urls) and time.monotonic() + pause_s > end

@@ -43,7 +43,7 @@ _WARMUP_TIMEOUT_S = 60.0
 class DemoOptions:
     """Options for a demo run.
 
-    `keep`: leave the cluster and the state directory in place afterwards.
+    `keep_cluster`: leave the cluster and the state directory in place afterwards.
     `zones`: assigned to nodes round-robin. With several zones, no zone holds two copies of a shard.
     """
 
@@ -52,7 +52,7 @@ class DemoOptions:
     nodes: int = 3
     documents: int = 40_000
     strategy: Strategy = Strategy.DRAIN
-    keep: bool = False
+    keep_cluster: bool = False
     zones: tuple[str, ...] = ("zone-a",)
 
 
@@ -106,7 +106,7 @@ async def open_demo_environment(options: DemoOptions, echo: Echo) -> AsyncIterat
                 await load_documents(client, source, options.documents)
             yield DemoEnvironment(settings, service, credentials, cluster, target, options.documents)
     finally:
-        if options.keep:
+        if options.keep_cluster:
             delete = command("env {} shardlift cluster delete demo", f"SHARDLIFT_HOME={state_dir}")
             echo(f"the cluster is still running; remove it with `{delete}`")
         else:
@@ -170,7 +170,7 @@ async def _open_cluster(
     try:
         yield credentials, cluster
     finally:
-        if not options.keep:
+        if not options.keep_cluster:
             echo("cleaning up: stopping the nodes and removing their files")
             await asyncio.shield(_remove_cluster(service, cluster))
 
@@ -189,16 +189,16 @@ async def _remove_cluster(service: Service, cluster: Cluster) -> None:
 
 
 async def run_under_load(
-    stage: DemoEnvironment, action: Callable[[], Awaitable[T]], echo: Echo, rates: Rates | None = None
+    environment: DemoEnvironment, action: Callable[[], Awaitable[T]], echo: Echo, rates: Rates | None = None
 ) -> LoadTestResult[T]:
     """Run the `action` callback under write and search load, then verify the written documents.
 
     Exceptions from the callback propagate to the caller.
     """
-    async with ClusterClient(stage.urls) as client:
+    async with ClusterClient(environment.urls) as client:
         probe = Probe(client, INDICES, rates)
         stop = asyncio.Event()
-        echo(f"a client is writing and searching at fixed rates, on {len(stage.urls)} nodes in turn")
+        echo(f"a client is writing and searching at fixed rates, on {len(environment.urls)} nodes in turn")
         running = asyncio.create_task(probe.run(stop))
         try:
             await _wait_for_warmup(probe)
@@ -209,16 +209,16 @@ async def run_under_load(
             stop.set()
             await running
         echo("reading every acknowledged document from every copy")
-        verified = await verify_probe_writes(client, stage.urls, probe)
+        verified = await verify_probe_writes(client, environment.urls, probe)
         counts = [await count_documents(client, index, {"term": {"run.keyword": "loaded"}}) for index in INDICES]
         return LoadTestResult(
             result=result,
             wall_s=wall_s,
             probe=probe,
             verified=verified,
-            loaded=stage.documents,
+            loaded=environment.documents,
             loaded_found=sum(counts),
-            versions=await fetch_node_versions(client, stage.cluster),
+            versions=await fetch_node_versions(client, environment.cluster),
         )
 
 

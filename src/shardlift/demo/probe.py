@@ -38,7 +38,7 @@ class RequestStats:
     """
 
     sent: int = 0
-    good: int = 0
+    succeeded: int = 0
     connections_refused: int = 0
     first_try_failed: int = 0
     failed: int = 0
@@ -64,7 +64,7 @@ class RequestStats:
             if len(self.failures) < _KEPT_ERRORS_MAX:
                 self.failures.append(str(outcome))
             return
-        self.good += 1
+        self.succeeded += 1
         self.latencies_s.append(now - due)
         self.record_gap(now)
 
@@ -101,7 +101,7 @@ class Probe:
         self.writes = RequestStats()
         self.searches = RequestStats()
         self.acknowledged: list[ProbeDocument] = []
-        self.doubtful: list[ProbeDocument] = []
+        self.unacknowledged: list[ProbeDocument] = []
         self.warm = asyncio.Event()
         """Set once the warm-up writes are acknowledged. Earlier gaps are not meaningful."""
         self._client = client
@@ -115,18 +115,18 @@ class Probe:
             group.create_task(self._send_at_rate(self._rates.searches, self.searches, self._search, stop))
 
     async def _send_at_rate(
-        self, per_s: float, tally: RequestStats, action: Callable[[int], Awaitable[RequestResult]], stop: asyncio.Event
+        self, per_s: float, stats: RequestStats, action: Callable[[int], Awaitable[RequestResult]], stop: asyncio.Event
     ) -> None:
         async def send_and_record(number: int, due: float) -> None:
             outcome = await action(number)
-            tally.record_result(outcome, due, time.monotonic())
+            stats.record_result(outcome, due, time.monotonic())
 
         start = time.monotonic()
-        tally.start_timer(start)
+        stats.start_timer(start)
         running: set[asyncio.Task[None]] = set()
         try:
             while not stop.is_set():
-                due = start + tally.sent / per_s
+                due = start + stats.sent / per_s
                 await _wait_until(due, stop)
                 if stop.is_set():
                     break
@@ -134,14 +134,14 @@ class Probe:
                     len(running) >= _IN_FLIGHT_MAX
                 ):  # limits memory; the next calls start late, and their latency shows it
                     await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
-                task = asyncio.create_task(send_and_record(tally.sent, due))
+                task = asyncio.create_task(send_and_record(stats.sent, due))
                 running.add(task)
                 task.add_done_callback(running.discard)
-                tally.sent += 1
+                stats.sent += 1
             if running:
                 await asyncio.wait(running)
-            if tally.good < tally.sent:
-                tally.record_gap(time.monotonic())
+            if stats.succeeded < stats.sent:
+                stats.record_gap(time.monotonic())
         finally:
             for task in running:
                 task.cancel()
@@ -151,7 +151,7 @@ class Probe:
         path = f"/{written.index}/_doc/{written.id}"
         body = json.dumps({"run": self.run_id, "number": number, "body": f"probe {number} of a client"}).encode()
         outcome = await self._client.send_request(ClientRequest("PUT", path + "?op_type=create", body, retry_path=path))
-        (self.acknowledged if outcome.ok else self.doubtful).append(written)
+        (self.acknowledged if outcome.ok else self.unacknowledged).append(written)
         if len(self.acknowledged) >= _WARMUP_WRITES:
             self.warm.set()
         return outcome
@@ -160,7 +160,7 @@ class Probe:
         index = self._indices[number % len(self._indices)]
         body = json.dumps({"size": 3, "query": {"match": {"body": "client"}}}).encode()
         return await self._client.send_request(
-            ClientRequest("POST", f"/{index}/_search", body), good=_is_complete_response
+            ClientRequest("POST", f"/{index}/_search", body), is_valid=_is_complete_response
         )
 
 

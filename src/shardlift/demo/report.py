@@ -78,9 +78,9 @@ def _list_client_problems(results: LoadTestResult[str]) -> list[str]:
         problems.append(f"duplicate documents: {results.verified.surplus}")
     if results.loaded_found != results.loaded:
         problems.append(f"only {results.loaded_found} of {results.loaded} loaded documents exist")
-    for kind, tally in (("writes", results.probe.writes), ("searches", results.probe.searches)):
-        if tally.failed:
-            problems.append(f"{kind} that failed on every node: {tally.failed}, e.g. {tally.failures[:2]}")
+    for kind, stats in (("writes", results.probe.writes), ("searches", results.probe.searches)):
+        if stats.failed:
+            problems.append(f"{kind} that failed on every node: {stats.failed}, e.g. {stats.failures[:2]}")
     return problems
 
 
@@ -89,14 +89,14 @@ def _list_client_metrics(results: LoadTestResult[str]) -> list[tuple[str, str, o
     searches = results.probe.searches
     both = (writes, searches)
     return [
-        ("requests", "client requests", sum(tally.sent for tally in both)),
-        ("met_down", "first attempts sent to the stopped node", sum(tally.connections_refused for tally in both)),
+        ("requests", "client requests", sum(stats.sent for stats in both)),
+        ("met_down", "first attempts sent to the stopped node", sum(stats.connections_refused for stats in both)),
         (
             "failed_first_try",
             "first attempts that failed for other reasons",
-            sum(tally.first_try_failed for tally in both),
+            sum(stats.first_try_failed for stats in both),
         ),
-        ("failed_after_retry", "failed after retries on other nodes", sum(tally.failed for tally in both)),
+        ("failed_after_retry", "failed after retries on other nodes", sum(stats.failed for stats in both)),
         ("write_p50_ms", "write latency p50, ms", _to_ms(writes.get_latency_s(0.5))),
         ("write_p99_ms", "write latency p99, ms", _to_ms(writes.get_latency_s(0.99))),
         ("search_p99_ms", "search latency p99, ms", _to_ms(searches.get_latency_s(0.99))),

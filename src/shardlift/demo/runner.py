@@ -59,8 +59,8 @@ def run_demo(options: DemoOptions, remark: Callable[[str, str], None], *, as_jso
 
 
 async def _set_up_and_upgrade(options: DemoOptions, echo: Echo) -> DemoReport:
-    async with open_demo_environment(options, echo) as stage:
-        return await upgrade_under_load(stage, options, echo)
+    async with open_demo_environment(options, echo) as environment:
+        return await upgrade_under_load(environment, options, echo)
 
 
 async def cancel_on_sigterm(work: Awaitable[T]) -> T:
@@ -74,35 +74,38 @@ async def cancel_on_sigterm(work: Awaitable[T]) -> T:
     return await work
 
 
-async def upgrade_under_load(stage: DemoEnvironment, options: DemoOptions, echo: Echo) -> DemoReport:
+async def upgrade_under_load(environment: DemoEnvironment, options: DemoOptions, echo: Echo) -> DemoReport:
     """Upgrade the cluster through the CSS API, under load. After a failure, show the end of the server's log."""
-    state_dir = stage.settings.home
+    state_dir = environment.settings.home
     try:
-        trusted = create_client_tls_context(stage.settings)
-        async with run_demo_server(state_dir) as url, CssClient(stage.credentials, url=url, verify=trusted) as css:
-            link = await stage.service.sessions.create_link(SessionUser("demo", Role.VIEWER, None), shared=True)
+        trusted = create_client_tls_context(environment.settings)
+        async with (
+            run_demo_server(state_dir) as url,
+            CssClient(environment.credentials, url=url, verify=trusted) as css,
+        ):
+            link = await environment.service.sessions.create_link(SessionUser("demo", Role.VIEWER, None), shared=True)
             echo(f"`shardlift serve` is listening on {url}; watch the upgrade in a browser: {url}/enter/{link}")
 
             async def run_upgrade() -> str:
-                upgrade_type = await css.start_upgrade(stage.cluster.id, stage.target.id)
+                upgrade_type = await css.start_upgrade(environment.cluster.id, environment.target.id)
                 # The strategy may differ from the options: with `auto`, the CSS API uses `drain`.
-                strategy = (await _load_latest_task(stage)).strategy
-                echo(f"CSS API: upgrade ({upgrade_type}) to {stage.target.reference}, strategy {strategy}")
-                return await css.follow_upgrade(stage.cluster.id, echo, timeout_s=_UPGRADE_TIMEOUT_S)
+                strategy = (await _load_latest_task(environment)).strategy
+                echo(f"CSS API: upgrade ({upgrade_type}) to {environment.target.reference}, strategy {strategy}")
+                return await css.follow_upgrade(environment.cluster.id, echo, timeout_s=_UPGRADE_TIMEOUT_S)
 
-            results = await run_under_load(stage, run_upgrade, echo)
+            results = await run_under_load(environment, run_upgrade, echo)
     except Exception:
         echo(f"end of the server's log:\n{read_log_tail(state_dir)}")
         with suppress(IndexError):  # no task exists yet
-            for line in describe_failed_steps(await _load_latest_task(stage)):
+            for line in describe_failed_steps(await _load_latest_task(environment)):
                 echo(line)
         raise
-    task = await _load_latest_task(stage)
+    task = await _load_latest_task(environment)
     if results.result != "SUCCESS":
         echo(f"end of the server's log:\n{read_log_tail(state_dir)}")
     return DemoReport(
         source=options.source,
-        target=stage.target,
+        target=environment.target,
         strategy=task.strategy,
         task=task,
         status=results.result,
@@ -110,8 +113,8 @@ async def upgrade_under_load(stage: DemoEnvironment, options: DemoOptions, echo:
     )
 
 
-async def _load_latest_task(stage: DemoEnvironment) -> Task:
-    return (await stage.service.list_tasks(stage.cluster.id)).items[0]
+async def _load_latest_task(environment: DemoEnvironment) -> Task:
+    return (await environment.service.list_tasks(environment.cluster.id)).items[0]
 
 
 def _print_report(report: DemoReport, echo: Echo, *, as_json: bool) -> None:

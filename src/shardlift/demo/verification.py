@@ -39,13 +39,15 @@ async def verify_probe_writes(client: ClusterClient, urls: Sequence[str], probe:
     Each node serves the reads from its local shard copies where possible, so querying all nodes covers every copy.
     Raises EngineError if a node does not respond, because data loss then cannot be ruled out.
     """
-    indices = sorted({w.index for w in (*probe.acknowledged, *probe.doubtful)})
+    indices = sorted({w.index for w in (*probe.acknowledged, *probe.unacknowledged)})
     for index in indices:
         await require_response(client, ClientRequest("POST", f"/{index}/_refresh"), f"{index} could not be refreshed")
     missing: set[str] = set()
     for url in urls:
         missing |= await _find_missing_ids(client, url, probe.acknowledged, probe.run_id)
-    present_doubtful = len(probe.doubtful) - len(await _find_missing_ids(client, urls[0], probe.doubtful, probe.run_id))
+    present_doubtful = len(probe.unacknowledged) - len(
+        await _find_missing_ids(client, urls[0], probe.unacknowledged, probe.run_id)
+    )
     existing = 0
     for index in indices:
         existing += await count_documents(client, index, {"term": {"run.keyword": probe.run_id}})
@@ -62,7 +64,9 @@ async def count_documents(client: ClusterClient, index: str, query: Mapping[str,
     """Count the matching documents in an index. Raises EngineError if a shard does not respond."""
     call = ClientRequest("POST", f"/{index}/_count", json.dumps({"query": query}).encode())
     message = f"the documents of {index} could not be counted"
-    counted = await require_response(client, call, message, good=lambda response: response["_shards"]["failed"] == 0)
+    counted = await require_response(
+        client, call, message, is_valid=lambda response: response["_shards"]["failed"] == 0
+    )
     return int(counted["count"])
 
 

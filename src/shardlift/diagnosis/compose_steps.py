@@ -135,21 +135,21 @@ class ComposeRunbook:
 
     async def _list_recreation_steps(self, targets: Targets) -> list[DiagnosisStep]:
         host = self._project.host
-        goal = "; ".join(_describe_goal(node, target) for node, target in targets)
+        target = "; ".join(_describe_goal(node, target) for node, target in targets)
         is_downgrade = any(node.installed and target < node.installed for node, target in targets)
         warning = steps.DOWNGRADE_WARNING if is_downgrade else ""
         try:
             plan = await plan_project_edits(self._services.project, targets)
             commands = [line for edit in plan.edits for line in self._iter_edit_commands(edit, targets)]
         except DriverError as error:
-            text = f"Edit the project yourself: {goal}. Shardlift cannot plan that, because {error.message}"
+            text = f"Edit the project yourself: {target}. Shardlift cannot plan that, because {error.message}"
             edit = DiagnosisStep(StepKind.INSTALL, host, text, warning=warning)
             return [edit, self._make_recreation_step(targets, ProjectEdits())]
         recovery_steps = []
         if commands:
             script = build_script((*self._list_backup_checks(targets), *commands))
             recovery_steps.append(
-                DiagnosisStep(StepKind.INSTALL, host, f"Edit the project: {goal}", (script,), warning)
+                DiagnosisStep(StepKind.INSTALL, host, f"Edit the project: {target}", (script,), warning)
             )
         for image in plan.images:
             if await self._services.docker.find_image(image) is None:

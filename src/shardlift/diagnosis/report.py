@@ -115,9 +115,9 @@ def _iter_final_steps(
         return
     if not scope.is_adopted and (len(nodes) > 1 or has_unexamined_members(nodes)):
         yield make_node_count_step(nodes)
-    goal = max((*known, *(node.installed for node in nodes if node.installed)))
-    if min(known) < goal:
-        yield from iter_upgrade_steps(scope, nodes, min(known), goal, images)
+    target = max((*known, *(node.installed for node in nodes if node.installed)))
+    if min(known) < target:
+        yield from iter_upgrade_steps(scope, nodes, min(known), target, images)
 
 
 def _iter_notes(scope: DiagnosisScope, results: Sequence[NodeDiagnosis]) -> Iterator[str]:

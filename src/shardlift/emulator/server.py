@@ -120,8 +120,8 @@ def get_min_data_nodes(zones: Sequence[str]) -> int:
 class Emulation:
     """A running emulator, with its application, background worker and state for tests."""
 
-    def __init__(self, shape: EmulatorOptions, work: WorkerFactory) -> None:
-        self._options = shape
+    def __init__(self, options: EmulatorOptions, work: WorkerFactory) -> None:
+        self._options = options
         self._work = work
         self.journal = RequestJournal()
         self.account: identity.Account | None = None

@@ -231,9 +231,9 @@ def _configure_quiet_logging() -> None:
 class _ServerThread:
     """The thread that runs the server. Startup and shutdown have timeouts, so that tests cannot hang."""
 
-    def __init__(self, settings: Settings, shape: EmulatorOptions) -> None:
+    def __init__(self, settings: Settings, options: EmulatorOptions) -> None:
         self._settings = settings
-        self._options = shape
+        self._options = options
         self._started = threading.Event()
         self._ready: ConnectionDetails | None = None
         self._error: BaseException | None = None

@@ -97,9 +97,9 @@ def _is_native_request(request: Request) -> bool:
 
 
 def _build_error_response(request: Request, error: ApiError, cause: Exception | None = None) -> Response:
-    request.scope[ERROR_CODE_KEY] = error.row.code
+    request.scope[ERROR_CODE_KEY] = error.spec.code
     if request.app.state.is_page(request):
-        page: Response = request.app.state.error_page(request, cause or error, error.row.status)
+        page: Response = request.app.state.error_page(request, cause or error, error.spec.status)
         return page
     return error.to_response()
 
@@ -116,7 +116,7 @@ async def handle_shardlift_error(request: Request, error: Exception) -> Response
         if _is_native_request(request) or request.app.state.is_page(request)
         else to_css_error(error)
     )
-    if converted.row.status >= SERVER_ERROR.status and request.app.state.logs_errors:
+    if converted.spec.status >= SERVER_ERROR.status and request.app.state.logs_errors:
         _log.error("request_failed", code=error.code, error=error.message)
     return _build_error_response(request, converted, error)
 

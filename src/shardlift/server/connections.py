@@ -199,12 +199,12 @@ class ConnectionLimiter:
     def __init__(
         self,
         listener: socket.socket,
-        make: Callable[[], LimitedHttpProtocol],
+        protocol_factory: Callable[[], LimitedHttpProtocol],
         settings: Settings,
         ssl: SSLContext | None,
     ) -> None:
         self._listener = listener
-        self._protocol_factory = make
+        self._protocol_factory = protocol_factory
         self._tls: dict[str, Any] = {"ssl": ssl} if ssl else {}
         self._proxies = settings.proxy_networks
         self._timeout_s = settings.request_timeout_s
@@ -264,7 +264,7 @@ class ConnectionLimiter:
             return
         client.setblocking(False)
         connection = _Connection(name, client, self._protocol_factory(), self._loop.time())
-        connection.protocol.lost = partial(self._remove_connection, connection)
+        connection.protocol.on_connection_lost = partial(self._remove_connection, connection)
         self._connections[connection] = None
         self._sites[name] = site
         site.count += 1

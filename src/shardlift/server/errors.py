@@ -81,24 +81,24 @@ _VALUE_MAX_CHARS = 200
 class ApiError(Exception):
     """An API error response. `detail` is appended to the standard message; `extra` adds native API keys."""
 
-    def __init__(self, row: ErrorSpec, detail: str = "", extra: Mapping[str, object] | None = None) -> None:
-        super().__init__(f"{row.status} {row.code} {detail}")
-        self.row = row
+    def __init__(self, spec: ErrorSpec, detail: str = "", extra: Mapping[str, object] | None = None) -> None:
+        super().__init__(f"{spec.status} {spec.code} {detail}")
+        self.spec = spec
         self.detail = detail
         self.extra = extra or {}
 
     def to_dict(self) -> dict[str, object]:
-        text = f"{self.row.text} {self.detail}".strip()
+        text = f"{self.spec.text} {self.detail}".strip()
         return {
             **self.extra,
-            "error_code": self.row.code,
+            "error_code": self.spec.code,
             "error_msg": text,
-            "errCode": self.row.code,
-            "externalMessage": f"{self.row.code} : {text}",
+            "errCode": self.spec.code,
+            "externalMessage": f"{self.spec.code} : {text}",
         }
 
     def to_response(self) -> JSONResponse:
-        return JSONResponse(self.to_dict(), status_code=self.row.status)
+        return JSONResponse(self.to_dict(), status_code=self.spec.status)
 
 
 def quote_client_value(value: object) -> str:
@@ -142,7 +142,7 @@ def to_css_error(error: ShardliftError) -> ApiError:
 def to_native_error(error: ShardliftError) -> ApiError:
     """Convert a Shardlift exception to a native API error, with a conventional HTTP status and extra keys."""
     status = next(status for kind, _, status in _ERROR_MAPPING if isinstance(error, kind))
-    spec = NOT_FOUND if isinstance(error, NotFoundError) else to_css_error(error).row
+    spec = NOT_FOUND if isinstance(error, NotFoundError) else to_css_error(error).spec
     extra = error.as_dict()
     detail = _format_error(error)
     if isinstance(error, UsageError | NotFoundError):  # these echo client input

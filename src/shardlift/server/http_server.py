@@ -25,14 +25,14 @@ class LimitedHttpProtocol(HttpToolsProtocol):
 
     _bare_bytes = 0  # bytes received since the last body chunk or the end of the last request
     _refusal = ""  # the limit that a request has exceeded
-    lost: Callable[[], None] | None = None  # called once the connection is closed
+    on_connection_lost: Callable[[], None] | None = None  # called once the connection is closed
 
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
         self._unset_keepalive_if_required()  # after a reset, uvicorn's timer would keep this object in memory
-        if self.lost is not None:
-            self.lost()
-            self.lost = None
+        if self.on_connection_lost is not None:
+            self.on_connection_lost()
+            self.on_connection_lost = None
 
     def is_waiting_for_client(self) -> bool:
         """Return whether the server is waiting for the client to send or read more data."""

@@ -19,13 +19,13 @@ T = TypeVar("T")
 class ConcurrencyLimiter:
     """A limit on the number of concurrent long-lived requests per project or user."""
 
-    def __init__(self, most: int, what: str) -> None:
+    def __init__(self, limit: int, what: str) -> None:
         """Initialize the limiter.
 
-        `most` is the maximum number of concurrent requests per project or user. `what` describes the requests in error
+        `limit` is the maximum number of concurrent requests per project or user. `what` describes the requests in error
         messages.
         """
-        self._limit = most
+        self._limit = limit
         self._description = what
         self._open: Counter[str] = Counter()
 

@@ -48,7 +48,7 @@ def run(
     settings: Settings,
     observer: Callable[[StepEvent], None] = lambda _event: None,
     *,
-    readied: ReadyCallback = _do_nothing,
+    on_ready: ReadyCallback = _do_nothing,
     make_app: Callable[[Service], FastAPI] = create_app,
     work: WorkerFactory | None = None,
 ) -> int:
@@ -56,7 +56,7 @@ def run(
 
     Raises BusyError if another process is serving this state directory.
 
-    `readied`: called with the service and its URL once the server is listening. An exception stops the server.
+    `on_ready`: called with the service and its URL once the server is listening. An exception stops the server.
     `make_app`: lets the caller add fault injection for simulated clusters, which this package does not depend on.
     `work`: replaces the default background worker, `run_all_loops`.
     """
@@ -64,7 +64,7 @@ def run(
     with hold_server_lock(settings.home):
         (settings.home / "serve.json").unlink(missing_ok=True)  # left behind by a killed server
         try:
-            uvloop.run(_serve(settings, work or partial(run_all_loops, observer=observer), readied, make_app))
+            uvloop.run(_serve(settings, work or partial(run_all_loops, observer=observer), on_ready, make_app))
         finally:
             (settings.home / "serve.json").unlink(missing_ok=True)
     return 0
@@ -111,7 +111,7 @@ class _Server(connections.HttpServer):
 
 
 async def _serve(
-    settings: Settings, work: WorkerFactory, readied: ReadyCallback, make_app: Callable[[Service], FastAPI]
+    settings: Settings, work: WorkerFactory, on_ready: ReadyCallback, make_app: Callable[[Service], FastAPI]
 ) -> None:
     files = get_server_tls_files(settings)
     if files is not None:
@@ -128,7 +128,7 @@ async def _serve(
         await update_profile_url(service, url)
         server = _Server(make_app(service), listener, settings, files)
         async with work(service):
-            starting = asyncio.create_task(_announce_when_ready(server, service, url, readied))
+            starting = asyncio.create_task(_announce_when_ready(server, service, url, on_ready))
             http_server.tune_garbage_collector()
             try:
                 await server.serve()
@@ -144,7 +144,7 @@ def _log_certificate_warnings(warnings: tuple[str, ...]) -> None:
         _log.warning("certificate", reason=warning)
 
 
-async def _announce_when_ready(server: _Server, service: Service, url: str, readied: ReadyCallback) -> None:
+async def _announce_when_ready(server: _Server, service: Service, url: str, on_ready: ReadyCallback) -> None:
     """Wait until the server is listening, then announce its address. Any error stops the server."""
     try:
         await server.listening.wait()
@@ -157,7 +157,7 @@ async def _announce_when_ready(server: _Server, service: Service, url: str, read
         _write_server_info(service.settings.home, url, server)
         _notify_systemd()
         _log.info("serving", url=url, docs=f"{url}/docs", home=str(service.settings.home), version=__version__)
-        await readied(service, url)
+        await on_ready(service, url)
     except Exception:
         server.should_exit = True
         raise

@@ -21,7 +21,7 @@ async def summarize_upgrade_check(
     service: Service, cluster: Cluster, hops: Sequence[CheckReport], *, snapshot: bool = False, named: bool = True
 ) -> Summary:
     """Summarize the checks of an upgrade's hops. See `build_upgrade_verdict` for the options."""
-    goal = service.backend.get_target_image(cluster, hops[-1].image_id)
+    target = service.backend.get_target_image(cluster, hops[-1].image_id)
     causes = {}
     if hops[0].plan is not None and any(node.repair for node in hops[0].plan.nodes):
         last = (await service.load_latest_tasks([cluster.id])).get(cluster.id)
@@ -36,7 +36,7 @@ async def summarize_upgrade_check(
         first = service.backend.get_target_image(cluster, hops[0].image_id)
         jobs = await service.comparisons.list_recent(cluster, COMPARISONS_READ)
         cost_facts = (*cost_facts, describe_last_comparison(cluster, first, jobs, now))
-    return build_upgrade_verdict(cluster, goal, hops, now, cost_facts, snapshot=snapshot, named=named, causes=causes)
+    return build_upgrade_verdict(cluster, target, hops, now, cost_facts, snapshot=snapshot, named=named, causes=causes)
 
 
 async def summarize_move_check(service: Service, cluster: Cluster, request: Move, report: CheckReport) -> Summary:

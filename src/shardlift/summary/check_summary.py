@@ -42,7 +42,7 @@ FindingDict = Mapping[str, Any]
 
 def build_upgrade_verdict(
     cluster: Cluster,
-    goal: Image,
+    final_target: Image,
     hops: Sequence[CheckReport],
     now: datetime,
     cost_facts: Sequence[Fact],
@@ -51,36 +51,36 @@ def build_upgrade_verdict(
     named: bool = True,
     causes: Mapping[str, str] | None = None,
 ) -> Summary:
-    """Build the verdict for an upgrade to the image `goal` from the check reports of its hops.
+    """Build the verdict for an upgrade to the image `final_target` from the check reports of its hops.
 
     `cost_facts`: the result of `estimate_plan_costs`.
     `snapshot`: whether Shardlift takes a snapshot before the upgrade.
     `named`: whether the operator chose the target explicitly.
     `causes`: the failure cause of each node in the last task.
     """
-    target = format_engine_version(goal.engine, goal.version)
-    remaining = sum(node.image_id != goal.id for node in cluster.nodes)
+    target = format_engine_version(final_target.engine, final_target.version)
+    remaining = sum(node.image_id != final_target.id for node in cluster.nodes)
     if not remaining or not (named or hops[0].plan or hops[0].findings):
         headline = "All nodes of {} already run {}" if named else "{} is up to date with {}"
         detail = "" if named else "There is no known newer version within one upgrade."
         return Summary(
             SummaryState.OK, text(headline, cluster.name, target), detail, facts=describe_end_of_life(cluster, now)
         )
-    intent = describe_upgrade_request(goal, len(hops), downtime=hops[0].downtime)
+    intent = describe_upgrade_request(final_target, len(hops), downtime=hops[0].downtime)
     findings = [finding for hop in hops for finding in hop.findings]
     facts = (
         *cost_facts,
         *describe_recovery_options(cluster, hops, now, snapshot=snapshot),
         *describe_end_of_life(cluster, now),
     )
-    summary = build_check_verdict(cluster, intent, findings, facts, goal.reference)
+    summary = build_check_verdict(cluster, intent, findings, facts, final_target.reference)
     if not any(hop.blocking for hop in hops):
         summary = _add_repair_warning(summary, cluster, intent, hops[0], causes or {})
     if remaining < len(cluster.nodes):
         verb = "remains" if remaining == 1 else "remain"
         note = f"It is partially upgraded: {remaining} of {len(cluster.nodes)} nodes {verb}."
     else:
-        note = "" if named else f"{goal.version} is the latest version within one upgrade."
+        note = "" if named else f"{final_target.version} is the latest version within one upgrade."
     if manual := {finding.subject for finding in findings if finding.tag is FindingTag.PATH_WILL_WAIT}:
         old = format_count(len(manual), "old index", "old indices")
         note = join_text((note, f"Shardlift cannot rebuild {old}, so the upgrade will wait for you."))
@@ -91,12 +91,12 @@ def build_upgrade_verdict(
     return replace(summary, detail=join_text((summary.detail, note)))
 
 
-def describe_upgrade_request(goal: Image, hops: int = 1, *, downtime: bool = False) -> str:
+def describe_upgrade_request(target: Image, hops: int = 1, *, downtime: bool = False) -> str:
     """Describe an upgrade as a verb phrase that completes "The cluster can ..."."""
     several = f" in {hops} hops" if hops > 1 else ""
     return (
         "be upgraded to "
-        f"{format_engine_version(goal.engine, goal.version)}{several}{' with a full-cluster restart' * downtime}"
+        f"{format_engine_version(target.engine, target.version)}{several}{' with a full-cluster restart' * downtime}"
     )
 
 

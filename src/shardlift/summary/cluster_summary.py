@@ -335,20 +335,27 @@ def is_blocked_by_old_indices(cluster_state: ClusterState) -> bool:
 
 
 def summarize_upgrade_path(
-    cluster_state: ClusterState, goal: Image | None, *, may_act: bool, may_rebuild: bool, old: ReindexPlan | None = None
+    cluster_state: ClusterState,
+    final_target: Image | None,
+    *,
+    may_act: bool,
+    may_rebuild: bool,
+    old: ReindexPlan | None = None,
 ) -> Summary:
     """Summarize an upgrade path that has no running task.
 
-    `goal` is the target of its next hop, and `old` is the plan for the indices that are too old for it.
+    `final_target` is the target of its next hop, and `old` is the plan for the indices that are too old for it.
     """
     cluster = cluster_state.cluster
     path = cluster_state.path
     assert path is not None, "checked by the caller"
     wait = path.waits
     audience = "you" if may_act else "an operator"
-    target = "its next version" if goal is None else format_engine_version(goal.engine, goal.version)
+    target = (
+        "its next version" if final_target is None else format_engine_version(final_target.engine, final_target.version)
+    )
     so_far = f"Hop {path.begun} of {len(path.hops)} is done. " if path.begun else "No node has been changed. "
-    version = Fact("Version", f"{cluster.version} to {goal.version if goal else 'the next one'}")
+    version = Fact("Version", f"{cluster.version} to {final_target.version if final_target else 'the next one'}")
     if cluster_state.phase is Phase.PATH_WAITS:
         facts = (
             build_action_required_fact(cluster_state, may_act=may_act),
@@ -384,7 +391,7 @@ def summarize_upgrade_path(
         admin_fact = build_action_required_fact(
             cluster_state, may_act=may_act, answer="Yes", reason="Ask an administrator"
         )
-        image = goal.reference if goal else path.hops[path.begun].image_id
+        image = final_target.reference if final_target else path.hops[path.begun].image_id
         how = command("shardlift reindex {} --for {}", cluster.name, image)
         rebuild = SummaryAction(
             ActionKind.REBUILD_FOR_PATH, "Rebuild and continue", how, main=True, cluster_id=cluster.id

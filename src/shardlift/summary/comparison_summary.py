@@ -209,11 +209,11 @@ def describe_running_comparisons(jobs: Sequence[Job], now: datetime) -> Iterator
             yield Fact("comparison", where, text("started {}", format_time_phrase(job.created_at, now)))
 
 
-def describe_last_comparison(cluster: Cluster, goal: Image, jobs: Sequence[Job], now: datetime) -> Fact:
+def describe_last_comparison(cluster: Cluster, target: Image, jobs: Sequence[Job], now: datetime) -> Fact:
     """Describe the comparison with the target release, or suggest one. `jobs` is sorted newest first."""
-    job = find_current_result(jobs, goal.reference)
+    job = find_current_result(jobs, target.reference)
     if not (job and (comparison := job.comparison) and (outcome := comparison.outcome)):
-        first = command("shardlift compare {} --to {}", cluster.name, goal.version)
+        first = command("shardlift compare {} --to {}", cluster.name, target.version)
         return Fact("Query results", "Not compared", as_message(f"Run `{first}` to test your data and queries with it"))
     age = text("Compared {} ago", format_rounded_duration((now - (job.ended_at or now)).total_seconds()))
     is_ok, verdict = evaluate_outcome(outcome)

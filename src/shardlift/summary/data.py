@@ -120,7 +120,7 @@ class AuditRecord:
     """An audit log entry for a request about a task."""
 
     at: datetime
-    who: str
+    actor: str
     action: str
     accepted: bool
 

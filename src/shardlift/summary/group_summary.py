@@ -22,17 +22,17 @@ _FRESH_S = 5.0
 
 @dataclass(frozen=True, slots=True)
 class GroupMemberLine:
-    """The status line of one cluster in a group. `strong` is a highlighted prefix, set if action is needed."""
+    """The status line of one cluster in a group. `status_prefix` is a highlighted prefix, set if action is needed."""
 
     cluster: Cluster
     state: SummaryState
-    words: str
-    strong: str = ""
+    status_text: str
+    status_prefix: str = ""
     is_interrupted: bool = False
 
     @property
     def text(self) -> str:
-        return join_text((self.strong, self.words))
+        return join_text((self.status_prefix, self.status_text))
 
 
 def describe_member_check(checked: GroupMemberCheck, *, snapshot: bool = False) -> GroupMemberLine:
@@ -106,7 +106,7 @@ def _describe_snapshot_coverage(snapshots: SnapshotCoverage | None) -> str:
 def build_group_verdict(checks: Sequence[GroupMemberCheck], *, snapshot: bool = False) -> Summary:
     """Build the combined check verdict for all clusters in a group."""
     ready = [check for check in checks if check.is_ready]
-    goal = _format_target_release([check.hops[-1].hop.image for check in checks if check.hops])
+    target = _format_target_release([check.hops[-1].hop.image for check in checks if check.hops])
     unsaved = (
         0 if snapshot else sum(bool(_describe_snapshot_coverage(check.hops[0].check.snapshots)) for check in ready)
     )
@@ -115,7 +115,7 @@ def build_group_verdict(checks: Sequence[GroupMemberCheck], *, snapshot: bool = 
     )
     return Summary(
         SummaryState.OK if len(ready) == len(checks) else SummaryState.NEEDS_OPERATOR,
-        f"{len(ready)} of {format_count(len(checks), 'cluster')} can be upgraded to {goal} now",
+        f"{len(ready)} of {format_count(len(checks), 'cluster')} can be upgraded to {target} now",
         join_text(("Nothing was started.", risk)),
     )
 
@@ -145,14 +145,14 @@ async def summarize_group_progress(
         state_loader.find_target_image(service, member.cluster, member.path.hops[-1].image_id) for member in members
     ]
     lines = [
-        _describe_member_progress(member, now.get(member.cluster.id), _format_target_release([goal]), may_act=may_act)
-        for member, goal in zip(members, goals, strict=True)
+        _describe_member_progress(member, now.get(member.cluster.id), _format_target_release([target]), may_act=may_act)
+        for member, target in zip(members, goals, strict=True)
     ]
     return _summarize_members(lines, _format_target_release(goals), "you" if may_act else "an operator"), lines
 
 
 def _describe_member_progress(
-    member: GroupMember, cluster_state: ClusterState | None, goal: str, *, may_act: bool
+    member: GroupMember, cluster_state: ClusterState | None, target: str, *, may_act: bool
 ) -> GroupMemberLine:
     """Return the status line of one cluster in a group.
 
@@ -168,20 +168,20 @@ def _describe_member_progress(
     )
     is_upgraded = task is not None and task.status is TaskStatus.SUCCESS and path.begun == len(path.hops)
     if path.status is UpgradePathStatus.SUCCESS or is_upgraded:
-        return GroupMemberLine(cluster, SummaryState.OK, f"Upgraded to {goal}")
+        return GroupMemberLine(cluster, SummaryState.OK, f"Upgraded to {target}")
     if cluster_state is None or cluster_state.is_idle:
         return GroupMemberLine(cluster, SummaryState.UNKNOWN, "Upgrade aborted" if path.begun else "Unchanged")
     strong, detail = format_status_line(cluster_state, may_act=may_act)
     return GroupMemberLine(cluster, cluster_state.state, detail, strong, cluster_state.is_interrupted)
 
 
-def _summarize_members(lines: Sequence[GroupMemberLine], goal: str, audience: str) -> Summary:
+def _summarize_members(lines: Sequence[GroupMemberLine], target: str, audience: str) -> Summary:
     done = sum(line.state is SummaryState.OK for line in lines)
     unfinished = [line for line in lines if line.state not in {SummaryState.OK, SummaryState.UNKNOWN}]
-    so_far = f"{done} of {format_count(len(lines), 'cluster')} {'is' if done == 1 else 'are'} upgraded to {goal}"
+    so_far = f"{done} of {format_count(len(lines), 'cluster')} {'is' if done == 1 else 'are'} upgraded to {target}"
     if done == len(lines):
         who = {1: text("{} is", lines[0].cluster.name), 2: "Both clusters are"}.get(done, f"All {done} clusters are")
-        return Summary(SummaryState.OK, text("{} upgraded to {}", who, goal))
+        return Summary(SummaryState.OK, text("{} upgraded to {}", who, target))
     if not unfinished:
         return Summary(SummaryState.UNKNOWN, f"The group was aborted: {so_far}")
     first = unfinished[0]
@@ -192,8 +192,8 @@ def _summarize_members(lines: Sequence[GroupMemberLine], goal: str, audience: st
     if first.state in {SummaryState.TROUBLE, SummaryState.NEEDS_OPERATOR}:
         return Summary(
             first.state,
-            text("{} is waiting for {} during its upgrade to {}", first.cluster.name, audience, goal),
+            text("{} is waiting for {} during its upgrade to {}", first.cluster.name, audience, target),
             detail,
         )
     verb = "is being upgraded" if first.state is SummaryState.RUNNING else "is about to be upgraded"
-    return Summary(first.state, text("{} {} to {}", first.cluster.name, verb, goal), detail)
+    return Summary(first.state, text("{} {} to {}", first.cluster.name, verb, target), detail)

@@ -61,9 +61,9 @@ class RollingWording:
         where = f" to {'zone' if len(zones) == 1 else 'zones'} {', '.join(zones)}" if zones else ""
         return f"{_VERBS[self._task.kind][1]} {self._nodes}{where}"
 
-    def describe_duration(self, took: str) -> str:
+    def describe_duration(self, duration: str) -> str:
         """Return the duration phrase to append to `result`."""
-        return f": {self._nodes} in {took}" if self._task.kind in IMAGE_CHANGING_KINDS else f" in {took}"
+        return f": {self._nodes} in {duration}" if self._task.kind in IMAGE_CHANGING_KINDS else f" in {duration}"
 
     @property
     def result_note(self) -> str:
@@ -118,14 +118,14 @@ class RejectionWording(RollingWording):
     def result(self) -> str:
         return f"reverted the canary {self._task.total[0]} to {self.target}"
 
-    def describe_duration(self, took: str) -> str:
-        return f" in {took}"
+    def describe_duration(self, duration: str) -> str:
+        return f" in {duration}"
 
-    def describe_undone_upgrade(self, _target: str, old: str, started_at: str, who: str) -> tuple[str, str]:
+    def describe_undone_upgrade(self, _target: str, old: str, started_at: str, actor: str) -> tuple[str, str]:
         state = {TaskStatus.RUNNING: "is being", TaskStatus.SUCCESS: "was"}.get(self._task.status)
         revert = f", and {state} reverted to {old}" if state else ""
         return text("the canary {} was rejected{}", format_node_list(self._task.total), revert), text(
-            "{} rejected it {}.", who, started_at
+            "{} rejected it {}.", actor, started_at
         )
 
 

@@ -19,14 +19,14 @@ class RestoreSummary:
     """The status of a snapshot restore, for display.
 
     `state`: running, ok or trouble.
-    `amount`, `part`: the progress as text and as a fraction.
+    `progress_text`, `fraction_done`: the progress as text and as a fraction.
     `advice`: what to do after a failure. It starts with `cause`.
     """
 
     state: str
     sentence: str
-    amount: str
-    part: float
+    progress_text: str
+    fraction_done: float
     advice: str = ""
     cause: str = ""
 

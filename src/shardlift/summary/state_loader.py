@@ -43,7 +43,7 @@ class ClusterDetails:
 
     copies: Mapping[str, int]
     settings: ClusterSettings
-    saved: SnapshotCoverage
+    snapshot_coverage: SnapshotCoverage
 
     @classmethod
     def from_observation(cls, observation: Observation) -> ClusterDetails:
@@ -93,11 +93,16 @@ async def _mark_if_unattended(service: Service, cluster_state: ClusterState) -> 
 
 
 async def load_cluster_state(
-    service: Service, cluster: Cluster, task: Task | None = None, fresh_s: float = FRESH_S, *, patient: bool = False
+    service: Service,
+    cluster: Cluster,
+    task: Task | None = None,
+    fresh_s: float = FRESH_S,
+    *,
+    wait_for_reading: bool = False,
 ) -> ClusterState:
     """Load a cluster's state for the given task, or by default for its latest one.
 
-    `patient`: if there is no reading yet, wait long enough to learn why the cluster is slow to respond.
+    `wait_for_reading`: if there is no reading yet, wait long enough to learn why the cluster is slow to respond.
     """
     newest = (await service.load_latest_tasks([cluster.id])).get(cluster.id)
     superseded = task is not None and newest is not None and task.id != newest.id
@@ -107,13 +112,13 @@ async def load_cluster_state(
     else:
         path = next((candidate for candidate in paths if candidate.find_hop_number(task.id)), None)
     task = task if superseded else newest
-    await _poll_cluster_if_stale(service, cluster, newest, fresh_s, patient=patient)
+    await _poll_cluster_if_stale(service, cluster, newest, fresh_s, wait_for_reading=wait_for_reading)
     state = replace(
         _build_cluster_state(service, _ReleaseCache(service), cluster, newest, task), path=path, superseded=superseded
     )
     state = await _mark_if_unattended(service, await attach_recovery_task(service, state))
     if state.phase is Phase.APPROVAL and (details := await fetch_cluster_details(service, state, _SNAPSHOTS_TIMEOUT_S)):
-        state = replace(state, snapshots=details.saved)
+        state = replace(state, snapshots=details.snapshot_coverage)
     if state.phase is Phase.STOPPED and (target := state.target) is not None:
         same = find_target_image(service, cluster, target.reference) == target
         state = replace(state, reference=target.reference if same else "")
@@ -144,7 +149,7 @@ async def attach_recovery_task(service: Service, cluster_state: ClusterState) ->
 
 
 async def _poll_cluster_if_stale(
-    service: Service, cluster: Cluster, task: Task | None, fresh_s: float, *, patient: bool = False
+    service: Service, cluster: Cluster, task: Task | None, fresh_s: float, *, wait_for_reading: bool = False
 ) -> None:
     """Query the cluster if its cached reading is stale.
 
@@ -154,7 +159,7 @@ async def _poll_cluster_if_stale(
         if task is not None:
             fresh_s = min(fresh_s, (service.clock.now() - get_last_membership_change(task)).total_seconds())
         reading = await service.monitor.read(cluster, fresh_s=fresh_s)
-        if patient and reading.health is None and reading.since is None:
+        if wait_for_reading and reading.health is None and reading.since is None:
             await service.monitor.read(cluster, fresh_s=fresh_s, timeout_s=_PATIENT_TIMEOUT_S)
 
 

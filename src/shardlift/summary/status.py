@@ -88,7 +88,7 @@ def iter_status_facts(cluster_state: ClusterState, records: Sequence[AuditRecord
         )
     if task is not None and (of_task or not cluster_state.is_idle) and cluster_state.phase not in _NO_TASK:
         first = next((record for record in reversed(records) if record.accepted), None)
-        by = f" by {first.who}" if first is not None and first.is_start_request else ""
+        by = f" by {first.actor}" if first is not None and first.is_start_request else ""
         changes = task.kind in {TaskKind.UPGRADING, TaskKind.ROLLING_BACK} and cluster_state.target is not None
         description = (
             f"{NOUNS[task.kind]} from {build_version_fact(cluster_state).answer}" if changes else NOUNS[task.kind]

@@ -120,9 +120,9 @@ async def _select_summary(
             return replace(summary, detail=join_text((summary.detail, warning)))
         return summary
     if path is not None and phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
-        goal = find_target_image(service, cluster_state.cluster, path.hops[path.begun].image_id)
+        target = find_target_image(service, cluster_state.cluster, path.hops[path.begun].image_id)
         old = await plan_old_index_rebuild(service, cluster_state)
-        return summarize_upgrade_path(cluster_state, goal, may_act=may_act, may_rebuild=may_rebuild, old=old)
+        return summarize_upgrade_path(cluster_state, target, may_act=may_act, may_rebuild=may_rebuild, old=old)
     assert task is not None, "all other phases have a task"
     summary = summarize_task(
         cluster_state, await load_task_audit_records(service, task) if records is None else records, may_act=may_act

@@ -34,7 +34,7 @@ def summarize_undone_upgrade(
     started = format_time_phrase(undo_task.created_at, cluster_state.now)
     assert isinstance(wording, RollbackWording | RejectionWording), "only rollbacks and rejections undo an upgrade"
     headline, detail = wording.describe_undone_upgrade(
-        target, old, started, rejected.who if rejected else "An operator"
+        target, old, started, rejected.actor if rejected else "An operator"
     )
     state = SummaryState.TROUBLE if undo_task.plan.automatic else SummaryState.UNKNOWN
     steps = tuple[Step, ...]()

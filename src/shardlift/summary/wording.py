@@ -123,9 +123,9 @@ def format_engine_version(engine: EngineKind, version: object) -> str:
     return f"{ENGINES[engine]} {version}"
 
 
-def format_count(number: int, singular: str, many: str = "") -> str:
+def format_count(number: int, singular: str, plural: str = "") -> str:
     """Format a count with its noun, such as "1 copy is" or "2 copies are". The plural defaults to adding an s."""
-    return f"{number:,} {singular if number == 1 else many or f'{singular}s'}"
+    return f"{number:,} {singular if number == 1 else plural or f'{singular}s'}"
 
 
 def as_quantity(content: str) -> StructuredText:

@@ -47,7 +47,7 @@ async def test_probe_reports_no_loss_on_healthy_cluster():
     assert result.is_successful
     assert result.found == result.acknowledged == probe.writes.sent == len(cluster.docs)
     assert probe.writes.failed == probe.writes.first_try_failed == probe.searches.failed == 0
-    assert probe.searches.good == probe.searches.sent > 0
+    assert probe.searches.succeeded == probe.searches.sent > 0
     assert probe.writes.get_latency_s(0.99) >= probe.writes.get_latency_s(0.5) > 0
     assert probe.writes.longest_gap_s > 0
 
@@ -149,11 +149,11 @@ async def test_client_does_not_retry_on_conflict():
 
 
 def test_longest_gap_includes_time_before_first_success():
-    tally = RequestStats()
-    tally.start_timer(10.0)
-    tally.record_gap(12.5)
-    tally.record_gap(13.0)
-    assert tally.longest_gap_s == 2.5
+    stats = RequestStats()
+    stats.start_timer(10.0)
+    stats.record_gap(12.5)
+    stats.record_gap(13.0)
+    assert stats.longest_gap_s == 2.5
 
 
 async def test_request_fails_over_to_next_node_after_timeout() -> None:

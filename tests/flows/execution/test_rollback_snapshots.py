@@ -90,7 +90,7 @@ async def test_snapshots_after_rollback_count_as_backups_only_after_rotation(
     assert ROTATE in (await lab.service.snapshots.find_snapshot_blocker(lab.cluster)).remedy
     state = await state_loader.load_cluster_state(lab.service, await lab.service.load_cluster(lab.cluster.id))
     assert describe_last_snapshot(
-        (await state_loader.fetch_cluster_details(lab.service, state)).saved, lab.clock.now()
+        (await state_loader.fetch_cluster_details(lab.service, state)).snapshot_coverage, lab.clock.now()
     ).warns
 
     (rotation,) = await lab.service.snapshots.rotate(lab.cluster)

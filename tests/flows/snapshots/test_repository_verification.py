@@ -74,7 +74,7 @@ async def test_verification_failure_appears_in_later_checks_and_summaries(lab: S
     ] == ["snapshot_possible"]
     state = await state_loader.load_cluster_state(lab.service, await lab.service.load_cluster(lab.cluster.id))
     assert describe_last_snapshot(
-        (await state_loader.fetch_cluster_details(lab.service, state)).saved, lab.clock.now()
+        (await state_loader.fetch_cluster_details(lab.service, state)).snapshot_coverage, lab.clock.now()
     ).warns
 
 

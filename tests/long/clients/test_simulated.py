@@ -66,7 +66,7 @@ class SimulatedClusterSite:
 async def test_all_clients_complete_scenario_on_simulated_cluster(
     programs: dict[str, list[str]], fast_home: Path
 ) -> None:
-    shape = EmulatorOptions(zones=("a", "b", "c"), simulation=Simulation(speed=10))
-    async with run_emulator(Settings(home=fast_home, port=0, zones="d"), shape) as (service, ready):
+    options = EmulatorOptions(zones=("a", "b", "c"), simulation=Simulation(speed=10))
+    async with run_emulator(Settings(home=fast_home, port=0, zones="d"), options) as (service, ready):
         with open_client_scenario(SimulatedClusterSite(service, ready), programs) as client_scenario:
             await asyncio.to_thread(client_scenario.run)

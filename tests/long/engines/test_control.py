@@ -50,8 +50,8 @@ _STABLE = "/_cluster/health?wait_for_no_relocating_shards=true&wait_for_status=g
 class ControlClient:
     """A client for the native API that starts the server if it is not running."""
 
-    def __init__(self, stage: DemoEnvironment, server: CrashingServer) -> None:
-        self._stage, self._server = stage, server
+    def __init__(self, environment: DemoEnvironment, server: CrashingServer) -> None:
+        self._stage, self._server = environment, server
 
     async def send_request(self, method: str, path: str, body: object = None) -> Document:
         keys = read_credentials(self._stage.settings.credentials_path)
@@ -94,50 +94,50 @@ def is_awaiting_approval(task: Document) -> bool:
     return not task["at_rest"] and "approval" in (task["blocked_by"] or "")
 
 
-async def fetch_node_shards(stage: DemoEnvironment, node: str) -> list[Document]:
-    async with ClusterClient(stage.urls) as client:
+async def fetch_node_shards(environment: DemoEnvironment, node: str) -> list[Document]:
+    async with ClusterClient(environment.urls) as client:
         response = await client.send_request(ClientRequest("GET", "/_cat/shards?format=json&h=index,shard,state,node"))
     # For a relocating copy, the node column is "from -> address id to".
     return [copy for copy in response.body if node in (copy["node"] or "").split()]
 
 
-async def apply_operator_settings(stage: DemoEnvironment) -> None:
-    async with ClusterClient(stage.urls) as client:
+async def apply_operator_settings(environment: DemoEnvironment) -> None:
+    async with ClusterClient(environment.urls) as client:
         put = await client.send_request(
             ClientRequest("PUT", "/_cluster/settings", json.dumps(OPERATOR_SETTINGS).encode())
         )
     assert put.ok, put
 
 
-async def wait_until_stable(stage: DemoEnvironment) -> None:
+async def wait_until_stable(environment: DemoEnvironment) -> None:
     """Wait until shard rebalancing finishes, because a new task cannot start before that."""
-    async with ClusterClient(stage.urls, timeout_s=70, deadline_s=80) as client:
+    async with ClusterClient(environment.urls, timeout_s=70, deadline_s=80) as client:
         health = await client.send_request(ClientRequest("GET", _STABLE))
     assert health.ok, health
 
 
 async def assert_pause_survives_restart(
-    stage: DemoEnvironment, server: CrashingServer, native: ControlClient, task_id: str
+    environment: DemoEnvironment, server: CrashingServer, native: ControlClient, task_id: str
 ) -> Document:
     """Wait until the task is paused. Restart the server, and assert that the task stays paused."""
     paused = await native.wait_for_task(task_id, is_paused)
     assert (paused["status"], paused["paused"]) == ("RUNNING", True)
     assert f"task resume {task_id}" in paused["blocked_by"]
     settings, effects, running = (
-        await fetch_cluster_settings(stage),
-        count_host_operations(stage),
-        await fetch_node_processes(stage),
+        await fetch_cluster_settings(environment),
+        count_host_operations(environment),
+        await fetch_node_processes(environment),
     )
     await server.stop()
     await native.assert_unchanged(paused)
-    assert (count_host_operations(stage), await fetch_node_processes(stage)) == (effects, running)
-    assert await fetch_cluster_settings(stage) == settings
+    assert (count_host_operations(environment), await fetch_node_processes(environment)) == (effects, running)
+    assert await fetch_cluster_settings(environment) == settings
     return paused
 
 
-async def pause_then_abort_upgrade(stage: DemoEnvironment, server: CrashingServer) -> None:
+async def pause_then_abort_upgrade(environment: DemoEnvironment, server: CrashingServer) -> None:
     """Pause the task while its first node boots. Resume it, and abort it during the second node."""
-    native, sdk = ControlClient(stage, server), RetryingSdkClient(stage, server)
+    native, sdk = ControlClient(environment, server), RetryingSdkClient(environment, server)
     await sdk.start_upgrade()
     task_id = (await sdk.fetch_upgrade_detail()).id
     first, second, third = (await sdk.fetch_upgrade_detail()).total_nodes.split(",")
@@ -145,25 +145,25 @@ async def pause_then_abort_upgrade(stage: DemoEnvironment, server: CrashingServe
     pausing = await native.send_task_action(task_id, "pause")
     assert (pausing["paused"], pausing["at_rest"]) == (True, False), "Shardlift finishes the node first"
 
-    paused = await assert_pause_survives_restart(stage, server, native, task_id)
+    paused = await assert_pause_survives_restart(environment, server, native, task_id)
     assert (paused["nodes_completed"], paused["current_nodes"]) == (1, [])
     assert get_step(paused, first, 12)["status"] == "SUCCESS"
     assert get_step(paused, second, 0)["status"] == "WAITING"
     assert (await sdk.fetch_upgrade_detail()).status == "RUNNING", "the CSS API has no paused status"
-    paused_settings = await fetch_cluster_settings(stage)
+    paused_settings = await fetch_cluster_settings(environment)
     # Rebalancing stays off while there are two versions.
     assert paused_settings["persistent"] == {REBALANCE: "none", RECOVERIES: "64"}
     assert paused_settings["transient"] == OPERATOR_SETTINGS["transient"]
 
-    before = await fetch_node_processes(stage)
+    before = await fetch_node_processes(environment)
     server.set_crash_points([("begun", second, 5)])
     await native.send_task_action(task_id, "resume")
     await server.wait_for_exit()
-    assert (await fetch_cluster_settings(stage))["transient"] == {ENABLE: "primaries"}, (
+    assert (await fetch_cluster_settings(environment))["transient"] == {ENABLE: "primaries"}, (
         "the second node's upgrade had started"
     )
     # Abort without a server, as the CLI does. The next server picks up the request.
-    assert (await stage.service.abort(task_id)).aborting
+    assert (await environment.service.abort(task_id)).aborting
     ended = await native.wait_for_task(task_id, lambda task: task["status"] != "RUNNING")
     assert ended["status"] == "PARTIAL_FAILED"
     assert (await sdk.fetch_upgrade_detail()).status == "PARTIAL_FAILED"
@@ -172,31 +172,35 @@ async def pause_then_abort_upgrade(stage: DemoEnvironment, server: CrashingServe
     assert "settings restored" in message
     assert REBALANCE in message
     assert ENABLE in message
-    assert await fetch_node_processes(stage) == before, "Shardlift changed no other node"
-    async with ClusterClient(stage.urls) as client:
-        assert await fetch_node_versions(client, stage.cluster) == {first: "3.4.0", second: "2.19.4", third: "2.19.4"}
+    assert await fetch_node_processes(environment) == before, "Shardlift changed no other node"
+    async with ClusterClient(environment.urls) as client:
+        assert await fetch_node_versions(client, environment.cluster) == {
+            first: "3.4.0",
+            second: "2.19.4",
+            third: "2.19.4",
+        }
 
 
-async def pause_then_approve_canary(stage: DemoEnvironment, server: CrashingServer) -> str:
+async def pause_then_approve_canary(environment: DemoEnvironment, server: CrashingServer) -> str:
     """Upgrade the remaining nodes with a canary, asserting that it stays empty across server crashes until approval."""
-    native = ControlClient(stage, server)
+    native = ControlClient(environment, server)
     body = {"image": "opensearch:3.4.0", "policy": {"canary": True}}
-    task = await native.send_request("POST", f"/clusters/{stage.cluster.id}/upgrade", body)
+    task = await native.send_request("POST", f"/clusters/{environment.cluster.id}/upgrade", body)
     task_id = task["task_id"]
     (canary,), (_last,) = task["batches"]
     waits = await native.wait_for_task(task_id, is_awaiting_approval)
     assert f"task approve {task_id}" in waits["blocked_by"]
     assert get_step(waits, canary, 11)["status"] == "RUNNING"
-    await assert_empty_canary(stage, canary)
+    await assert_empty_canary(environment, canary)
 
     await native.send_task_action(task_id, "pause")
-    await assert_pause_survives_restart(stage, server, native, task_id)
-    await assert_empty_canary(stage, canary)
+    await assert_pause_survives_restart(environment, server, native, task_id)
+    await assert_empty_canary(environment, canary)
     await native.send_task_action(task_id, "resume")
-    await wait_until_lease_acquired(stage)
+    await wait_until_lease_acquired(environment)
     await native.wait_for_task(task_id, is_awaiting_approval)
     await server.stop()
-    await assert_empty_canary(stage, canary)
+    await assert_empty_canary(environment, canary)
 
     current = await native.send_request("GET", f"/tasks/{task_id}")
     assert (current["status"], current["approved"], current["nodes_completed"]) == ("RUNNING", False, 0)
@@ -206,46 +210,46 @@ async def pause_then_approve_canary(stage: DemoEnvironment, server: CrashingServ
     return str(ended["status"])
 
 
-async def assert_empty_canary(stage: DemoEnvironment, canary: str) -> None:
-    async with ClusterClient(stage.urls) as client:
-        assert (await fetch_node_versions(client, stage.cluster))[canary] == "3.4.0"
-    assert await fetch_node_shards(stage, canary) == []
-    assert (await fetch_cluster_settings(stage))["persistent"][EXCLUDE_NAME] == canary
+async def assert_empty_canary(environment: DemoEnvironment, canary: str) -> None:
+    async with ClusterClient(environment.urls) as client:
+        assert (await fetch_node_versions(client, environment.cluster))[canary] == "3.4.0"
+    assert await fetch_node_shards(environment, canary) == []
+    assert (await fetch_cluster_settings(environment))["persistent"][EXCLUDE_NAME] == canary
 
 
-async def wait_until_lease_acquired(stage: DemoEnvironment) -> None:
+async def wait_until_lease_acquired(environment: DemoEnvironment) -> None:
     """Poll until a server holds the cluster lease, because no event signals this."""
     pause_s = 0.05
     async with asyncio.timeout(_WAIT_TIMEOUT_S):
-        while await stage.service.leases.list_claimable():
+        while await environment.service.leases.list_claimable():
             await asyncio.sleep(pause_s)
             pause_s = min(pause_s * 1.5, 0.5)
 
 
 async def test_pause_abort_and_approval_survive_server_crashes() -> None:
-    async with open_demo_cluster(Strategy.IN_PLACE) as stage, open_crashing_server(stage) as server:
-        await apply_operator_settings(stage)
-        before = await fetch_cluster_settings(stage)
-        booted = await fetch_node_processes(stage)
+    async with open_demo_cluster(Strategy.IN_PLACE) as environment, open_crashing_server(environment) as server:
+        await apply_operator_settings(environment)
+        before = await fetch_cluster_settings(environment)
+        booted = await fetch_node_processes(environment)
         assert before == {**OPERATOR_SETTINGS, "voting": []}
 
         async def run_upgrades() -> str:
-            report = await stage.service.check(make_demo_upgrade_request(stage))
+            report = await environment.service.check(make_demo_upgrade_request(environment))
             assert report.plan is not None, [str(finding) for finding in report.blocking]
-            await pause_then_abort_upgrade(stage, server)
-            assert await fetch_cluster_settings(stage) == before
-            await wait_until_stable(stage)
-            return await pause_then_approve_canary(stage, server)
+            await pause_then_abort_upgrade(environment, server)
+            assert await fetch_cluster_settings(environment) == before
+            await wait_until_stable(environment)
+            return await pause_then_approve_canary(environment, server)
 
-        seen = await run_under_load(stage, run_upgrades, log_progress, RATES)
+        seen = await run_under_load(environment, run_upgrades, log_progress, RATES)
         assert_no_client_impact(seen)
         assert server.remaining_crash_points == []
         assert server.crash_count == 4
-        await RetryingSdkClient(stage, server).assert_upgraded_and_idle()
-        assert await fetch_cluster_settings(stage) == before
-        effects = count_host_operations(stage)
-        for node in stage.cluster.nodes:
+        await RetryingSdkClient(environment, server).assert_upgraded_and_idle()
+        assert await fetch_cluster_settings(environment) == before
+        effects = count_host_operations(environment)
+        for node in environment.cluster.nodes:
             counts = {effect: effects[node.name, effect] for effect in ("backup", "stop", "switch", "restore", "start")}
             assert set(counts.values()) == {1}, (node.name, counts)
-        after = await fetch_node_processes(stage)
+        after = await fetch_node_processes(environment)
         assert all(after[name] not in {None, process} for name, process in booted.items()), "all nodes were restarted"

@@ -84,8 +84,8 @@ async def test_upgrade_started_by_earlier_release_is_resumed(commit: str, strate
             async with open_home_service(settings) as service:
                 (cluster,) = (await service.list_clusters()).items
                 credentials = read_credentials(settings.credentials_path)
-                stage = DemoEnvironment(settings, service, credentials, cluster, target, _DOCUMENTS)
-                assert sum(process is None for process in (await fetch_node_processes(stage)).values()) == 1, (
+                environment = DemoEnvironment(settings, service, credentials, cluster, target, _DOCUMENTS)
+                assert sum(process is None for process in (await fetch_node_processes(environment)).values()) == 1, (
                     "the running nodes are detected"
                 )
 
@@ -93,8 +93,8 @@ async def test_upgrade_started_by_earlier_release_is_resumed(commit: str, strate
                     await asyncio.to_thread(run_cli_command, home, "task", "watch", task_id)
                     return str((await service.load_task(task_id)).status)
 
-                assert_no_client_impact(await run_under_load(stage, finish_upgrade, log_progress, RATES))
-                assert await fetch_cluster_settings(stage) == CLEAN_SETTINGS
+                assert_no_client_impact(await run_under_load(environment, finish_upgrade, log_progress, RATES))
+                assert await fetch_cluster_settings(environment) == CLEAN_SETTINGS
                 await service.delete_cluster(cluster.id)
                 assert not [*settings.nodes_path.iterdir()]
         finally:

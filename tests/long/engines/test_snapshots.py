@@ -37,10 +37,10 @@ def capture_error_code(call: Callable[[], object]) -> str:
     return caught.value.error_code
 
 
-def snapshot_and_upgrade(css: CssClient, stage: DemoEnvironment) -> Any:
+def snapshot_and_upgrade(css: CssClient, environment: DemoEnvironment) -> Any:
     """Take a snapshot and start the upgrade through the SDK, and return the task."""
-    cluster_id = stage.cluster.id
-    body = UpgradingTheKernelBody(stage.target.id, "cross", indices_backup_check=True, agency="css_agency")
+    cluster_id = environment.cluster.id
+    body = UpgradingTheKernelBody(environment.target.id, "cross", indices_backup_check=True, agency="css_agency")
     upgrade = UpgradeCoreRequest(cluster_id, "all", body)
     assert capture_error_code(lambda: css.upgrade_core(upgrade)) == "CSS.0083"
     response = css.create_snapshot(CreateSnapshotRequest(cluster_id, CreateSnapshotReq("before-upgrade", "by hand")))
@@ -57,29 +57,31 @@ def snapshot_and_upgrade(css: CssClient, stage: DemoEnvironment) -> Any:
 
 
 async def test_sdk_snapshot_satisfies_upgrade_backup_check() -> None:
-    async with open_demo_environment(DemoOptions(documents=3_000, strategy=Strategy.IN_PLACE), log_progress) as stage:
-        keys, service = stage.credentials, stage.service
-        directory = stage.settings.nodes_path / stage.cluster.id / "snapshots"
-        engine = service.backend.open_engine(stage.cluster)
+    async with open_demo_environment(
+        DemoOptions(documents=3_000, strategy=Strategy.IN_PLACE), log_progress
+    ) as environment:
+        keys, service = environment.credentials, environment.service
+        directory = environment.settings.nodes_path / environment.cluster.id / "snapshots"
+        engine = service.backend.open_engine(environment.cluster)
         with pytest.raises(EngineError, match=r"path\.repo"):
             await engine.add_repository("elsewhere", {"location": "/not/allowed"})
         async with serve_in_event_loop(create_app(service)) as url:
             credentials = BasicCredentials(keys.ak, keys.sk, keys.project_id)
             css = CssClient.new_builder().with_credentials(credentials).with_endpoint(url).build()
-            task = await asyncio.to_thread(snapshot_and_upgrade, css, stage)
+            task = await asyncio.to_thread(snapshot_and_upgrade, css, environment)
             await make_task_runner(service).finish_pending_work()
             done = await service.load_task(task.id)
             assert str(done.status) == "SUCCESS", done.fail_message
-            (snapshot,) = await service.snapshots.list(await service.load_cluster(stage.cluster.id))
+            (snapshot,) = await service.snapshots.list(await service.load_cluster(environment.cluster.id))
             assert (snapshot.observed.name, snapshot.observed.state, snapshot.description) == (
                 "before-upgrade",
                 "SUCCESS",
                 "by hand",
             )
             assert [path for path in directory.rglob("*") if path.is_file()]
-            request = DeleteSnapshotRequest(stage.cluster.id, snapshot.id)
+            request = DeleteSnapshotRequest(environment.cluster.id, snapshot.id)
             await asyncio.to_thread(css.delete_snapshot, request)
-            assert await service.snapshots.list(stage.cluster) == ()
+            assert await service.snapshots.list(environment.cluster) == ()
         await engine.close()
-        await service.delete_cluster(stage.cluster.id)
+        await service.delete_cluster(environment.cluster.id)
         assert not directory.parent.exists()

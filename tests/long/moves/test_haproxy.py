@@ -65,10 +65,12 @@ class NoRetryClient(ClusterClient):
         super().__init__([url], timeout_s=60, deadline_s=0)
         self.calls = 0
 
-    async def send_request(self, call: ClientRequest, *, good: Callable[[Any], bool] | None = None) -> RequestResult:
+    async def send_request(
+        self, call: ClientRequest, *, is_valid: Callable[[Any], bool] | None = None
+    ) -> RequestResult:
         self.calls += 1
         return await super().send_request(
-            ClientRequest(call.method, call.retry_path or call.path, call.body), good=good
+            ClientRequest(call.method, call.retry_path or call.path, call.body), is_valid=is_valid
         )
 
 

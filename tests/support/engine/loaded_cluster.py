@@ -188,14 +188,14 @@ async def run_loaded_cluster(
             cluster = await service.create_cluster(
                 CreateClusterRequest(keys.project_id, "moves", old.id, groups, tuple(zones), strategy=strategy)
             )
-            stage = DemoEnvironment(config, service, keys, cluster, new, DOCUMENTS)
+            environment = DemoEnvironment(config, service, keys, cluster, new, DOCUMENTS)
             transport = httpx.ASGITransport(create_app(service))
             try:
                 async with (
-                    ClusterClient(stage.urls, timeout_s=60, deadline_s=120) as client,
+                    ClusterClient(environment.urls, timeout_s=60, deadline_s=120) as client,
                     httpx.AsyncClient(transport=transport, base_url="http://shardlift.test", timeout=120) as http,
                 ):
-                    loaded = LoadedCluster(stage, client, http)
+                    loaded = LoadedCluster(environment, client, http)
                     if settings:
                         await loaded.request_engine("PUT", "/_cluster/settings", {"persistent": settings})
                     await indices(client)
@@ -208,16 +208,19 @@ async def run_loaded_cluster(
                     log_progress("\n".join(await driver.read_log_tail(node, lines=20)))
                 raise
             finally:
-                await asyncio.shield(_remove_cluster(stage))
+                await asyncio.shield(_remove_cluster(environment))
 
 
-async def _remove_cluster(stage: DemoEnvironment) -> None:
+async def _remove_cluster(environment: DemoEnvironment) -> None:
     """Remove the cluster, even if it has an unfinished task."""
     try:
-        await stage.service.delete_cluster(stage.cluster.id)
+        await environment.service.delete_cluster(environment.cluster.id)
     except ShardliftError:
-        driver = stage.service.backend.get_driver("local")
-        for node in (*await stage.service.store.list_spare_nodes(stage.cluster.id), *stage.cluster.nodes):
+        driver = environment.service.backend.get_driver("local")
+        for node in (
+            *await environment.service.store.list_spare_nodes(environment.cluster.id),
+            *environment.cluster.nodes,
+        ):
             await driver.delete_node(node)
 
 

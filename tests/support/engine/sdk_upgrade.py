@@ -47,22 +47,22 @@ ORDERS = list(range(13))
 
 @asynccontextmanager
 async def open_demo_cluster(strategy: Strategy) -> AsyncIterator[DemoEnvironment]:
-    async with open_demo_environment(DemoOptions(documents=9_000, strategy=strategy), log_progress) as stage:
-        write_credentials(stage.settings.credentials_path, stage.credentials)
+    async with open_demo_environment(DemoOptions(documents=9_000, strategy=strategy), log_progress) as environment:
+        write_credentials(environment.settings.credentials_path, environment.credentials)
         try:
-            yield stage
+            yield environment
         except BaseException:
-            for node in stage.cluster.nodes:
+            for node in environment.cluster.nodes:
                 log_progress(f"---- log of {node.name} ----")
-                log_progress("\n".join(await stage.service.backend.get_driver("local").read_log_tail(node)))
+                log_progress("\n".join(await environment.service.backend.get_driver("local").read_log_tail(node)))
             raise
 
 
 class CrashingServer:
     """A server process that can kill itself at given events, and is restarted for the next request."""
 
-    def __init__(self, stage: DemoEnvironment) -> None:
-        self._home = stage.settings.home
+    def __init__(self, environment: DemoEnvironment) -> None:
+        self._home = environment.settings.home
         self._points = self._home / "points.json"
         self._points.write_text("[]")
         self._process: BaseProcess | None = None
@@ -128,8 +128,8 @@ def _serve(home: Path, points: Path, log: Path) -> None:
 
 
 @asynccontextmanager
-async def open_crashing_server(stage: DemoEnvironment) -> AsyncIterator[CrashingServer]:
-    server = CrashingServer(stage)
+async def open_crashing_server(environment: DemoEnvironment) -> AsyncIterator[CrashingServer]:
+    server = CrashingServer(environment)
     try:
         yield server
     finally:
@@ -139,8 +139,8 @@ async def open_crashing_server(stage: DemoEnvironment) -> AsyncIterator[Crashing
 class RetryingSdkClient:
     """A wrapper that runs the unmodified, blocking SDK in threads and retries while the server restarts."""
 
-    def __init__(self, stage: DemoEnvironment, server: CrashingServer) -> None:
-        self._stage, self._server = stage, server
+    def __init__(self, environment: DemoEnvironment, server: CrashingServer) -> None:
+        self._stage, self._server = environment, server
 
     async def call(self, act: Callable[[CssClient], Any]) -> Any:
         for _ in range(20):
@@ -184,11 +184,11 @@ class RetryingSdkClient:
         assert {instance.status for instance in detail.instances} == {"200"}
 
 
-async def poll_until_finished(stage: DemoEnvironment, sdk: RetryingSdkClient) -> str:
+async def poll_until_finished(environment: DemoEnvironment, sdk: RetryingSdkClient) -> str:
     """Poll until the task ends, checking each response against earlier responses and the nodes' actual versions."""
     completed: set[str] = set()
     latest: dict[tuple[str, int], tuple[str, str]] = {}
-    async with ClusterClient(stage.urls) as client:
+    async with ClusterClient(environment.urls) as client:
         while True:  # bounded by the test's timeout
             task = await sdk.fetch_upgrade_detail()
             rows = task.current_node_detail
@@ -206,15 +206,15 @@ async def poll_until_finished(stage: DemoEnvironment, sdk: RetryingSdkClient) ->
                 assert not row.end_time or row.end_time >= row.begin_time
                 latest[node, row.order] = (row.begin_time, row.end_time)
             if fresh:
-                running = await fetch_node_versions(client, stage.cluster)
+                running = await fetch_node_versions(client, environment.cluster)
                 assert {running[name] for name in completed} == {"3.4.0"}, "completed nodes run the target"
             if task.status != "RUNNING":
                 return str(task.status)
             await asyncio.sleep(_POLL_INTERVAL_S)
 
 
-async def fetch_cluster_settings(stage: DemoEnvironment) -> dict[str, Any]:
-    async with ClusterClient(stage.urls) as client:
+async def fetch_cluster_settings(environment: DemoEnvironment) -> dict[str, Any]:
+    async with ClusterClient(environment.urls) as client:
         response = await client.send_request(ClientRequest("GET", "/_cluster/settings?flat_settings=true"))
         voting = await client.send_request(
             ClientRequest(
@@ -228,19 +228,19 @@ async def fetch_cluster_settings(stage: DemoEnvironment) -> dict[str, Any]:
 CLEAN_SETTINGS = {"persistent": {}, "transient": {}, "voting": []}
 
 
-def count_host_operations(stage: DemoEnvironment) -> Counter[tuple[str, str]]:
+def count_host_operations(environment: DemoEnvironment) -> Counter[tuple[str, str]]:
     """Count the (node, operation) pairs in the host logs, excluding the creation of the cluster."""
     out: Counter[tuple[str, str]] = Counter()
-    for log in Path(stage.settings.nodes_path).glob("*/*/host.log"):
+    for log in Path(environment.settings.nodes_path).glob("*/*/host.log"):
         lines = [json.loads(line) for line in log.read_text().splitlines()]
         assert [line["effect"] for line in lines[:2]] == ["create", "start"]
         out.update((log.parent.name, line["effect"]) for line in lines[2:])
     return out
 
 
-async def fetch_node_processes(stage: DemoEnvironment) -> dict[str, EngineProcess | None]:
-    driver = stage.service.backend.get_driver("local")
-    return {node.name: await driver.find_process(node) for node in stage.cluster.nodes}
+async def fetch_node_processes(environment: DemoEnvironment) -> dict[str, EngineProcess | None]:
+    driver = environment.service.backend.get_driver("local")
+    return {node.name: await driver.find_process(node) for node in environment.cluster.nodes}
 
 
 def assert_no_client_impact(probed: LoadTestResult[str]) -> None:
@@ -255,7 +255,7 @@ def assert_no_client_impact(probed: LoadTestResult[str]) -> None:
     assert set(probed.versions.values()) == {"3.4.0"}
 
 
-def make_demo_upgrade_request(stage: DemoEnvironment) -> Any:
+def make_demo_upgrade_request(environment: DemoEnvironment) -> Any:
     from shardlift.model.requests import UpgradeRequest  # noqa: PLC0415
 
-    return UpgradeRequest(cluster_id=stage.cluster.id, image=stage.target.id)
+    return UpgradeRequest(cluster_id=environment.cluster.id, image=environment.target.id)

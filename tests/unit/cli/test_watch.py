@@ -78,10 +78,10 @@ def make_tracked_task(
 
 def render_view(view: TaskView, rows: int = 24, encoding: str = "utf-8") -> list[str]:
     """Render the view as plain text lines, masking the clock-dependent spinner and elapsed time."""
-    sheet = OutputBuffer(Console(file=io.TextIOWrapper(io.BytesIO(), encoding), width=80, height=rows))
-    view.draw(sheet)
-    assert max(line.cell_len for line in sheet.lines) <= 80
-    return [re.sub(r" +\d+ d( \d+ h)?$", "", re.sub("[⠀-⣿]", "@", line.plain)) for line in sheet.lines]
+    output = OutputBuffer(Console(file=io.TextIOWrapper(io.BytesIO(), encoding), width=80, height=rows))
+    view.draw(output)
+    assert max(line.cell_len for line in output.lines) <= 80
+    return [re.sub(r" +\d+ d( \d+ h)?$", "", re.sub("[⠀-⣿]", "@", line.plain)) for line in output.lines]
 
 
 def test_view_shows_headline_nodes_and_cluster_health(snapshot) -> None:
@@ -109,7 +109,7 @@ def test_approval_wait_shows_command_and_prompt(wording) -> None:
 
 def test_prompt_requires_confirmation_if_approval_is_not_offered() -> None:
     view = TaskView(make_tracked_task(11, APPROVAL))
-    view.followed.summary["actions"] = []  # as in the summary of a cluster with a node down
+    view.tracker.summary["actions"] = []  # as in the summary of a cluster with a node down
     assert view.confirmation_reason
 
 
@@ -118,9 +118,9 @@ def test_view_keeps_commands_intact_and_clears_before_messages(capsys, monkeypat
         monkeypatch.setenv(name, value)
     long = f"sudo apt-get install {'opensearch ' * 20}end"
 
-    def draw(sheet: OutputBuffer) -> None:
-        sheet.command(long).lines.extend(sheet.get_status_symbol("ok") for _ in range(9))
-        sheet.text("a question")
+    def draw(output: OutputBuffer) -> None:
+        output.command(long).lines.extend(output.get_status_symbol("ok") for _ in range(9))
+        output.text("a question")
 
     with LiveDisplay(draw) as screen:
         screen.refresh()
@@ -137,7 +137,7 @@ def test_view_does_not_erase_shell_output_after_ctrl_z(capfd, monkeypatch) -> No
         monkeypatch.setenv(name, value)
     original = signal.signal(signal.SIGTSTP, lambda *_: os.write(2, b"Stopped\n$ fg\n"))
     try:
-        with LiveDisplay(lambda sheet: sheet.text("one").text("two").text("three")) as screen:
+        with LiveDisplay(lambda output: output.text("one").text("two").text("three")) as screen:
             for resume in (screen.refresh, lambda: print_notice("a remark"), lambda: None):
                 screen.refresh()
                 signal.raise_signal(signal.SIGTSTP)
@@ -234,13 +234,13 @@ def test_task_progress_text_is_escaped(capsys) -> None:
 
 
 def test_final_output_works_without_summary_from_older_server(wording) -> None:
-    ended, sheet = (
+    ended, output = (
         TaskTracker(serialize_task(make_sample_task(TaskStatus.FAILED, done=10))),
         OutputBuffer(Console(file=io.StringIO())),
     )
     assert describe_task_result(ended) == ("trouble", wording)
-    add_result_details(sheet, ended, "retry it", "abort it")
-    assert {"  note  it did not start", "  retry it", "  abort it"} <= set(map(str, sheet.lines))
+    add_result_details(output, ended, "retry it", "abort it")
+    assert {"  note  it did not start", "  retry it", "  abort it"} <= set(map(str, output.lines))
     assert "  · books-ess-esn-2-1" in render_view(TaskView(TaskTracker(serialize_task(make_sample_task(done=3)))))
 
 

@@ -56,6 +56,6 @@ def test_other_commands_are_shown_unchanged(line):
 
 @pytest.mark.parametrize("width", [80, PIPE_WIDTH])
 def test_script_inside_sentence_gets_its_own_lines(width):
-    sheet = OutputBuffer(Console(file=io.StringIO(), width=width)).text(advise("run `{}`. Then wait", LOOP))
+    output = OutputBuffer(Console(file=io.StringIO(), width=width)).text(advise("run `{}`. Then wait", LOOP))
     expected = ["run", *map(str.strip, format_script(LOOP, 78)), "Then wait"]
-    assert [line.plain.strip() for line in sheet.lines] == expected
+    assert [line.plain.strip() for line in output.lines] == expected

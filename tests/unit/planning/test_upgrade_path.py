@@ -124,14 +124,14 @@ catalogs = st.lists(releases, max_size=12, unique=True).map(
 )
 
 
-def count_minimum_hops(start: Release, goal: Image, images: tuple[Image, ...]) -> int | None:
+def count_minimum_hops(start: Release, target: Image, images: tuple[Image, ...]) -> int | None:
     """Return the minimum number of hops, or None if the target is unreachable.
 
     Unlike the planner, this repeatedly expands the set of reachable versions.
     """
     reached = {start}
     for count in range(1, len(images) + 2):
-        if any(_can_upgrade(release, goal) for release in reached):
+        if any(_can_upgrade(release, target) for release in reached):
             return count
         reached |= {(to.engine, to.version) for to in images for release in reached if _can_upgrade(release, to)}
     return None

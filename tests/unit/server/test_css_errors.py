@@ -46,7 +46,7 @@ def make_refused_error(*rules: str) -> RefusedError:
 )
 def test_errors_map_to_css_status_and_code(error: ShardliftError, status: int, code: str) -> None:
     api_error = to_css_error(error)
-    assert (api_error.row.status, api_error.row.code) == (status, code)
+    assert (api_error.spec.status, api_error.spec.code) == (status, code)
 
 
 def test_error_body_has_all_four_keys() -> None:
@@ -102,7 +102,7 @@ def test_not_found_error_hides_details() -> None:
 )
 def test_errors_map_to_native_api_status(error: ShardliftError, status: int) -> None:
     api_error = to_native_error(error)
-    assert api_error.row.status == status
+    assert api_error.spec.status == status
     assert api_error.to_dict()["error"] == error.code
     assert set(api_error.to_dict()) >= {"error_code", "error_msg", "errCode", "externalMessage", "message"}
 

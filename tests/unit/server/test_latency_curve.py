@@ -23,4 +23,4 @@ def test_current_latency_never_exceeds_peak(current, label, peak):
         "Searches", TimeSeries(points=points), lambda load: load.search_ms, Axis.from_range(0, 60), current, now_s=40
     )
 
-    assert (curve.now, curve.peak[2]) == (label, peak)
+    assert (curve.current_value, curve.peak[2]) == (label, peak)

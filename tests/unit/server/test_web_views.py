@@ -136,7 +136,9 @@ def test_waiting_for_gates_requires_no_operator_action() -> None:
     summary = summarize_sample_task(state)
     assert (summary.facts[0].answer, summary.actions, state.state) == ("No", (), SummaryState.WAITING)
     assert f"{TWO}: 90 ms" in render_plain_text(summary.detail)
-    assert [choice.sure != "" for choice in list_menu_actions(state) if choice.key == "remove_gates"] == [True]
+    assert [choice.confirmation_label != "" for choice in list_menu_actions(state) if choice.key == "remove_gates"] == [
+        True
+    ]
 
 
 def test_host_command_is_shown_once_in_full(wording) -> None:
@@ -224,7 +226,7 @@ def test_chart_has_gap_for_missing_samples() -> None:
         series = series.add_point(Point(START + timedelta(seconds=15 * at), load, 0))
     state = replace(make_cluster_state(2), series=series)
     (curve,) = build_task_chart(state, state.task).curves
-    assert (curve.name, curve.path.count("M"), curve.level, curve.now) == ("Searches", 2, "", "")
+    assert (curve.name, curve.path.count("M"), curve.level, curve.current_value) == ("Searches", 2, "", "")
     assert render_plain_text(curve.peak[2]) == "30 ms"
 
 
@@ -293,7 +295,7 @@ def test_node_rows_show_shard_counts_and_disk_watermarks() -> None:
     state = replace(make_cluster_state(), reading=ClusterReading(START, GREEN, (full, make_observed_node(TWO))))
     down, first, _ = build_node_rows(state, ClusterDetails({ONE: 60}, settings, None), ONE)
     assert (first.elected, down.elected) == (True, False)
-    assert (down.absent, first.copies, first.marks, first.is_full) == ("down", 60, (80, 90), True)
+    assert (down.absence_reason, first.copies, first.watermarks, first.is_full) == ("down", 60, (80, 90), True)
     assert render_plain_text(format_byte_progress(11735662590, 104857600000)) == "10.9 of 97.7 GiB"
 
 
@@ -333,7 +335,7 @@ def test_overview_lists_unreachable_cluster_first_and_groups_others(wording) -> 
     assert overview.state is SummaryState.TROUBLE
     assert overview.headline == wording
     assert [row.cluster_state.cluster.name for row in overview.rows] == ["shop", "half"]
-    assert [row.act for row in overview.rows] == wording
+    assert [row.action_label for row in overview.rows] == wording
     assert [(len(group.members), group.newer) for group in overview.groups] == [(99, IMAGE), (99, None)]
     assert len(build_overview([*others, half, dead], {"filter": "failed"}, may_act=True).rows) == 1
 
@@ -373,7 +375,7 @@ def test_abort_dialog_does_not_count_failed_node_as_unchanged(wording) -> None:
 
 def test_pending_node_is_shown_as_waiting() -> None:
     state = make_cluster_state(SubStep.NODE_START)
-    assert build_task_chart(state, state.task).lanes[-1].word == "waiting"
+    assert build_task_chart(state, state.task).lanes[-1].state_label == "waiting"
 
 
 def test_timeline_does_not_report_that_failed_node_started() -> None:

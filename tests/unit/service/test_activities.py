@@ -71,9 +71,9 @@ class SlowServer:
         status, activities = self.poll_responses.pop(0)
         return status, json.dumps({"activities": activities}).encode()
 
-    def send_with_progress(self, _path: str, _body: bytes, meanwhile) -> tuple[int, bytes]:
+    def send_with_progress(self, _path: str, _body: bytes, on_poll) -> tuple[int, bytes]:
         while self.poll_responses:
-            meanwhile()
+            on_poll()
         return 202, b'{"task_id": "t"}'
 
 
@@ -95,10 +95,10 @@ def test_activity_start_and_end_are_logged(capsys, wording) -> None:
 
 
 def test_terminal_view_shows_elapsed_time_for_first_ten_hosts(capsys, wording) -> None:
-    view, sheet = ActivityView("books", logs=False), OutputBuffer(Console(file=io.StringIO(), width=60, height=24))
+    view, output = ActivityView("books", logs=False), OutputBuffer(Console(file=io.StringIO(), width=60, height=24))
     view.show([make_download_activity(f"n{at}", 75, ended=False) for at in range(25)])
-    view.draw(sheet)
-    _, *hosts, last = map(str, sheet.lines)
+    view.draw(output)
+    _, *hosts, last = map(str, output.lines)
     assert (len(hosts), hosts[0]) == (10, "  ▶ n0  downloading                              1 min 15 s")
     assert "15" in last.split()
     assert last == wording

@@ -87,20 +87,20 @@ def adopt(
         return
     cluster = result["cluster"]
     nodes = pluralize(len(cluster["nodes"]), "node")
-    sheet = OutputBuffer(make_stdout_console())
+    output = OutputBuffer(make_stdout_console())
     if result.get("credentials_only"):  # older servers omit this field
-        sheet.add_headline("ok", f"Replaced the credentials of {name}. Its nodes and host access are unchanged.")
-        sheet.text("A task that is waiting for them continues:").command(command("shardlift status {}", name)).print()
+        output.add_headline("ok", f"Replaced the credentials of {name}. Its nodes and host access are unchanged.")
+        output.text("A task that is waiting for them continues:").command(command("shardlift status {}", name)).print()
         return
-    sheet.add_headline(
+    output.add_headline(
         "ok", f"Adopted {name}: {nodes} running {format_cluster_release(cluster)}. The cluster was not changed."
     )
     if hosts["ssh"] is None:
-        sheet.text(
+        output.text(
             "Without --ssh, --here or --compose, Shardlift has no host access. Upgrade with --by-hand.", indent=2
         )
     check = command("shardlift check {}", name if project is None else cluster["cluster_id"])
-    sheet.text("Check whether it can be upgraded:").command(check).print()
+    output.text("Check whether it can be upgraded:").command(check).print()
     reached = result.get("reached", len(cluster["nodes"]) - len(result["silent"]))  # older servers omit this field
     if reached <= 1 < len(cluster["nodes"]):
         print_notice(

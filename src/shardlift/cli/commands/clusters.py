@@ -94,13 +94,13 @@ def create(
         _print_cluster(client, cluster, as_json=True)
         return
     kind = "node" if get_cluster_type(cluster["driver"]).real else "simulated node"
-    sheet = OutputBuffer(make_stdout_console())
-    sheet.add_headline(
+    output = OutputBuffer(make_stdout_console())
+    output.add_headline(
         "ok",
         f"{cluster['name']} is running {format_cluster_release(cluster)} on {pluralize(len(cluster['nodes']), kind)}.",
     )
     show_it = command("shardlift cluster show {}", name if project is None else operation["cluster_id"])
-    sheet.text("Show its nodes and their addresses:").command(show_it).print()
+    output.text("Show its nodes and their addresses:").command(show_it).print()
 
 
 @app.command("role")
@@ -251,7 +251,7 @@ def _print_cluster(client: NativeApiClient, cluster: Document, *, as_json: bool)
     hook = "; ".join(f"{key} {value}" for key, value in format_hook_fields(cluster["traffic_hook"]).items() if value)
     summary = cluster.get("summary")
     spares = cluster["spares"] or []
-    sheet = OutputBuffer(make_stdout_console())
+    output = OutputBuffer(make_stdout_console())
     fields = {
         "name": None if summary else cluster["name"],
         "version": format_cluster_release(cluster),
@@ -271,11 +271,11 @@ def _print_cluster(client: NativeApiClient, cluster: Document, *, as_json: bool)
         for node in (*cluster["nodes"], *spares)
     ]  # fmt: skip
     if summary:
-        add_summary(sheet, summary).add_blank_line()
-    sheet.add_fields(fields, indent=2).add_blank_line()
-    sheet.add_table(["NODE", "URL", "ZONE", "ROLES", "PID", "VERSION"], rows, drop=("ROLES", "ZONE", "PID"), indent=2)
+        add_summary(output, summary).add_blank_line()
+    output.add_fields(fields, indent=2).add_blank_line()
+    output.add_table(["NODE", "URL", "ZONE", "ROLES", "PID", "VERSION"], rows, drop=("ROLES", "ZONE", "PID"), indent=2)
     this = command("shardlift cluster show {}", cluster["name"])
-    add_next_steps(sheet.add_blank_line(), summary, _fetch_task_reference(client, cluster), but=this).print()
+    add_next_steps(output.add_blank_line(), summary, _fetch_task_reference(client, cluster), excluded=this).print()
 
 
 def _fetch_task_reference(client: NativeApiClient, cluster: Document) -> Document:

@@ -131,41 +131,41 @@ def render_comparison(result: Document) -> OutputBuffer:
     summary = result["summary"]
     passed = _has_passed(result)
     state = "warn" if passed != (summary["state"] == "ok") else "ok" if passed else "block"
-    sheet = add_summary(OutputBuffer(make_stdout_console()), summary | {"state": state})
-    _add_coverage_steps(sheet, summary)
+    output = add_summary(OutputBuffer(make_stdout_console()), summary | {"state": state})
+    _add_coverage_steps(output, summary)
     old, new = (result[end].partition(":")[2] for end in ("from", "to"))
     generated = [entry for entry in result["differences"] if not entry.get("application", True)]
     for difference in (candidate for candidate in result["differences"] if candidate not in generated):
         severe = difference.get("alters_results", difference["breaks"])
         shown = difference["example"] or difference
-        lead = Text.assemble(sheet.get_status_symbol("block" if severe else "warn"), " ")
-        sheet.add_blank_line().text(difference["title"], lead=lead, style="bold" if severe else "")
+        lead = Text.assemble(output.get_status_symbol("block" if severe else "warn"), " ")
+        output.add_blank_line().text(difference["title"], lead=lead, style="bold" if severe else "")
         responses = {old: shown["old"], new if new != old else "Then": shown["new"]}
-        sheet.add_fields(
+        output.add_fields(
             {**difference["places"], "Example": shown.get("request", difference["shape"]), **responses}, indent=_INDENT
         )
-        sheet.text(difference["remedy"], indent=_INDENT)
+        output.text(difference["remedy"], indent=_INDENT)
     if generated:
-        sheet.add_blank_line().text("Engine changes found only by generated queries", style="bold")
+        output.add_blank_line().text("Engine changes found only by generated queries", style="bold")
     for difference in generated:
         shown = difference["example"] or difference
-        sheet.text(difference["title"], lead=Text("- "), indent=2)
+        output.text(difference["title"], lead=Text("- "), indent=2)
         if difference["example"]:
-            sheet.add_fields({"Example": shown["request"], old: shown["old"], new: shown["new"]}, indent=_INDENT)
+            output.add_fields({"Example": shown["request"], old: shown["old"], new: shown["new"]}, indent=_INDENT)
     if generated:
-        sheet.text("Use --report or --json for an example and a remedy for each.", indent=2)
+        output.text("Use --report or --json for an example and a remedy for each.", indent=2)
     if changed_defaults := result.get("changed_defaults"):
-        sheet.add_blank_line().text("Changed defaults of settings that the cluster does not set", style="bold")
+        output.add_blank_line().text("Changed defaults of settings that the cluster does not set", style="bold")
         for change in changed_defaults:
-            sheet.text(change["description"], lead=Text("- "), indent=2, style="" if change["effect"] else "dim")
-    sheet.add_blank_line().add_fields(format_summary_facts(summary))
+            output.text(change["description"], lead=Text("- "), indent=2, style="" if change["effect"] else "dim")
+    output.add_blank_line().add_fields(format_summary_facts(summary))
     if not passed and state == "warn" and not result.get("gate"):
-        sheet.add_blank_line().text("Generated queries cause exit code 3. To ignore them, add --fail-on application.")
-    return sheet
+        output.add_blank_line().text("Generated queries cause exit code 3. To ignore them, add --fail-on application.")
+    return output
 
 
-def _add_coverage_steps(sheet: OutputBuffer, summary: Document) -> None:
+def _add_coverage_steps(output: OutputBuffer, summary: Document) -> None:
     for step in summary["steps"]:
-        sheet.text(f"{step['title']}. {step['text']}", indent=2)
+        output.text(f"{step['title']}. {step['text']}", indent=2)
         if step["command"]:
-            sheet.command(step["command"], indent=_INDENT)
+            output.command(step["command"], indent=_INDENT)

@@ -34,5 +34,7 @@ def demo(
     reject_url_option(context)
     configure_logs()
     source, target = normalize_release(source), normalize_release(target)
-    options = DemoOptions(source=source, target=target, nodes=nodes, documents=docs, strategy=strategy, keep=keep)
+    options = DemoOptions(
+        source=source, target=target, nodes=nodes, documents=docs, strategy=strategy, keep_cluster=keep
+    )
     raise typer.Exit(run_demo(options, print_notice, as_json=as_json))

@@ -66,7 +66,7 @@ def emulate(
         nodes = server.get_min_data_nodes(parse_comma_list(zones))
     counts = {InstanceType.ESS: nodes} if roles is None else parse_role_counts(roles)
     options = parse_simulation_options(data, indices, replicas, speed) or {}
-    shape = server.EmulatorOptions(
+    emulator_options = server.EmulatorOptions(
         image=normalize_release(image),
         groups=tuple(NodeGroup(kind, count) for kind, count in counts.items()),
         zones=parse_comma_list(zones),
@@ -78,7 +78,7 @@ def emulate(
         user=user,
         password=password,
     )
-    emulation = server.Emulation(shape, run_all_loops)
+    emulation = server.Emulation(emulator_options, run_all_loops)
 
     async def announce_ready(service: Service, url: str) -> None:
         del url  # already in the profile
@@ -93,9 +93,9 @@ def emulate(
 
     signal.signal(signal.SIGTERM, _handle_sigterm)  # until the server installs its own handler
     with nullcontext(home.absolute()) if home else create_temp_state_dir() as state_dir:
-        settings = server.add_cluster_zones(load_settings(home=state_dir, host=host, port=port), shape)
+        settings = server.add_cluster_zones(load_settings(home=state_dir, host=host, port=port), emulator_options)
         raise typer.Exit(
-            run(settings, readied=announce_ready, make_app=emulation.create_app, work=emulation.run_worker)
+            run(settings, on_ready=announce_ready, make_app=emulation.create_app, work=emulation.run_worker)
         )
 
 

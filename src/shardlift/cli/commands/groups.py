@@ -122,10 +122,10 @@ def _watch_group(session: Session, group: Document, last: str, *, as_json: bool)
 
 def _print_group(group: Document) -> None:
     """Print the summary of a group or its check, followed by one line per cluster."""
-    sheet = add_summary(OutputBuffer(make_stdout_console()), group["summary"])
+    output = add_summary(OutputBuffer(make_stdout_console()), group["summary"])
     rows = [
-        (sheet.get_status_symbol(cluster["state"]), cluster["name"], cluster["text"]) for cluster in group["clusters"]
+        (output.get_status_symbol(cluster["state"]), cluster["name"], cluster["text"]) for cluster in group["clusters"]
     ]
     if group.get("status") != UpgradePathStatus.SUCCESS:  # after success, all rows would be identical
-        sheet.add_blank_line().add_table(("", "", ""), rows, indent=2)
-    sheet.print()
+        output.add_blank_line().add_table(("", "", ""), rows, indent=2)
+    output.print()

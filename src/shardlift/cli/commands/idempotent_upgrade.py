@@ -90,10 +90,12 @@ def _attach_to_or_start_upgrade(
 
 
 def _print_already_upgraded(states: Sequence[Document]) -> None:
-    sheet = OutputBuffer(make_stdout_console())
+    output = OutputBuffer(make_stdout_console())
     for state in states:
-        sheet.add_headline("ok", f"All managed nodes of {state['name']} already run {format_release(state['target'])}.")
-    sheet.text("Nothing was changed.", indent=2).print()
+        output.add_headline(
+            "ok", f"All managed nodes of {state['name']} already run {format_release(state['target'])}."
+        )
+    output.text("Nothing was changed.", indent=2).print()
 
 
 def _follow_running_upgrade(session: Session, state: Document, *, as_json: bool) -> CommandResult:

@@ -86,11 +86,11 @@ def _print_reindex_plan(plan: Document, cluster: str, image: str) -> None:
     ]
     none = f"{image} can open all indices" if not plan["findings"] else "Shardlift cannot rebuild any of these indices:"
     print_table(["INDEX", "NEW INDEX", "SIZE", "WRITES"], rows, empty=none, drop=["SIZE"])
-    sheet = OutputBuffer(make_stderr_console())
+    output = OutputBuffer(make_stderr_console())
     if plan["rebuilds"] and (warning := describe_missing_snapshots(plan.get("not_in_snapshot"))):
         add_remedy(
-            sheet.add_blank_line().text(warning),
+            output.add_blank_line().text(warning),
             advise("To take a snapshot first, run `shardlift snapshot create {}`", cluster),
             indent=0,
         )
-    add_findings(sheet, [*plan["findings"], *plan.get("warnings", ())]).print()
+    add_findings(output, [*plan["findings"], *plan.get("warnings", ())]).print()

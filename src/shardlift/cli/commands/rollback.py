@@ -24,12 +24,12 @@ def confirm_and_start_rollback(session: Session, ref: str, *, yes: bool, rehears
             "including changes to users and passwords"
         )
         require_terminal(f"rolling back {name} {loss}", f"run `{command('shardlift task rollback {} --yes', ref)}`")
-    sheet = OutputBuffer(make_stderr_console()).add_headline(
+    output = OutputBuffer(make_stderr_console()).add_headline(
         "warn", f"All nodes of {name} will stop and roll back to {format_release(rollback_data['release'])}."
     )
     for line in check["losses"]:
-        sheet.text(line, indent=2)
-    sheet.print()
+        output.text(line, indent=2)
+    output.print()
     if not yes:
         confirm_by_typing_name(name, f"Type {name} to roll back", "nothing was changed")
     skip = {} if rehearse else {"rehearse": False}  # older servers reject this field
@@ -52,15 +52,15 @@ def finalize_upgrade(session: Session, ref: str, *, as_json: bool) -> None:
         f"Finalized the upgrade of {name}. "
         f"A rollback to {format_release(rollback_data['release'])} is no longer possible."
     )
-    sheet = OutputBuffer(make_stdout_console()).add_headline("warn" if leftovers else "ok", headline)
+    output = OutputBuffer(make_stdout_console()).add_headline("warn" if leftovers else "ok", headline)
     if leftovers:
-        sheet.text("These hosts have not deleted their rollback data yet:", indent=2)
+        output.text("These hosts have not deleted their rollback data yet:", indent=2)
     else:
         data = f" ({format_size(rollback_data['size_bytes'])})" if rollback_data["size_bytes"] else ""
-        sheet.text(f"The rollback data{data} was deleted from its hosts.", indent=2)
+        output.text(f"The rollback data{data} was deleted from its hosts.", indent=2)
     for line in leftovers:
-        sheet.text(line, indent=4)
-    sheet.print()
+        output.text(line, indent=4)
+    output.print()
     if leftovers:
         print_notice(
             "the server will retry" if session.has_server() else "`shardlift serve` will retry when it is running"

@@ -45,7 +45,7 @@ def serve(
             f"Shardlift is serving {service.settings.home} at {url}. Press Ctrl-C to stop; tasks resume on restart."
         )
 
-    code = run(settings, readied=announce_ready, make_app=create_app_with_faults)
+    code = run(settings, on_ready=announce_ready, make_app=create_app_with_faults)
     if as_json:
         print_json({"home": str(settings.home), "status": "stopped"})
     raise typer.Exit(code)

@@ -199,17 +199,19 @@ def rotate(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False)
     if as_json:
         print_json(result)
         return
-    sheet = OutputBuffer(make_stdout_console())
+    output = OutputBuffer(make_stdout_console())
     rotated = result["rotated"]
     if not rotated:
-        sheet.add_headline("ok", "No repository needs rotation.").print()
+        output.add_headline("ok", "No repository needs rotation.").print()
         return
-    sheet.add_headline("ok", f"Rotated {pluralize(len(rotated), 'repository', 'repositories')}.")
+    output.add_headline("ok", f"Rotated {pluralize(len(rotated), 'repository', 'repositories')}.")
     for rotation in rotated:
         name, location, archive = (quote_name(rotation[key]) for key in ("repository", "location", "archive"))
-        sheet.text(f"{name} now writes to {location}. Its earlier snapshots are in the read-only repository {archive}.")
-    sheet.text("Take a new snapshot now. It will be a full copy:")
-    sheet.command(command("shardlift snapshot create {}", cluster)).print()
+        output.text(
+            f"{name} now writes to {location}. Its earlier snapshots are in the read-only repository {archive}."
+        )
+    output.text("Take a new snapshot now. It will be a full copy:")
+    output.command(command("shardlift snapshot create {}", cluster)).print()
 
 
 def _post_confirmed_restore(client: NativeApiClient, path: tuple[str, ...], body: Document, target: str) -> Document:
@@ -236,27 +238,27 @@ def _get_listed_snapshot(wanted: Document, listed: list[Document]) -> Document:
 
 
 def _print_snapshot_result(snapshot: Document, cluster: str) -> None:
-    sheet = OutputBuffer(make_stdout_console())
+    output = OutputBuffer(make_stdout_console())
     name = snapshot["name"]
     state = snapshot["state"]
     indices = pluralize(len(snapshot["indices"]), "index", "indices")
     if snapshot.get("unsafe"):
-        sheet.add_headline("trouble", f"The snapshot {name} does not count as a backup.")
-        sheet.text("It may reuse files from a rolled-back upgrade. Rotate the repository, then take a new snapshot:")
-        sheet.command(command("shardlift snapshot rotate {}", cluster))
+        output.add_headline("trouble", f"The snapshot {name} does not count as a backup.")
+        output.text("It may reuse files from a rolled-back upgrade. Rotate the repository, then take a new snapshot:")
+        output.command(command("shardlift snapshot rotate {}", cluster))
     elif _has_failed_verification(snapshot):
-        sheet.add_headline("trouble", f"The snapshot {name} does not count as a backup.")
-        sheet.text("Its repository failed verification, and has not passed since:")
-        sheet.command("shardlift docs snapshots#verification")
+        output.add_headline("trouble", f"The snapshot {name} does not count as a backup.")
+        output.text("Its repository failed verification, and has not passed since:")
+        output.command("shardlift docs snapshots#verification")
     elif state == SnapshotState.RUNNING:
-        sheet.add_headline("running", f"Taking the snapshot {name} of {indices}.")
-        sheet.text("Check its progress:").command(command("shardlift snapshot list {}", cluster))
+        output.add_headline("running", f"Taking the snapshot {name} of {indices}.")
+        output.text("Check its progress:").command(command("shardlift snapshot list {}", cluster))
     elif state == SnapshotState.SUCCESS:
-        sheet.add_headline("ok", f"The snapshot {name} is complete, with {indices}.")
+        output.add_headline("ok", f"The snapshot {name} is complete, with {indices}.")
     else:
-        sheet.add_headline("trouble", f"The snapshot {name} is incomplete: {_format_snapshot_state(snapshot)}.")
-        sheet.text("Check the cluster for missing shards:").command(command("shardlift status {}", cluster))
-    sheet.print()
+        output.add_headline("trouble", f"The snapshot {name} is incomplete: {_format_snapshot_state(snapshot)}.")
+        output.text("Check the cluster for missing shards:").command(command("shardlift status {}", cluster))
+    output.print()
 
 
 def _has_failed_verification(snapshot: Document) -> bool:

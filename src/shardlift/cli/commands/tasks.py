@@ -345,15 +345,15 @@ def show_started_task(
     if not as_json:
         if not first and (status.get("summary") or {}).get("state") == "trouble":
             first = "Accepted."  # the summary describes the problem and does not acknowledge the request
-        sheet = add_task_summary(OutputBuffer(make_stdout_console()), task, status, first)
+        output = add_task_summary(OutputBuffer(make_stdout_console()), task, status, first)
         if new:
             description = convert_facts_to_fields(status.get("facts", ())).get("task")
-            sheet.add_fields(
+            output.add_fields(
                 {"task": description, "policy": describe_task_policy(task["policy"]), "id": task["task_id"]}, indent=2
             )
         if not (hint and status.get("interrupted")):  # the hint shows the same command
-            add_next_steps(sheet, status.get("summary"), status)
-        sheet.print()
+            add_next_steps(output, status.get("summary"), status)
+        output.print()
     if hint and task["status"] == TaskStatus.RUNNING:
         print_notice(
             format_watch_hint(

@@ -237,11 +237,11 @@ def _print_check_result(
     """
     cluster = client.get("clusters", ref, states=False)
     shown = path or result
-    sheet = render_check_report(shown, cluster["name"])
+    output = render_check_report(shown, cluster["name"])
     state = (shown.get("summary") or {}).get("state")
     if not result["ok"] and (shown["ok"] or state == "ok"):
         reason = "the target requires more than one upgrade" if path else "there is nothing to upgrade"
-        sheet.text(f"The exit code is 3, because {reason}.")
+        output.text(f"The exit code is 3, because {reason}.")
     if (shown["ok"] and (path or result["plan"])) or result.get("downtime_forecast"):
         target = body.get("image") or fetch_release_reference(client, result["image_id"])
         policy = body["policy"] | {"by_hand": get_cluster_type(cluster["driver"]).by_hand}
@@ -250,8 +250,8 @@ def _print_check_result(
         start = format_upgrade_command(ref, body | {"image": target, "policy": policy}, "--watch")
         lead = "Start the upgrade:" if state == "ok" else "Then start the upgrade:"
         heading = lead if shown["ok"] else "To upgrade with a full-cluster restart:"
-        sheet.add_blank_line().text(heading).command(start)
-    sheet.print()
+        output.add_blank_line().text(heading).command(start)
+    output.print()
 
 
 def _make_missing_target_error(client: NativeApiClient, ref: str) -> UsageError:

@@ -32,18 +32,18 @@ def check_url(
     if as_json:
         print_json(result)
     else:
-        sheet = render_check_report(path or result, result["cluster"])
+        output = render_check_report(path or result, result["cluster"])
         if path is not None and path["ok"] and not result["ok"]:
-            sheet.text("The exit code is 3, because the target requires more than one upgrade.")
+            output.text("The exit code is 3, because the target requires more than one upgrade.")
         if result.get("adopt_with"):
-            _suggest_adoption(sheet, result, body["urls"][0], *options)
-        sheet.print()
+            _suggest_adoption(output, result, body["urls"][0], *options)
+        output.print()
     if file is not None:
         write_report(merge_upgrade_path(result, path), file)
     return 0 if result["ok"] else RefusedError.exit_code
 
 
-def _suggest_adoption(sheet: OutputBuffer, result: Document, url: str, credentials: Options, trust: Options) -> None:
+def _suggest_adoption(output: OutputBuffer, result: Document, url: str, credentials: Options, trust: Options) -> None:
     """Suggest a `cluster adopt` command for a cluster that runs in containers or on this machine.
 
     The command reuses the credential options of the check.
@@ -56,5 +56,5 @@ def _suggest_adoption(sheet: OutputBuffer, result: Document, url: str, credentia
         lead, options = "The nodes run in containers.", {**credentials}
         args = ["--compose", "DIRECTORY", *([] if result["is_local"] else ["--ssh", f"USER@{urlsplit(url).hostname}"])]
     args += [arg for option, value in options.items() if value is not None for arg in (option, value) if arg]
-    sheet.add_blank_line().text(f"{lead} To get a rehearsal and a rollback, adopt the cluster:")
-    sheet.command(command("shardlift cluster adopt {}", name) + "".join(f" {shlex.quote(str(arg))}" for arg in args))
+    output.add_blank_line().text(f"{lead} To get a rehearsal and a rollback, adopt the cluster:")
+    output.command(command("shardlift cluster adopt {}", name) + "".join(f" {shlex.quote(str(arg))}" for arg in args))

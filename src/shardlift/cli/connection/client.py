@@ -40,8 +40,8 @@ class ApiConnection(Protocol):
     def send(self, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
         """Send a request and return the response status and body. Raises ShardliftError if there is no response."""
 
-    def send_with_progress(self, path: str, body: bytes, meanwhile: Callable[[], None]) -> tuple[int, bytes]:
-        """Send a POST request, calling `meanwhile` every second until it returns. The callback may send requests."""
+    def send_with_progress(self, path: str, body: bytes, on_poll: Callable[[], None]) -> tuple[int, bytes]:
+        """Send a POST request, calling `on_poll` every second until it returns. The callback may send requests."""
 
     def sleep(self, seconds: float) -> None:
         """Sleep, while allowing an in-process application to keep running."""
@@ -75,12 +75,12 @@ class NativeApiClient:
     def post(self, *path: str, body: Mapping[str, object] | None = None, **query: object) -> Document:
         return self._send_request("POST", path, query, body)
 
-    def post_with_progress(self, *path: str, body: Mapping[str, object], meanwhile: Callable[[], None]) -> Document:
-        """Send a POST request that may take minutes, calling `meanwhile` every second until it returns."""
+    def post_with_progress(self, *path: str, body: Mapping[str, object], on_poll: Callable[[], None]) -> Document:
+        """Send a POST request that may take minutes, calling `on_poll` every second until it returns."""
 
         def poll() -> None:
             self._deadline.limit_wait(PROGRESS_INTERVAL_S)
-            meanwhile()
+            on_poll()
 
         return self._parse_response(
             *self._application.send_with_progress(_build_request_path(path, {}), json.dumps(body).encode(), poll)
@@ -206,7 +206,7 @@ class ServerConnection:
             raise ShardliftError(f"{self.name} sent a response larger than {_RESPONSE_MAX_BYTES >> 20} MiB")
         return status, text
 
-    def send_with_progress(self, path: str, body: bytes, meanwhile: Callable[[], None]) -> tuple[int, bytes]:
+    def send_with_progress(self, path: str, body: bytes, on_poll: Callable[[], None]) -> tuple[int, bytes]:
         future: Future[tuple[int, bytes]] = Future()
 
         def send() -> None:
@@ -217,7 +217,7 @@ class ServerConnection:
 
         Thread(target=send, daemon=True).start()  # must not block the exit after Ctrl-C
         while not wait({future}, PROGRESS_INTERVAL_S).done:
-            meanwhile()
+            on_poll()
         return future.result()
 
     def _make_connection_error(self, cause: object) -> ShardliftError:

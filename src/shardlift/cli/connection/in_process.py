@@ -84,11 +84,11 @@ class InProcessConnection:
     def send(self, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
         return self._run_until_complete(self._app.handle_request(method, path, body or b""))
 
-    def send_with_progress(self, path: str, body: bytes, meanwhile: Callable[[], None]) -> tuple[int, bytes]:
+    def send_with_progress(self, path: str, body: bytes, on_poll: Callable[[], None]) -> tuple[int, bytes]:
         sent = self._runner.get_loop().create_task(self._app.handle_request("POST", path, body))
         try:
             while not self._run_until_complete(asyncio.wait({sent}, timeout=PROGRESS_INTERVAL_S))[0]:
-                meanwhile()
+                on_poll()
         finally:
             if sent.cancel():  # after Ctrl-C, wait for the request to undo its changes
                 self._run_until_complete(asyncio.wait({sent}))

@@ -59,8 +59,8 @@ class LocalConnection:
     def send(self, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
         return self._select_connection().send(method, path, body)
 
-    def send_with_progress(self, path: str, body: bytes, meanwhile: Callable[[], None]) -> tuple[int, bytes]:
-        return self._select_connection().send_with_progress(path, body, meanwhile)
+    def send_with_progress(self, path: str, body: bytes, on_poll: Callable[[], None]) -> tuple[int, bytes]:
+        return self._select_connection().send_with_progress(path, body, on_poll)
 
     def _select_connection(self) -> ApiConnection:
         server = None if self._in_process_only or self._embedded is not None else find_local_server(self._state_dir)

@@ -39,7 +39,7 @@ def post_and_show_progress(
 
     with nullcontext() if view.logs else LiveDisplay(view.draw):
         resource = ("tasks", task) if task else ("clusters", cluster)
-        response = client.post_with_progress(*resource, *path, body=body, meanwhile=refresh)
+        response = client.post_with_progress(*resource, *path, body=body, on_poll=refresh)
     view.finish("checked" if only_checks else "prepared")
     return response
 
@@ -69,33 +69,33 @@ class ActivityView:
         """Mark all activities as finished once the response has arrived, and print the summary line."""
         self.show([activity | {"ended": True} for activity in self._last])
         if self._last and not self.logs:
-            sheet = OutputBuffer(make_stderr_console())
+            output = OutputBuffer(make_stderr_console())
             hosts = pluralize(len({activity["node"] for activity in self._last}), "host")
             add_status_row(
-                sheet,
-                sheet.get_status_symbol("ok"),
+                output,
+                output.get_status_symbol("ok"),
                 "",
                 f"{hosts} {done}",
                 format_duration(time.monotonic() - self._started_s),
                 indent=0,
             )
-            sheet.print()
+            output.print()
 
-    def draw(self, sheet: OutputBuffer) -> None:
+    def draw(self, output: OutputBuffer) -> None:
         running = [entry for entry in self._last if not entry["ended"]]
         took_s = time.monotonic() - self._started_s
         if running or took_s >= _SPINNER_DELAY_S:
             add_status_row(
-                sheet, get_spinner_frame(sheet), "", f"Checking {self._cluster}", format_duration(took_s), indent=0
+                output, get_spinner_frame(output), "", f"Checking {self._cluster}", format_duration(took_s), indent=0
             )
-        shown = running[: max(min(_MAX_LIVE_ROWS, get_max_view_height(sheet) - 2), 0)]
+        shown = running[: max(min(_MAX_LIVE_ROWS, get_max_view_height(output) - 2), 0)]
         for activity in shown:
             add_status_row(
-                sheet,
-                sheet.get_status_symbol("running"),
+                output,
+                output.get_status_symbol("running"),
                 activity["node"],
                 f"{activity['what']}",
                 format_duration(activity["took_s"]),
             )
         if hidden_count := len(running) - len(shown):
-            add_status_row(sheet, sheet.get_status_symbol("running"), "", f"{hidden_count} more in progress")
+            add_status_row(output, output.get_status_symbol("running"), "", f"{hidden_count} more in progress")

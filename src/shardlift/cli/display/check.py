@@ -24,28 +24,28 @@ def render_check_report(report: Document, cluster: str, *, reindex: bool = False
     summary = report.get("summary") or {}
     hops = report.get("hops") or [report]
     state = summary.get("state", "ok") if report["ok"] or summary.get("state") == "ok" else "block"
-    sheet = OutputBuffer(make_stdout_console()).add_headline(state, format_check_verdict(report))
+    output = OutputBuffer(make_stdout_console()).add_headline(state, format_check_verdict(report))
     if summary.get("detail"):
-        add_remedy(sheet, summary["detail"], summary.get("detail_commands"), indent=2)
+        add_remedy(output, summary["detail"], summary.get("detail_commands"), indent=2)
     for refusal in report.get("refused", ()):
-        sheet.text(refusal, indent=2, lead="Not read: ", hang=4)
+        output.text(refusal, indent=2, lead="Not read: ", hanging_indent=4)
     if report["ok"] or state != "ok":  # otherwise the verdict already reports that all nodes run the target
         action_rules = {step["rule"] for step in summary.get("steps", ())}
         add_findings(
-            sheet,
+            output,
             (finding for hop in hops for finding in list_findings(hop)),
             cluster=cluster,
             action_rules=action_rules,
         )
-    _add_file_changes(sheet, report.get("file_changes", ()))
+    _add_file_changes(output, report.get("file_changes", ()))
     if "hops" in report:
-        _add_upgrade_path_section(sheet, hops, cluster, reindex=reindex)
-    add_plan(sheet, hops[0], "Plan of hop 1" if "hops" in report else "Plan")
-    sheet.add_blank_line().add_fields(format_summary_facts(summary)).add_blank_line()
-    _add_passed_check_count(sheet, hops)
+        _add_upgrade_path_section(output, hops, cluster, reindex=reindex)
+    add_plan(output, hops[0], "Plan of hop 1" if "hops" in report else "Plan")
+    output.add_blank_line().add_fields(format_summary_facts(summary)).add_blank_line()
+    _add_passed_check_count(output, hops)
     for page in dict.fromkeys(filter(None, (hop.get("read_first") for hop in hops))):
-        sheet.text(page, lead="Breaking changes: ", hang=2)
-    return sheet
+        output.text(page, lead="Breaking changes: ", hanging_indent=2)
+    return output
 
 
 def format_check_verdict(report: Document) -> str:
@@ -60,19 +60,19 @@ def format_summary_facts(summary: Document) -> dict[str, str]:
     return {fact["label"]: ". ".join(filter(None, (fact["answer"], fact["why"]))) for fact in summary.get("facts", ())}
 
 
-def _add_file_changes(sheet: OutputBuffer, changes: Iterable[Document]) -> None:
+def _add_file_changes(output: OutputBuffer, changes: Iterable[Document]) -> None:
     for change in changes:
         nodes = ", ".join(change["nodes"])
         host = change.get("new_host")
         instruction = f"write this file on {host}, the new host of {nodes}" if host else f"change this file on {nodes}"
-        sheet.add_blank_line().text(f"Shardlift will {instruction}:", style="bold")
+        output.add_blank_line().text(f"Shardlift will {instruction}:", style="bold")
         for line in change["diff"].splitlines():
-            sheet.command(line)
+            output.command(line)
 
 
-def _add_upgrade_path_section(sheet: OutputBuffer, hops: Sequence[Document], cluster: str, *, reindex: bool) -> None:
+def _add_upgrade_path_section(output: OutputBuffer, hops: Sequence[Document], cluster: str, *, reindex: bool) -> None:
     each = "a full-cluster restart" if hops[0].get("downtime") else "a rolling upgrade"
-    sheet.add_blank_line().text(f"Upgrade path: {pluralize(len(hops), 'hop')}, each {each}", style="bold")
+    output.add_blank_line().text(f"Upgrade path: {pluralize(len(hops), 'hop')}, each {each}", style="bold")
     for number, hop in enumerate(hops, 1):
         source = format_release(hop["from"])
         target = format_release(hop["to"])
@@ -83,14 +83,14 @@ def _add_upgrade_path_section(sheet: OutputBuffer, hops: Sequence[Document], clu
         ]
         rules = sorted({finding["rule"] for finding in hop["findings"] if finding["severity"] == "block"})
         blocked = [f"blocked by {format_names(rules)}"] if rules else []
-        sheet.text("; ".join((f"{source} to {target}", *amounts, *blocked)), indent=2, lead=f"{number}  ")
+        output.text("; ".join((f"{source} to {target}", *amounts, *blocked)), indent=2, lead=f"{number}  ")
         manual = set(hop.get("cannot_rebuild", ()))  # an older server omits it
         if old := hop["rebuild_first"]:
-            sheet.text(
+            output.text(
                 f"This version cannot open {pluralize(len(old), 'index', 'indices')}: {format_names(old)}.", indent=5
             )
         if manual:
-            sheet.text(
+            output.text(
                 f"The upgrade waits here until you resolve the warnings about {format_names(sorted(manual))}.", indent=5
             )
         if len(old) > len(manual):
@@ -106,13 +106,13 @@ def _add_upgrade_path_section(sheet: OutputBuffer, hops: Sequence[Document], clu
                     how,
                 )
             )
-            add_remedy(sheet, remedy, [how], indent=5)
+            add_remedy(output, remedy, [how], indent=5)
             if reindex and (warning := describe_missing_snapshots(hop.get("not_in_snapshot"))):
-                sheet.text(warning, indent=5)
+                output.text(warning, indent=5)
 
 
-def _add_passed_check_count(sheet: OutputBuffer, hops: Sequence[Document]) -> None:
+def _add_passed_check_count(output: OutputBuffer, hops: Sequence[Document]) -> None:
     reported_rules = {finding["rule"] for hop in hops for finding in hop["findings"]}
     if hops[0].get("forecast") and (passed := len(set(hops[0].get("rules_held", ())) - reported_rules)):
         other = "other " if reported_rules else ""
-        sheet.text(f"{pluralize(passed, f'{other}check')} passed. Nothing was changed.")
+        output.text(f"{pluralize(passed, f'{other}check')} passed. Nothing was changed.")

@@ -23,35 +23,35 @@ _RECOVERY_HEADLINES = {
 
 
 def print_diagnosis(diagnosis: Document) -> None:
-    sheet = OutputBuffer(make_stdout_console())
+    output = OutputBuffer(make_stdout_console())
     running = [node for node in diagnosis["nodes"] if node["way_out"] == "none"]
     for node in diagnosis["nodes"]:
         if node not in running:
-            _add_node(sheet, node)
+            _add_node(output, node)
     for node in running:
         release = node["installed"] if node["is_upper_bound"] else node["written_by"]
-        sheet.add_headline("ok", f"{_format_name(node)} is running{f' {format_release(release)}' if release else ''}.")
+        output.add_headline("ok", f"{_format_name(node)} is running{f' {format_release(release)}' if release else ''}.")
     for note in diagnosis["notes"]:
-        sheet.add_blank_line().add_headline("warn", note)
-    sheet.add_blank_line()
+        output.add_blank_line().add_headline("warn", note)
+    output.add_blank_line()
     if diagnosis["steps"]:
-        sheet.text("Nothing was changed. Run these steps in order, and stop if one fails.", style="bold")
+        output.text("Nothing was changed. Run these steps in order, and stop if one fails.", style="bold")
     elif diagnosis["ok"]:
-        sheet.text("No node is down. `shardlift check` examines the cluster itself.")
+        output.text("No node is down. `shardlift check` examines the cluster itself.")
     for number, step in enumerate(diagnosis["steps"], 1):
-        _add_step(sheet, number, step)
-    sheet.print()
+        _add_step(output, number, step)
+    output.print()
 
 
-def _add_node(sheet: OutputBuffer, node: Document) -> None:
+def _add_node(output: OutputBuffer, node: Document) -> None:
     state = _STATES.get(node["state"], f"is {node['state']}")
     restarts = f" ({pluralize(node['restarts'], 'restart')})" if node["restarts"] else ""
     recovery = _RECOVERY_HEADLINES.get(node["way_out"], "").format(
         format_release(node["target"]) if node["target"] else ""
     )
     mark = "trouble" if node["state"] in {"running", "restarting", "failed", "stopped"} else "unknown"
-    sheet.add_headline(mark, f"{_format_name(node)} {state}{restarts}. {recovery or 'The way out is unknown.'}")
-    sheet.text(node["reason"], indent=2).add_blank_line()
+    output.add_headline(mark, f"{_format_name(node)} {state}{restarts}. {recovery or 'The way out is unknown.'}")
+    output.text(node["reason"], indent=2).add_blank_line()
     old = [f"{name} ({format_release(release)})" for name, release in node["old_indices"].items()]
     fields = {
         "cause": "; ".join(cause["description"] for cause in node["causes"]),
@@ -65,17 +65,17 @@ def _add_node(sheet: OutputBuffer, node: Document) -> None:
         "opens with": _format_compatible_releases(node),
         "not examined": "; ".join(node["gaps"]),
     }
-    sheet.add_fields(fields, indent=2).add_blank_line()
+    output.add_fields(fields, indent=2).add_blank_line()
 
 
-def _add_step(sheet: OutputBuffer, number: int, step: Document) -> None:
+def _add_step(output: OutputBuffer, number: int, step: Document) -> None:
     where = f"On {step['host']}: " if step["host"] else ""
     label, style = ("", "") if step["commands"] else ("MANUAL STEP. ", "bold yellow")
-    sheet.add_blank_line().text(f"{label}{where}{step['text']}.", lead=f"{number:2}. ", style=style)
+    output.add_blank_line().text(f"{label}{where}{step['text']}.", lead=f"{number:2}. ", style=style)
     if step["warning"]:
-        sheet.text(step["warning"], indent=4, lead="Warning: ", hang=4, style="yellow")
+        output.text(step["warning"], indent=4, lead="Warning: ", hanging_indent=4, style="yellow")
     for line in step["commands"]:
-        sheet.command(line, indent=4)
+        output.command(line, indent=4)
 
 
 def _format_name(node: Document) -> str:

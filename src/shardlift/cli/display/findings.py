@@ -24,7 +24,11 @@ _ENGINES = ("opensearch", "elasticsearch")
 
 
 def add_findings(
-    sheet: OutputBuffer, findings: Iterable[Mapping[str, Any]], *, cluster: str = "", action_rules: Collection[str] = ()
+    output: OutputBuffer,
+    findings: Iterable[Mapping[str, Any]],
+    *,
+    cluster: str = "",
+    action_rules: Collection[str] = (),
 ) -> OutputBuffer:
     """Add findings to the output, blocking ones first. `action_rules` lists the rules whose warnings require action."""
 
@@ -39,36 +43,38 @@ def add_findings(
         merge_repeated_findings(collapse_findings(findings)), key=get_display_state
     ):  # block, needs_operator, warn
         _add_finding_title(
-            sheet.add_blank_line(),
+            output.add_blank_line(),
             get_display_state(finding),
             _capitalize_unless_name(finding["reason"], finding["subject"]),
             to_printable(finding["rule"]),
         )
         if finding["subject"] != cluster:
-            sheet.text(finding["subject"], indent=_INDENT)
+            output.text(finding["subject"], indent=_INDENT)
         if finding["evidence"]:
-            sheet.text(f"Evidence: {finding['evidence']}", indent=_INDENT, style="dim")
+            output.text(f"Evidence: {finding['evidence']}", indent=_INDENT, style="dim")
         for detail in finding.get("details", ()):
-            sheet.text(detail, indent=_INDENT, lead="- ")
+            output.text(detail, indent=_INDENT, lead="- ")
         add_remedy(
-            sheet,
+            output,
             _capitalize_unless_name(finding["remedy"], finding["subject"]),
             finding.get("commands"),
             indent=_INDENT,
         )
-    return sheet.add_blank_line()
+    return output.add_blank_line()
 
 
-def add_remedy(sheet: OutputBuffer, remedy: str, commands: Sequence[str] | None = None, *, indent: int) -> OutputBuffer:
+def add_remedy(
+    output: OutputBuffer, remedy: str, commands: Sequence[str] | None = None, *, indent: int
+) -> OutputBuffer:
     """Add a remedy, with each command on its own line. If `commands` is None, detect them in the text."""
     if commands is None:
         commands = [part for part, to_copy in split_copyable_parts(remedy) if to_copy]
     for part, is_command in split_at_commands(remedy, commands):
         if is_command:
-            sheet.command(part, indent=indent + 2)
+            output.command(part, indent=indent + 2)
         else:
-            sheet.text(part, indent=indent)
-    return sheet
+            output.text(part, indent=indent)
+    return output
 
 
 def split_copyable_parts(remedy: str) -> Iterator[tuple[str, bool]]:
@@ -88,22 +94,22 @@ def split_copyable_parts(remedy: str) -> Iterator[tuple[str, bool]]:
     yield remedy[done:], False
 
 
-def _add_finding_title(sheet: OutputBuffer, state: str, reason: str, rule: str) -> None:
+def _add_finding_title(output: OutputBuffer, state: str, reason: str, rule: str) -> None:
     """Add a finding's reason, with the rule ID right-aligned on the first line."""
-    lead = Text.assemble(sheet.get_status_symbol(state), " ")
-    if not sheet.console.is_terminal:
-        sheet.text(f"{reason}  [{rule}]", lead=lead)
+    lead = Text.assemble(output.get_status_symbol(state), " ")
+    if not output.console.is_terminal:
+        output.text(f"{reason}  [{rule}]", lead=lead)
         return
-    width = sheet.width
-    first = len(sheet.lines)
+    width = output.width
+    first = len(output.lines)
     edge = min(width, _RULE_COLUMN_MAX) - cell_len(rule)
-    sheet.width = edge - _MARK_WIDTH
-    sheet.text(reason, lead=lead, style="" if state == "warn" else "bold")
-    sheet.width, line = width, sheet.lines[first]
+    output.width = edge - _MARK_WIDTH
+    output.text(reason, lead=lead, style="" if state == "warn" else "bold")
+    output.width, line = width, output.lines[first]
     if line.cell_len + _MARK_WIDTH <= edge:
         line.append(" " * (edge - line.cell_len)).append(rule, "dim")
     else:
-        sheet.text(rule, indent=_INDENT, style="dim")
+        output.text(rule, indent=_INDENT, style="dim")
 
 
 def _capitalize_unless_name(text: str, subject: str) -> str:

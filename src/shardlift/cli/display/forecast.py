@@ -15,27 +15,27 @@ _TARGETS_MAX = 2
 _GROUPING_FIELDS = ("canary", "repair", "elected", "drained", "fresh_data")
 
 
-def add_plan(sheet: OutputBuffer, check: Document, title: str = "Plan") -> OutputBuffer:
+def add_plan(output: OutputBuffer, check: Document, title: str = "Plan") -> OutputBuffer:
     """Add the planned actions for each node, from the check result of a task or hop.
 
     A result with blocking findings has no `plan` field, so less detail is shown.
     """
     if restart := check.get("downtime_forecast"):
-        return _add_full_restart_plan(sheet, [node["name"] for node in restart["nodes"]], f"{title} with --downtime")
+        return _add_full_restart_plan(output, [node["name"] for node in restart["nodes"]], f"{title} with --downtime")
     forecast = check.get("forecast")
     plan = check["plan"]
     if forecast is None:
-        return sheet
+        return output
     planned = {node["name"]: node for batch in (plan["batches"] if plan else ()) for node in batch}
     if check.get("downtime"):
-        return _add_full_restart_plan(sheet, [node["name"] for node in forecast["nodes"]], title)
+        return _add_full_restart_plan(output, [node["name"] for node in forecast["nodes"]], title)
     nodes = [
         planned.get(node["name"], {}) | node | {"elected": node["name"] == check.get("elected_master")}
         for node in forecast["nodes"]
     ]
     groups = list(_group_similar_nodes(nodes))
-    sheet.add_blank_line().text(f"{title}: {_describe_plan_scope(nodes, check['strategy'])}", style="bold")
-    sheet.add_table(
+    output.add_blank_line().text(f"{title}: {_describe_plan_scope(nodes, check['strategy'])}", style="bold")
+    output.add_table(
         ["", "", ""],
         [
             (_format_batch_range(group), _format_group_label(group), "; ".join(_describe_planned_actions(group)))
@@ -44,21 +44,21 @@ def add_plan(sheet: OutputBuffer, check: Document, title: str = "Plan") -> Outpu
         indent=2,
     )
     for remark in _iter_plan_notes(forecast, nodes, folded=len(groups) < len(nodes)):
-        sheet.text(remark, indent=2)
-    return sheet.add_blank_line()
+        output.text(remark, indent=2)
+    return output.add_blank_line()
 
 
-def _add_full_restart_plan(sheet: OutputBuffer, names: Sequence[str], title: str) -> OutputBuffer:
+def _add_full_restart_plan(output: OutputBuffer, names: Sequence[str], title: str) -> OutputBuffer:
     if len(names) == 1:
         return (
-            sheet.add_blank_line()
+            output.add_blank_line()
             .text(f"{title}: {names[0]} restarts and keeps its data", style="bold")
             .add_blank_line()
         )
-    sheet.add_blank_line().text(
+    output.add_blank_line().text(
         f"{title}: full-cluster restart of {len(names)} nodes, which keep their data", style="bold"
     )
-    return sheet.text(format_names(names), indent=2).add_blank_line()
+    return output.text(format_names(names), indent=2).add_blank_line()
 
 
 def _describe_plan_scope(nodes: Sequence[Document], strategy: str) -> str:

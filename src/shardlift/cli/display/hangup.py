@@ -16,18 +16,18 @@ class HangupHandler:
     """
 
     def __init__(self) -> None:
-        self.happened = False
+        self.has_hung_up = False
         in_main_thread = threading.current_thread() is threading.main_thread()
-        self._handles = in_main_thread and signal.getsignal(signal.SIGHUP) == signal.SIG_DFL  # not under nohup
+        self._is_enabled = in_main_thread and signal.getsignal(signal.SIGHUP) == signal.SIG_DFL  # not under nohup
 
     def __enter__(self) -> Self:
-        if self._handles:
+        if self._is_enabled:
             signal.signal(signal.SIGHUP, self._handle_sighup)
         return self
 
     def __exit__(self, *_: object) -> None:
-        if self._handles:
-            signal.signal(signal.SIGHUP, signal.SIG_IGN if self.happened else signal.SIG_DFL)
+        if self._is_enabled:
+            signal.signal(signal.SIGHUP, signal.SIG_IGN if self.has_hung_up else signal.SIG_DFL)
 
     def detect_hangup(self, error: BaseException) -> bool:
         """Return whether the terminal has closed.
@@ -38,15 +38,15 @@ class HangupHandler:
         cause = error.__context__ if isinstance(error, SystemExit) else error  # Rich exits after a broken pipe
         if isinstance(cause, OSError) and cause.errno in {errno.EIO, errno.EPIPE}:
             self._detach_from_terminal()
-        return self.happened
+        return self.has_hung_up
 
     def _handle_sighup(self, *_: object) -> None:
-        if not self.happened:
+        if not self.has_hung_up:
             self._detach_from_terminal()
             signal.raise_signal(signal.SIGINT)
 
     def _detach_from_terminal(self) -> None:
-        self.happened = True
+        self.has_hung_up = True
         null = os.open(os.devnull, os.O_RDWR)
         for descriptor in range(3):
             os.dup2(null, descriptor)

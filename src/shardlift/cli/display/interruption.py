@@ -129,7 +129,7 @@ def _describe_interrupted_state(
 
 def _wait_for_stopped_nodes(session: Session, cluster_id: str, hangup: HangupHandler) -> None:
     """Follow the task until its nodes have rejoined or it needs an operator, even if the terminal closes."""
-    had_closed = hangup.happened
+    had_closed = hangup.has_hung_up
     try:
         with suppress(ShardliftError):  # a display error must not leave the node stopped
             _follow_task_until_nodes_rejoin(session, cluster_id)

@@ -83,23 +83,37 @@ class OutputBuffer:
         return self
 
     def text(
-        self, text: object, *, indent: int = 0, lead: Text | str = "", hang: int | None = None, style: str = ""
+        self,
+        text: object,
+        *,
+        indent: int = 0,
+        lead: Text | str = "",
+        hanging_indent: int | None = None,
+        style: str = "",
     ) -> Self:
         """Add a wrapped paragraph, prefixed with `lead`.
 
-        `hang` is the indent of continuation lines. By default, they align with the text after the prefix.
+        `hanging_indent` is the indent of continuation lines. By default, they align with the text after the prefix.
         """
         first = Text.assemble(" " * indent, lead if isinstance(lead, Text) else to_printable(lead))
-        hang = first.cell_len if hang is None else hang
+        hanging_indent = first.cell_len if hanging_indent is None else hanging_indent
         commands = [to_printable(command) for command in get_commands(text)]
-        line, *rest = _wrap_with_commands(to_printable(text), commands, self.width - first.cell_len, self.width - hang)
+        line, *rest = _wrap_with_commands(
+            to_printable(text), commands, self.width - first.cell_len, self.width - hanging_indent
+        )
         if first.plain.strip() and first.cell_len + cell_len(line) > self.width and self.width < PIPE_WIDTH:
             line, rest = "", [line, *rest]
         self.lines.append(Text.assemble(first, (line, style)))
         self.lines[-1].rstrip()
         for wrapped_line in rest:  # unbreakable lines get a smaller indent
-            at = hang if hang + cell_len(wrapped_line) <= self.width else min(hang, indent + len(_GAP))
-            self.lines.append(Text.assemble(" " * at, (wrapped_line if at == hang else wrapped_line.lstrip(), style)))
+            at = (
+                hanging_indent
+                if hanging_indent + cell_len(wrapped_line) <= self.width
+                else min(hanging_indent, indent + len(_GAP))
+            )
+            self.lines.append(
+                Text.assemble(" " * at, (wrapped_line if at == hanging_indent else wrapped_line.lstrip(), style))
+            )
         return self
 
     def command(self, text: str, *, indent: int = 2) -> Self:
@@ -171,30 +185,30 @@ def _pad_to_width(text: str, width: int) -> str:
     return text + " " * (width - cell_len(text))
 
 
-def _wrap_with_commands(text: str, commands: Sequence[str], first_room: int, room: int) -> list[str]:
+def _wrap_with_commands(text: str, commands: Sequence[str], first_room: int, width: int) -> list[str]:
     """Wrap text at word boundaries. If it needs several lines, each command gets its own line."""
-    if (cell_len(text) <= first_room or room > PIPE_WIDTH // 2) and not any(map(is_script, commands)):
+    if (cell_len(text) <= first_room or width > PIPE_WIDTH // 2) and not any(map(is_script, commands)):
         return [text]
     lines: list[str] = []
     for part, to_copy in split_at_commands(text, commands) if commands else [(text, False)]:
         if to_copy:
             lines = lines or [""]
-            lines += (_GAP + line for line in format_script(part, min(room, _SCRIPT_WIDTH_MAX) - len(_GAP)))
+            lines += (_GAP + line for line in format_script(part, min(width, _SCRIPT_WIDTH_MAX) - len(_GAP)))
         else:
             bound = _CODE.sub(lambda code: code[0].replace(" ", _NO_BREAK_SPACE), part)
             lines += (
-                line.replace(_NO_BREAK_SPACE, " ") for line in _wrap_words(bound, room if lines else first_room, room)
+                line.replace(_NO_BREAK_SPACE, " ") for line in _wrap_words(bound, width if lines else first_room, width)
             )
     return lines or [""]
 
 
-def _wrap_words(text: str, first_room: int, room: int) -> Iterator[str]:
+def _wrap_words(text: str, first_room: int, width: int) -> Iterator[str]:
     line = ""
     remaining = first_room
     for word in _WORD.findall(text):
-        if (line or remaining < room) and cell_len(line) + bool(line) + cell_len(word) > remaining:
+        if (line or remaining < width) and cell_len(line) + bool(line) + cell_len(word) > remaining:
             yield line
-            line, remaining = "", room
+            line, remaining = "", width
         line = f"{line} {word}" if line else word
     if line:
         yield line

@@ -30,24 +30,24 @@ def print_table_of_contents(topics: dict[str, dict[str, str]], console: Console)
 
 def print_manual_page(page: str, console: Console) -> None:
     """Print a Markdown page with its markup intact, rewrapped to the terminal width."""
-    sheet = OutputBuffer(console)
-    sheet.width = min(sheet.width, _WIDTH_MAX)
+    output = OutputBuffer(console)
+    output.width = min(output.width, _WIDTH_MAX)
     for at, part in enumerate(page.split("```")):
         if at % 2:
             for line in part.rstrip().splitlines()[1:]:  # skip the language tag
-                sheet.command(line)
+                output.command(line)
         else:
             for block in filter(str.strip, part.split("\n\n")):
-                _add_block(sheet.add_blank_line(), block.strip().splitlines())
-        sheet.add_blank_line()
-    sheet.print()
+                _add_block(output.add_blank_line(), block.strip().splitlines())
+        output.add_blank_line()
+    output.print()
 
 
-def _add_block(sheet: OutputBuffer, lines: list[str]) -> None:
+def _add_block(output: OutputBuffer, lines: list[str]) -> None:
     if lines[0].startswith("|"):
         table = list(takewhile(lambda line: line.startswith("|"), lines))
         head, _, *rows = ([cell.strip() for cell in _CELL_END.split(line)[1:-1]] for line in table)
-        sheet.add_table(head, rows).add_blank_line()
+        output.add_table(head, rows).add_blank_line()
         lines = lines[len(table) :]
     paragraphs: list[str] = []
     for line in lines:
@@ -57,4 +57,4 @@ def _add_block(sheet: OutputBuffer, lines: list[str]) -> None:
             paragraphs[-1] += f" {line.strip()}"
     for paragraph in paragraphs:
         lead = item[0] if (item := _ITEM.match(paragraph)) else ""
-        sheet.text(paragraph.removeprefix(lead), lead=lead, style="bold" if paragraph.startswith("#") else "")
+        output.text(paragraph.removeprefix(lead), lead=lead, style="bold" if paragraph.startswith("#") else "")

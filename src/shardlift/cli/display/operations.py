@@ -30,7 +30,7 @@ def wait_for_operation(client: NativeApiClient, operation: Document) -> Document
     redraws = can_redraw()
     logged = ("", 0)
     started_s = time.monotonic()
-    with LiveDisplay(lambda sheet: _draw_progress(sheet, operation, started_s)) if redraws else nullcontext():
+    with LiveDisplay(lambda output: _draw_progress(output, operation, started_s)) if redraws else nullcontext():
         while True:  # the server guarantees that every operation ends
             stage, (part, amount) = operation["stage"], _measure_progress(operation)
             if not redraws and stage and (now := (stage, int((part or 0) * _LINES_MAX))) != logged:
@@ -59,12 +59,14 @@ def wait_for_operation_or_abort(client: NativeApiClient, operation: Document, st
         raise
 
 
-def _draw_progress(sheet: OutputBuffer, operation: Document, started_s: float) -> None:
+def _draw_progress(output: OutputBuffer, operation: Document, started_s: float) -> None:
     part, amount = _measure_progress(operation)
     label = f"{operation['stage']}: {amount}" if amount and part is None else operation["stage"]
-    add_status_row(sheet, get_spinner_frame(sheet), "", label, format_duration(time.monotonic() - started_s), indent=0)
+    add_status_row(
+        output, get_spinner_frame(output), "", label, format_duration(time.monotonic() - started_s), indent=0
+    )
     if part is not None:
-        add_progress_bar(sheet, part, amount)
+        add_progress_bar(output, part, amount)
 
 
 def _measure_progress(operation: Document) -> tuple[float | None, str]:

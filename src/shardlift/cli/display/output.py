@@ -46,8 +46,8 @@ def print_warnings(started: Mapping[str, Any], cluster: str) -> None:
     """Print the warnings that a task or group started with. Older servers send none."""
     if findings := started.get("findings"):
         count = len(merge_repeated_findings(collapse_findings(findings)))  # as they are displayed
-        sheet = OutputBuffer(make_stderr_console()).text(f"Starting with {pluralize(count, 'warning')}:")
-        add_findings(sheet, findings, cluster=cluster).print()
+        output = OutputBuffer(make_stderr_console()).text(f"Starting with {pluralize(count, 'warning')}:")
+        add_findings(output, findings, cluster=cluster).print()
 
 
 def print_snapshot_warnings(started: Mapping[str, Any]) -> None:
@@ -89,13 +89,13 @@ def print_notice(text: str, lead: str = "") -> None:
     _add_message(OutputBuffer(make_stderr_console()), text, lead).print()
 
 
-def _add_message(sheet: OutputBuffer, text: str, lead: Text | str = "") -> OutputBuffer:
+def _add_message(output: OutputBuffer, text: str, lead: Text | str = "") -> OutputBuffer:
     """Add a possibly multi-line message, indenting all lines after the first."""
     first, *rest = (Remedy(line, get_commands(text)) for line in text.split("\n"))
-    sheet.text(first, lead=lead)
+    output.text(first, lead=lead)
     for line in rest:
-        sheet.text(line, indent=2)
-    return sheet
+        output.text(line, indent=2)
+    return output
 
 
 def print_error(error: ShardliftError, *, as_json: bool) -> None:
@@ -107,15 +107,15 @@ def print_error(error: ShardliftError, *, as_json: bool) -> None:
     if as_json:
         print_json(error.as_dict())
     if isinstance(error, RefusedError) and error.findings:
-        sheet = OutputBuffer(make_stderr_console()).add_headline("block", f"{error.message}.")
-        add_findings(sheet, [finding.as_dict() for finding in error.findings]).print()
+        output = OutputBuffer(make_stderr_console()).add_headline("block", f"{error.message}.")
+        add_findings(output, [finding.as_dict() for finding in error.findings]).print()
         return
-    sheet = _add_message(OutputBuffer(make_stderr_console()), error.message, Text("error: ", "bold red"))
+    output = _add_message(OutputBuffer(make_stderr_console()), error.message, Text("error: ", "bold red"))
     if error.field is not None and error.value is not None:
-        sheet.text(error.value, indent=2, lead=f"{error.field}: ")
+        output.text(error.value, indent=2, lead=f"{error.field}: ")
     if error.remedy is not None:
-        _add_message(sheet, error.remedy, Text("remedy: ", "bold"))
-    sheet.print()
+        _add_message(output, error.remedy, Text("remedy: ", "bold"))
+    output.print()
 
 
 def print_unexpected_error(error: BaseException, log: Path, *, as_json: bool) -> None:

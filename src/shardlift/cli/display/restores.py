@@ -43,21 +43,21 @@ def wait_for_restore(client: NativeApiClient, started: Document) -> RestoreSumma
     redraws = can_redraw()
     started_s = time.monotonic()
 
-    def draw(sheet: OutputBuffer) -> None:
+    def draw(output: OutputBuffer) -> None:
         add_status_row(
-            sheet,
-            get_spinner_frame(sheet),
+            output,
+            get_spinner_frame(output),
             "",
             summary.sentence,
             format_duration(time.monotonic() - started_s),
             indent=0,
         )
-        add_progress_bar(sheet, summary.part, summary.amount)
+        add_progress_bar(output, summary.fraction_done, summary.progress_text)
 
     with LiveDisplay(draw) if redraws else nullcontext():
         while summary.state == "running":  # the engine always finishes a restore
-            if not redraws and logged != (logged := int(summary.part * _LINES_MAX)):
-                print_log_line(f"{summary.sentence.removesuffix('.')}: {summary.amount}")
+            if not redraws and logged != (logged := int(summary.fraction_done * _LINES_MAX)):
+                print_log_line(f"{summary.sentence.removesuffix('.')}: {summary.progress_text}")
             client.sleep(_POLL_INTERVAL_S)
             summary = _fetch_restore_summary(client, started)
     return summary
@@ -92,25 +92,25 @@ def _parse_index_restores(restore: Document) -> list[IndexRestore]:
 
 def print_restore_result(started: Document, summary: RestoreSummary | None, *, offer_undo: bool = False) -> None:
     """Print the result of `snapshot restore`. The summary is None with --no-wait. Older servers send fewer fields."""
-    sheet = OutputBuffer(make_stdout_console())
+    output = OutputBuffer(make_stdout_console())
     cluster = started["cluster"]
-    sheet.add_headline(*_build_headline(started, summary)).add_fields(_build_result_fields(started), indent=2)
+    output.add_headline(*_build_headline(started, summary)).add_fields(_build_result_fields(started), indent=2)
     if summary is None:
-        sheet.text("Check the progress:").command(command("shardlift snapshot list {}", cluster))
+        output.text("Check the progress:").command(command("shardlift snapshot list {}", cluster))
     elif summary.advice and (undo := _build_undo_command(started)):
-        sheet.text(f"{summary.cause} Restore a different snapshot, or return to the previous data:").command(undo)
+        output.text(f"{summary.cause} Restore a different snapshot, or return to the previous data:").command(undo)
     elif summary.advice:
-        sheet.text(summary.advice).command(command("shardlift status {}", cluster))
+        output.text(summary.advice).command(command("shardlift status {}", cluster))
     for problem, remedy in iter_restore_problems(started):
-        sheet.add_blank_line().add_headline("warn", problem)
-        add_remedy(sheet, remedy[:1].upper() + remedy[1:], started.get("commands"), indent=2)
+        output.add_blank_line().add_headline("warn", problem)
+        add_remedy(output, remedy[:1].upper() + remedy[1:], started.get("commands"), indent=2)
     if not_needed := format_object_names(started.get("not_needed", ())):
-        sheet.add_blank_line().text(f"Not restored, because these indices do not need them: {not_needed}.")
+        output.add_blank_line().text(f"Not restored, because these indices do not need them: {not_needed}.")
         everything = ("shardlift snapshot restore {} {} --indices {}", cluster, started["snapshot"], NO_INDICES)
-        sheet.text("To restore them too:").command(command(*everything))
+        output.text("To restore them too:").command(command(*everything))
     if offer_undo and (undo := _build_undo_command(started)):
-        sheet.add_blank_line().text("To return to the previous data:").command(undo)
-    sheet.print()
+        output.add_blank_line().text("To return to the previous data:").command(undo)
+    output.print()
 
 
 def _build_undo_command(started: Document) -> str:
@@ -177,13 +177,13 @@ def _build_result_fields(started: Document) -> dict[str, object]:
 
 def print_restore_statuses(cluster: str, restores: list[Document]) -> None:
     """Print all unfinished restores, and the newest finished ones."""
-    sheet = OutputBuffer(make_stdout_console())
+    output = OutputBuffer(make_stdout_console())
     finished = [entry for entry in restores if entry["status"] == "SUCCESS"]
     for restore in (candidate for candidate in restores if candidate not in finished[_FINISHED_SHOWN:]):
         summary = summarize_restore(restore["snapshot"], cluster, _parse_index_restores(restore))
-        sheet.add_headline(summary.state, summary.sentence)
+        output.add_headline(summary.state, summary.sentence)
         if summary.state != "ok":
-            sheet.text(summary.advice or f"So far: {summary.amount}.", indent=2)
+            output.text(summary.advice or f"So far: {summary.progress_text}.", indent=2)
     if restores:
         make_stdout_console().print()
-        sheet.print()
+        output.print()

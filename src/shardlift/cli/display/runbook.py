@@ -14,20 +14,20 @@ def print_runbook(runbook: Document, *, as_json: bool) -> None:
     if as_json:
         print_json(runbook)
         return
-    sheet = OutputBuffer(make_stdout_console())
+    output = OutputBuffer(make_stdout_console())
     heading = None
     for action in runbook["actions"]:
         if action["node"] != heading:
             after = "Before the first node" if heading is None else "After the last node"
-            sheet.add_blank_line().text(
+            output.add_blank_line().text(
                 f"## {quote_name(action['node']) if action['node'] else after}", style="bold"
             ).add_blank_line()
             heading = action["node"]
         where = quote_name(action["where"]) if action["where"] == action["node"] else action["where"]
-        if (sheet.console.is_terminal or is_script(action["command"])) and not action.get("in_words"):
-            sheet.text(f"- {where}:").command(action["command"], indent=4)
+        if (output.console.is_terminal or is_script(action["command"])) and not action.get("in_words"):
+            output.text(f"- {where}:").command(action["command"], indent=4)
         else:
-            sheet.text(f"- {where}: {action['command']}", hang=2)
+            output.text(f"- {where}: {action['command']}", hanging_indent=2)
         if action["until"]:
-            sheet.text(f"until {action['until']}", indent=2)
-    sheet.print()
+            output.text(f"until {action['until']}", indent=2)
+    output.print()

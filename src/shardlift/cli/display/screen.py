@@ -28,14 +28,14 @@ _BAR_MIN = 10
 _SIGNALS = (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGTSTP)
 
 
-def print_log_line(words: str, command: str = "") -> None:
+def print_log_line(message: str, command: str = "") -> None:
     """Print a line with a UTC timestamp to stderr. In a narrow terminal, `command` gets its own line."""
-    sheet = OutputBuffer(make_stderr_console())
+    output = OutputBuffer(make_stderr_console())
     lead = Text(f"{datetime.now(UTC):%H:%M:%S} ", "dim")
-    sheet.text(f"{words}: {command}" if command else words, lead=lead)
-    if command and len(sheet.lines) > 1:
-        sheet = OutputBuffer(sheet.console).text(f"{words}:", lead=lead).command(command)
-    sheet.print()
+    output.text(f"{message}: {command}" if command else message, lead=lead)
+    if command and len(output.lines) > 1:
+        output = OutputBuffer(output.console).text(f"{message}:", lead=lead).command(command)
+    output.print()
 
 
 def is_background_job(file: IO[str]) -> bool:
@@ -92,16 +92,16 @@ class LiveDisplay:
             if self._suspended or is_background_job(self._console.file):
                 return
             self._reset_after_suspend()
-            sheet = OutputBuffer(self._console)
-            self._draw(sheet)
+            output = OutputBuffer(self._console)
+            self._draw(output)
             lines = [
-                line if line.cell_len <= sheet.width else self._print_long_line_above(line) for line in sheet.lines
+                line if line.cell_len <= output.width else self._print_long_line_above(line) for line in output.lines
             ]
-            if len(lines) > (room := get_max_view_height(sheet)):
-                lines[room - 1 :] = lines[-1:]  # keep the last line, which may be a prompt
+            if len(lines) > (width := get_max_view_height(output)):
+                lines[width - 1 :] = lines[-1:]  # keep the last line, which may be a prompt
             if lines != self._shown and not self._position_lost:
-                self._shown = sheet.lines = lines
-                self._live.update(sheet, refresh=True)
+                self._shown = output.lines = lines
+                self._live.update(output, refresh=True)
 
     def _print_long_line_above(self, line: Text) -> Text:
         """Print a line that is too wide for the live view above it, so that it is not truncated.
@@ -186,40 +186,42 @@ def restore_terminal_on_signal(
             signal.signal(number, handler)
 
 
-def get_max_view_height(sheet: OutputBuffer) -> int:
+def get_max_view_height(output: OutputBuffer) -> int:
     """Return the maximum number of lines in a live view.
 
     This is one less than the terminal height, because closing the view takes an extra line.
     """
-    return max(sheet.console.height - 1, 1)
+    return max(output.console.height - 1, 1)
 
 
-def get_spinner_frame(sheet: OutputBuffer) -> Text:
-    signs = "|/-\\" if sheet.ascii_only else "⠋⠙⠹⠸⠼⠴⠦⠧⠇⠏"
+def get_spinner_frame(output: OutputBuffer) -> Text:
+    signs = "|/-\\" if output.ascii_only else "⠋⠙⠹⠸⠼⠴⠦⠧⠇⠏"
     return Text(signs[int(time.monotonic() / _TICK_S) % len(signs)], "cyan")
 
 
-def add_progress_bar(sheet: OutputBuffer, fraction: float, label: str = "") -> None:
+def add_progress_bar(output: OutputBuffer, fraction: float, label: str = "") -> None:
     """Add a progress bar for a fraction between 0 and 1. The bar is also readable without color."""
     label = to_printable(label)
-    room = min(sheet.width, _WIDTH_MAX) - 3
-    if room - len(label) - 2 < _BAR_MIN:
+    max_width = min(output.width, _WIDTH_MAX) - 3
+    if max_width - len(label) - 2 < _BAR_MIN:
         label = ""
-    width = room - (len(label) + 2 if label else 0)
+    width = max_width - (len(label) + 2 if label else 0)
     full = int(width * min(max(fraction, 0), 1))
-    done, remaining = "=-" if sheet.ascii_only else "━─"
-    sheet.lines.append(
+    done, remaining = "=-" if output.ascii_only else "━─"
+    output.lines.append(
         Text.assemble("  ", (done * full, "cyan"), (remaining * (width - full), "dim"), label and f"  {label}")
     )
 
 
-def add_status_row(sheet: OutputBuffer, mark: Text, name: str, text: str, took: str = "", *, indent: int = 2) -> None:
+def add_status_row(
+    output: OutputBuffer, mark: Text, name: str, text: str, duration: str = "", *, indent: int = 2
+) -> None:
     """Add a row with a symbol, a name, wrapped text and a right-aligned duration."""
-    full_width = sheet.width
-    first = len(sheet.lines)
+    full_width = output.width
+    first = len(output.lines)
     edge = min(full_width, _WIDTH_MAX) - 1
-    sheet.width = edge - _TIME_WIDTH
-    sheet.text(text, indent=indent, lead=Text.assemble(mark, " ", name and f"{to_printable(name)}  "))
-    sheet.width, line = full_width, sheet.lines[first]
-    if took and (gap := edge - line.cell_len - len(took)) > 0:
-        line.append(" " * gap).append(took, "dim")
+    output.width = edge - _TIME_WIDTH
+    output.text(text, indent=indent, lead=Text.assemble(mark, " ", name and f"{to_printable(name)}  "))
+    output.width, line = full_width, output.lines[first]
+    if duration and (gap := edge - line.cell_len - len(duration)) > 0:
+        line.append(" " * gap).append(duration, "dim")

@@ -25,7 +25,7 @@ _COLUMNS = ("NODE", "ZONE", "ROLES", "VERSION", "HEAP", "DISK", "NOW")
 
 def print_status_overview(status: Document) -> None:
     """Print one line for each cluster in the status response."""
-    sheet = OutputBuffer(make_stdout_console()).text(f"{status['sentence']}.", style="bold").add_blank_line()
+    output = OutputBuffer(make_stdout_console()).text(f"{status['sentence']}.", style="bold").add_blank_line()
     names = Counter(entry["name"] for entry in status["clusters"])
     rows = []
     for cluster in status["clusters"]:
@@ -35,24 +35,24 @@ def print_status_overview(status: Document) -> None:
             f" (id {cluster['cluster_id']})" if names[cluster["name"]] > 1 else ""
         )  # same name in another project
         name = Text.assemble(
-            sheet.get_status_symbol("warn" if is_degraded else state), " ", to_printable(cluster["name"])
+            output.get_status_symbol("warn" if is_degraded else state), " ", to_printable(cluster["name"])
         )
         rows.append((name, cluster["now"]["text"] + id_suffix))
-    sheet.add_table(("", ""), rows)
+    output.add_table(("", ""), rows)
     if status["others"]:
-        sheet.text(f"{status['others']} (--all lists them)", lead=Text.assemble(sheet.get_status_symbol("ok"), " "))
+        output.text(f"{status['others']} (--all lists them)", lead=Text.assemble(output.get_status_symbol("ok"), " "))
     if not status["total"]:
-        sheet.text("Add one. This does not change the cluster:").command("shardlift cluster adopt NAME URL")
+        output.text("Add one. This does not change the cluster:").command("shardlift cluster adopt NAME URL")
     elif status["clusters"] and (first := status["clusters"][0])["now"]["state"] in {"trouble", "needs_operator"}:
         can_use_name = names[first["name"]] == 1 and not first["name"].startswith("-")
-        sheet.add_blank_line().text("Show details:")
-        sheet.command(command("shardlift status {}", first["name"] if can_use_name else first["cluster_id"]))
-    sheet.print()
+        output.add_blank_line().text("Show details:")
+        output.command(command("shardlift status {}", first["name"] if can_use_name else first["cluster_id"]))
+    output.print()
 
 
 def print_cluster_status(status: Document, *, everything: bool) -> None:
     """Print a cluster's summary, facts, nodes and next steps."""
-    sheet = (
+    output = (
         add_summary(OutputBuffer(make_stdout_console()), status["summary"])
         .add_blank_line()
         .add_fields(convert_facts_to_fields(status["facts"]), indent=2)
@@ -60,13 +60,16 @@ def print_cluster_status(status: Document, *, everything: bool) -> None:
     )
     nodes = status["nodes"]
     groups = [[node] for node in nodes] if everything or len(nodes) <= NODES_MAX else _group_similar_nodes(nodes)
-    zoned = len({node["zone"] for node in nodes}) > 1
-    sheet.add_table(
-        _COLUMNS, [_build_node_row(sheet, group, zoned=zoned) for group in groups], drop=("ROLES", "ZONE"), indent=2
+    show_zone = len({node["zone"] for node in nodes}) > 1
+    output.add_table(
+        _COLUMNS,
+        [_build_node_row(output, group, show_zone=show_zone) for group in groups],
+        drop=("ROLES", "ZONE"),
+        indent=2,
     )
     if len(groups) < len(nodes):
-        sheet.text("Use --all to list every node.", indent=2, style="dim")
-    add_next_steps(sheet.add_blank_line(), status["summary"], status).print()
+        output.text("Use --all to list every node.", indent=2, style="dim")
+    add_next_steps(output.add_blank_line(), status["summary"], status).print()
 
 
 def warn_if_no_server(session: Session, task: Document) -> None:
@@ -114,17 +117,17 @@ def _should_list_individually(group: Sequence[Document]) -> bool:
     return len(group) <= (_MAX_SIMILAR_ROWS if group[0]["state"] is None else NODES_MAX // 2)
 
 
-def _build_node_row(sheet: OutputBuffer, group: Sequence[Document], *, zoned: bool) -> tuple[object, ...]:
+def _build_node_row(output: OutputBuffer, group: Sequence[Document], *, show_zone: bool) -> tuple[object, ...]:
     first = group[0]
     zones = sorted({node["zone"] for node in group})
     return (
         first["name"] if len(group) == 1 else f"{len(group)} nodes",
-        "" if not zoned else zones[0] if len(zones) == 1 else f"{len(zones)} zones",
+        "" if not show_zone else zones[0] if len(zones) == 1 else f"{len(zones)} zones",
         first["roles"],
         first["version"],
         _format_percent_range(node["heap_percent"] for node in group),
         _format_percent_range(node["disk_percent"] for node in group),
-        Text(to_printable(first["now"]), sheet.get_status_symbol(first["state"]).style if first["state"] else ""),
+        Text(to_printable(first["now"]), output.get_status_symbol(first["state"]).style if first["state"] else ""),
     )
 
 

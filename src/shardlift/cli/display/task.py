@@ -65,19 +65,19 @@ def _format_task_state(task: Document) -> str:
     return PHASE_LABELS.get(task.get("phase", ""), task["status"].lower().replace("_", " "))
 
 
-def add_task_summary(sheet: OutputBuffer, task: Document, status: Document, first: str = "") -> OutputBuffer:
+def add_task_summary(output: OutputBuffer, task: Document, status: Document, first: str = "") -> OutputBuffer:
     """Add a task's summary and warnings, or just its state if the server is too old to send a summary."""
     if status.get("summary"):
-        add_summary(sheet, status["summary"], first)
+        add_summary(output, status["summary"], first)
         for warning in task.get("warnings", ()):
-            sheet.text(f"Warning: {warning}", indent=2)
-        return sheet
-    return sheet.text(f"The {_format_task_title(task, {})}: {_format_task_state(task)}.", style="bold")
+            output.text(f"Warning: {warning}", indent=2)
+        return output
+    return output.text(f"The {_format_task_title(task, {})}: {_format_task_state(task)}.", style="bold")
 
 
 def print_task(task: Document, status: Document, *, verbose: bool) -> None:
     """Print a task's summary, facts, nodes and next steps."""
-    sheet = add_task_summary(OutputBuffer(make_stdout_console()), task, status).add_blank_line()
+    output = add_task_summary(OutputBuffer(make_stdout_console()), task, status).add_blank_line()
     moved = task["bytes_moved"]
     extra_fields = {
         "strategy": task["strategy"],
@@ -87,10 +87,10 @@ def print_task(task: Document, status: Document, *, verbose: bool) -> None:
         "message": task["fail_message"] if verbose or not status.get("summary") else None,
         "id": task["task_id"],
     }
-    sheet.add_fields(convert_facts_to_fields(status.get("facts", ())) | extra_fields, indent=2).add_blank_line()
+    output.add_fields(convert_facts_to_fields(status.get("facts", ())) | extra_fields, indent=2).add_blank_line()
     lines = {node["name"]: node for node in status.get("nodes", ())}
-    _add_nodes(sheet, task | {"interrupted": status.get("interrupted", False)}, lines, verbose=verbose)
-    add_next_steps(sheet.add_blank_line(), status.get("summary"), status).print()
+    _add_nodes(output, task | {"interrupted": status.get("interrupted", False)}, lines, verbose=verbose)
+    add_next_steps(output.add_blank_line(), status.get("summary"), status).print()
 
 
 def describe_task_policy(policy: Document) -> str:
@@ -105,7 +105,7 @@ def describe_task_policy(policy: Document) -> str:
     return "; ".join(filter(None, parts))
 
 
-def _add_nodes(sheet: OutputBuffer, task: Document, lines: Mapping[str, Document], *, verbose: bool) -> None:
+def _add_nodes(output: OutputBuffer, task: Document, lines: Mapping[str, Document], *, verbose: bool) -> None:
     steps: dict[str, list[Document]] = {}
     for row in task["steps"]:
         steps.setdefault(row["node"], []).append(row)
@@ -117,25 +117,25 @@ def _add_nodes(sheet: OutputBuffer, task: Document, lines: Mapping[str, Document
         current = [names.index(name) for name in task["current_nodes"]] or [done]
         first, last = max(min(current) - _CONTEXT_NODES, 0), max(current) + 1 + _CONTEXT_NODES
     if first:
-        sheet.text(pluralize(first, "earlier node"), indent=2, lead=Text.assemble(sheet.get_status_symbol("ok"), " "))
+        output.text(pluralize(first, "earlier node"), indent=2, lead=Text.assemble(output.get_status_symbol("ok"), " "))
     width = max(map(cell_len, map(to_printable, names[first:last])), default=0)
     opened = 0
     for name in names[first:last]:
         started = [row for row in steps[name] if row["status"] != StepStatus.WAITING]
         state, label = _describe_node(task, steps[name], started, lines.get(name, {}))
         padded = to_printable(name) + " " * (width - cell_len(to_printable(name)) + 2)
-        sheet.text(label, indent=2, lead=Text.assemble(sheet.get_status_symbol(state), " ", padded))
+        output.text(label, indent=2, lead=Text.assemble(output.get_status_symbol(state), " ", padded))
         if (
             verbose
             or state == "trouble"
             or (name in task["current_nodes"] and (opened := opened + 1) <= _CONTEXT_NODES)
         ):
-            sheet.add_table(
-                ("", "", ""), [_build_step_row(sheet, task, row, verbose=verbose) for row in started], indent=4
+            output.add_table(
+                ("", "", ""), [_build_step_row(output, task, row, verbose=verbose) for row in started], indent=4
             )
     if rest := names[last:]:
-        sheet.text(
-            pluralize(len(rest), "later node"), indent=2, lead=Text.assemble(sheet.get_status_symbol("later"), " ")
+        output.text(
+            pluralize(len(rest), "later node"), indent=2, lead=Text.assemble(output.get_status_symbol("later"), " ")
         )
 
 
@@ -152,10 +152,10 @@ def _describe_node(
     return (line.get("state") or "running" if started else "later"), line.get("now", "")
 
 
-def _build_step_row(sheet: OutputBuffer, task: Document, row: Document, *, verbose: bool) -> tuple[object, ...]:
+def _build_step_row(output: OutputBuffer, task: Document, row: Document, *, verbose: bool) -> tuple[object, ...]:
     if task["interrupted"] and row["status"] == StepStatus.RUNNING:
         return (
-            Text.assemble(sheet.get_status_symbol("needs_operator"), " ", to_printable(row["name"])),
+            Text.assemble(output.get_status_symbol("needs_operator"), " ", to_printable(row["name"])),
             "",
             "interrupted",
         )
@@ -175,5 +175,5 @@ def _build_step_row(sheet: OutputBuffer, task: Document, row: Document, *, verbo
             f"held back: {held_back}" if (held_back := progress.get("recovery_limit_held_back")) else "",
         )
         label = ", ".join(filter(None, parts))
-    name = Text.assemble(sheet.get_status_symbol(_MARKS[row["status"]]), " ", to_printable(row["name"]))
+    name = Text.assemble(output.get_status_symbol(_MARKS[row["status"]]), " ", to_printable(row["name"]))
     return name, format_elapsed_time(row["begin"], row["end"]), label

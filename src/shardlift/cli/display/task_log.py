@@ -25,14 +25,14 @@ class TaskLog:
     to the current revision.
     """
 
-    def __init__(self, followed: TaskTracker, *, verbose: bool, since: int | None = None) -> None:
-        self._tracker = followed
+    def __init__(self, tracker: TaskTracker, *, verbose: bool, since: int | None = None) -> None:
+        self._tracker = tracker
         self._verbose = verbose
-        since = followed.task["revision"] if since is None else since
-        started = [row for rows in followed.nodes.values() for row in rows if row["status"] != StepStatus.WAITING]
+        since = tracker.task["revision"] if since is None else since
+        started = [row for rows in tracker.nodes.values() for row in rows if row["status"] != StepStatus.WAITING]
         self._first = [row for row in started if row.get("revision", 0) > since or not is_step_done(row)]
         self._is_new = all(row.get("revision", 0) > since for row in started)
-        self._done = {name for name, rows in followed.nodes.items() if is_step_done(rows[-1])}
+        self._done = {name for name, rows in tracker.nodes.items() if is_step_done(rows[-1])}
         self._done -= {row["node"] for row in self._first}
         self._logged_events: dict[str, set[object]] = {}
         self._state, self._last_logged_s = "", time.monotonic()

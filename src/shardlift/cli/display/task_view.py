@@ -29,146 +29,146 @@ _WAITS_SHOWN = 3  # with more active nodes, each is limited to one line
 class TaskView:
     """The live view of a running task.
 
-    `hop`: a label for the task's position in an upgrade path.
+    `hop_label`: a label for the task's position in an upgrade path.
     `is_prompting`: the approval prompt is shown.
-    `confirms`: the operator has pressed `y` once and must confirm the approval.
+    `is_confirming`: the operator has pressed `y` once and must confirm the approval.
     """
 
-    followed: TaskTracker
-    hop: str = ""
+    tracker: TaskTracker
+    hop_label: str = ""
     is_prompting: bool = False
-    confirms: bool = False
+    is_confirming: bool = False
     _printed: str = ""
 
     @property
     def key_bindings(self) -> dict[str, WaitAction]:
         """The action for each key while the canary is waiting for approval."""
-        offered = (self.followed.task.get("waits") or {}).get("actions", ())
+        offered = (self.tracker.task.get("waits") or {}).get("actions", ())
         return {"y": WaitAction.APPROVE} | ({"r": WaitAction.REJECT} if WaitAction.REJECT in offered else {})
 
     @property
     def confirmation_reason(self) -> str:
         """The reason why an approval must be confirmed, or an empty string if no confirmation is needed."""
-        if not self.followed.summary:
+        if not self.tracker.summary:
             return "Shardlift could not check for a snapshot"
-        for action in self.followed.summary["actions"]:
+        for action in self.tracker.summary["actions"]:
             if action["kind"] == WaitAction.APPROVE:
                 return str(action.get("confirmation", ""))
         return "Approval cannot be undone"  # the summary reports a problem instead, such as a node that is down
 
     @property
     def prompt_text(self) -> str:
-        if self.confirms:
+        if self.is_confirming:
             return f"{self.confirmation_reason}. Press y again to approve, or any other key to go back."
         return _APPROVE_OR_REJECT_PROMPT if "r" in self.key_bindings else APPROVE_PROMPT
 
-    def draw(self, sheet: OutputBuffer) -> None:
-        tracker = self.followed
-        below = OutputBuffer(sheet.console)
+    def draw(self, output: OutputBuffer) -> None:
+        tracker = self.tracker
+        below = OutputBuffer(output.console)
         task = tracker.task
         summary = tracker.summary
         live = tracker.live
         if summary:
-            sheet.add_headline(summary["state"], summary["sentence"])
+            output.add_headline(summary["state"], summary["sentence"])
         steps = sum(map(is_step_done, (row for name in task["current_nodes"] for row in tracker.nodes[name])))
         part = (task["nodes_completed"] + steps / len(SubStep)) / max(task["nodes_total"], 1)
-        add_progress_bar(sheet, part, ": ".join(filter(None, (self.hop, live.get("title")))))
-        sheet.add_blank_line()
+        add_progress_bar(output, part, ": ".join(filter(None, (self.hop_label, live.get("title")))))
+        output.add_blank_line()
         add_cluster_health(below, live)
         if summary and summary["state"] != "running":
-            self._add_wait_details(below, get_max_view_height(sheet) - len(sheet.lines) - len(below.lines) - 5)
+            self._add_wait_details(below, get_max_view_height(output) - len(output.lines) - len(below.lines) - 5)
         if self.is_prompting:
             below.add_blank_line().text(self.prompt_text, style="bold")
         if task.get("phase") == Phase.PREPARES:
             add_status_row(
-                sheet,
-                get_spinner_frame(sheet),
+                output,
+                get_spinner_frame(output),
                 "hosts",
                 summary.get("detail", "preparing"),
                 format_elapsed_time(task["created_at"], None),
             )
-        self._add_nodes(sheet, get_max_view_height(sheet) - len(sheet.lines) - len(below.lines) - 1)
+        self._add_nodes(output, get_max_view_height(output) - len(output.lines) - len(below.lines) - 1)
         while below.lines and not below.lines[-1]:
             below.lines.pop()
         if below.lines:
-            sheet.add_blank_line().lines.extend(below.lines)
+            output.add_blank_line().lines.extend(below.lines)
 
-    def _add_wait_details(self, sheet: OutputBuffer, room: int) -> None:
+    def _add_wait_details(self, output: OutputBuffer, width: int) -> None:
         """Add the wait reason and the operator's next steps, or print them above the view if they do not fit."""
-        summary = self.followed.summary
-        needs = OutputBuffer(sheet.console)
+        summary = self.tracker.summary
+        needs = OutputBuffer(output.console)
         if summary["detail"]:
             needs.text(get_summary_detail(summary))
-        add_next_steps(needs.add_blank_line(), summary, self.followed.summarized_task)
+        add_next_steps(needs.add_blank_line(), summary, self.tracker.summarized_task)
         # The view would move a long line out of its script.
-        if len(needs.lines) <= room and not any(map(is_script, summary["commands"])):
-            sheet.add_blank_line().lines.extend(needs.lines)
+        if len(needs.lines) <= width and not any(map(is_script, summary["commands"])):
+            output.add_blank_line().lines.extend(needs.lines)
         elif (text := "".join(map(str, needs.lines))) != self._printed:
             self._printed = text
             needs.print()
 
-    def _add_nodes(self, sheet: OutputBuffer, room: int) -> None:
+    def _add_nodes(self, output: OutputBuffer, width: int) -> None:
         """Add a line per node. If there are too many, list only the active nodes and count the rest."""
-        nodes = self.followed.nodes
-        first = len(sheet.lines)
-        active = [name for name in self.followed.task["current_nodes"] if not is_step_done(nodes[name][-1])]
+        nodes = self.tracker.nodes
+        first = len(output.lines)
+        active = [name for name in self.tracker.task["current_nodes"] if not is_step_done(nodes[name][-1])]
         if len(nodes) <= _MAX_LISTED_NODES:
-            self._add_node_rows(sheet, list(nodes), brief=len(active) > _WAITS_SHOWN)
-            if len(sheet.lines) - first <= room:
+            self._add_node_rows(output, list(nodes), brief=len(active) > _WAITS_SHOWN)
+            if len(output.lines) - first <= width:
                 return
-            del sheet.lines[first:]
+            del output.lines[first:]
         done = sum(is_step_done(rows[-1]) for rows in nodes.values())
         shown = active
-        if len(active) > room - 2:  # in a batch, most nodes are waiting for the one with a running sub-step
+        if len(active) > width - 2:  # in a batch, most nodes are waiting for the one with a running sub-step
             shown = sorted(active, key=lambda name: all(row["status"] != StepStatus.RUNNING for row in nodes[name]))
-            del shown[max(room - 3, 1) :]
+            del shown[max(width - 3, 1) :]
         if done:
-            add_status_row(sheet, sheet.get_status_symbol("ok"), "", f"{pluralize(done, 'node')} done")
-        self._add_node_rows(sheet, shown, brief=len(active) > _WAITS_SHOWN)
+            add_status_row(output, output.get_status_symbol("ok"), "", f"{pluralize(done, 'node')} done")
+        self._add_node_rows(output, shown, brief=len(active) > _WAITS_SHOWN)
         if hidden_count := len(active) - len(shown):
-            add_status_row(sheet, sheet.get_status_symbol("running"), "", f"{hidden_count} more in progress")
+            add_status_row(output, output.get_status_symbol("running"), "", f"{hidden_count} more in progress")
         if later := len(nodes) - done - len(active):
-            add_status_row(sheet, sheet.get_status_symbol("later"), "", f"{pluralize(later, 'node')} to go")
+            add_status_row(output, output.get_status_symbol("later"), "", f"{pluralize(later, 'node')} to go")
 
-    def _add_node_rows(self, sheet: OutputBuffer, names: Sequence[str], *, brief: bool) -> None:
+    def _add_node_rows(self, output: OutputBuffer, names: Sequence[str], *, brief: bool) -> None:
         widths = [cell_len(to_printable(name)) for name in names]
         for name, width in zip(names, widths, strict=True):
-            mark, text, took = self._describe_node(sheet, name, brief=brief)
-            add_status_row(sheet, mark, name + " " * (max(widths) - width), text, took)
+            mark, text, took = self._describe_node(output, name, brief=brief)
+            add_status_row(output, mark, name + " " * (max(widths) - width), text, took)
 
-    def _describe_node(self, sheet: OutputBuffer, name: str, *, brief: bool) -> tuple[Text, str, str]:
+    def _describe_node(self, output: OutputBuffer, name: str, *, brief: bool) -> tuple[Text, str, str]:
         """Return a node's symbol, status text and elapsed time. Nothing is animated while waiting for an operator."""
-        tracker = self.followed
-        rows = self.followed.nodes[name]
+        tracker = self.tracker
+        rows = self.tracker.nodes[name]
         current = next((row for row in rows if not is_step_done(row)), None)
         if current is None:
             downtime = tracker.format_node_downtime(name)
             text = filter(None, (tracker.live.get("version"), downtime and f"was down for {downtime}"))
             took = format_elapsed_time(rows[0]["begin"], rows[-1]["begin"])
-            return sheet.get_status_symbol("ok"), ", ".join(text) or "done", took
+            return output.get_status_symbol("ok"), ", ".join(text) or "done", took
         if rows[0]["begin"] is None:
-            return sheet.get_status_symbol("later"), "", ""
+            return output.get_status_symbol("later"), "", ""
         step = f"{current['name']} ({current['order'] + 1} of {len(rows)})"
         progress = current["progress"]
         if current["status"] == StepStatus.FAILED:
-            return sheet.get_status_symbol("trouble"), f"{step}: failed", ""
+            return output.get_status_symbol("trouble"), f"{step}: failed", ""
         if current["status"] == StepStatus.WAITING:
-            return sheet.get_status_symbol("running"), f"next: {step}", ""
+            return output.get_status_symbol("running"), f"next: {step}", ""
         if kind := tracker.operator_wait_kind:
             label = "canary, waiting for approval" if kind == WaitKind.APPROVAL else f"{step}: waiting for an operator"
             if (wait := Wait.from_progress(progress)) and wait.canary_problem:
                 label = f"canary, {wait.canary_problem.phrase}"
-            return sheet.get_status_symbol("needs_operator"), label, ""
+            return output.get_status_symbol("needs_operator"), label, ""
         if progress.get("waiting_for") and progress.get("kind") != WaitKind.APPROVAL and not brief:
             bytes_left = progress.get("bytes_left")
             step += (
                 f": waiting for {progress['waiting_for']}{f'; {format_size(bytes_left)} left' if bytes_left else ''}"
             )
-        return get_spinner_frame(sheet), step, format_elapsed_time(current["begin"], None)
+        return get_spinner_frame(output), step, format_elapsed_time(current["begin"], None)
 
 
-def add_cluster_health(sheet: OutputBuffer, live: Document) -> None:
-    sheet.add_fields({"cluster": live.get("health"), "clients": live.get("clients")}, indent=2)
+def add_cluster_health(output: OutputBuffer, live: Document) -> None:
+    output.add_fields({"cluster": live.get("health"), "clients": live.get("clients")}, indent=2)
 
 
 def describe_task_result(tracker: TaskTracker) -> tuple[str, str]:
@@ -186,30 +186,30 @@ def describe_task_result(tracker: TaskTracker) -> tuple[str, str]:
     return "ok" if succeeded else "trouble", f"The task ended as {task['status']}, after {done}."
 
 
-def add_result_details(sheet: OutputBuffer, tracker: TaskTracker, retry: str, abort: str) -> None:
+def add_result_details(output: OutputBuffer, tracker: TaskTracker, retry: str, abort: str) -> None:
     """Add the cluster's final status and any remaining steps."""
     task = tracker.task
     summary = tracker.summary
     live = tracker.live
     notes = live["notes"] if live and summary else task["fail_message"]
     if task["status"] == TaskStatus.SUCCESS:
-        sheet.add_fields(
+        output.add_fields(
             {"cluster": live["health"] if live and summary.get("state") == "trouble" else "", "note": notes}, indent=2
         )
         reminders = [step for step in summary.get("steps", ()) if step.get("rule") == "others_in_order"]
-        add_next_steps(sheet, {"commands": (), "steps": reminders, "actions": ()}, {})
+        add_next_steps(output, {"commands": (), "steps": reminders, "actions": ()}, {})
         return
     if summary.get("detail"):
-        sheet.add_blank_line().text(get_summary_detail(summary), indent=2)
-    sheet.add_blank_line().add_fields(
+        output.add_blank_line().text(get_summary_detail(summary), indent=2)
+    output.add_blank_line().add_fields(
         {"cluster": live.get("health"), "nodes": live.get("releases"), "note": notes}, indent=2
     )
     if task["status"] == TaskStatus.FAILED and not task["aborting"]:
         steps = [
             step for step in summary.get("steps", ()) if all(action["kind"] != "retry" for action in step["actions"])
         ]
-        add_next_steps(sheet.add_blank_line(), {"commands": (), "steps": steps, "actions": ()}, {})
-        sheet.add_blank_line().text("Then retry:" if steps else "Fix the cause, then retry:").command(retry)
-        sheet.text("Or abort the task:").command(abort)
+        add_next_steps(output.add_blank_line(), {"commands": (), "steps": steps, "actions": ()}, {})
+        output.add_blank_line().text("Then retry:" if steps else "Fix the cause, then retry:").command(retry)
+        output.text("Or abort the task:").command(abort)
     elif summary.get("state") == "trouble":
-        add_next_steps(sheet.add_blank_line(), summary | {"way_back": ()}, {})
+        add_next_steps(output.add_blank_line(), summary | {"way_back": ()}, {})

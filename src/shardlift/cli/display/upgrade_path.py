@@ -20,31 +20,31 @@ def print_upgrade_path(client: NativeApiClient, path: Document, *, as_json: bool
     is_running = path["status"] == UpgradePathStatus.RUNNING
     has_task = any(hop["status"] == TaskStatus.RUNNING for hop in path["hops"])
     cluster = client.get("clusters", path["cluster_id"], states=is_running or has_task)
-    sheet = OutputBuffer(make_stdout_console())
+    output = OutputBuffer(make_stdout_console())
     is_interrupted = (cluster.get("now") or {}).get("interrupted")
     if summary := (is_running or is_interrupted) and cluster.get("summary"):
-        sheet.add_headline(summary["state"], f"{summary['sentence']}.")
+        output.add_headline(summary["state"], f"{summary['sentence']}.")
     else:
-        sheet.add_headline(*_build_headline(path, cluster["name"]))
+        output.add_headline(*_build_headline(path, cluster["name"]))
     rows = []
     for number, hop in enumerate(path["hops"], 1):
         state, label = _HOPS.get(hop["status"], ("trouble", "failed" if is_running else "ended early"))
         if is_interrupted and hop["status"] == TaskStatus.RUNNING:
             state, label = "needs_operator", "interrupted"
-        rows.append((sheet.get_status_symbol(state), f"hop {number}", _format_hop_target(hop), label))
-    sheet.add_blank_line().add_table([""] * 4, rows, indent=2).add_blank_line()
+        rows.append((output.get_status_symbol(state), f"hop {number}", _format_hop_target(hop), label))
+    output.add_blank_line().add_table([""] * 4, rows, indent=2).add_blank_line()
     if is_running and path["waiting_for"] and not is_interrupted:
-        add_remedy(sheet, f"Waiting for {path['waiting_for']}", (path.get("waits") or {}).get("commands"), indent=0)
-    sheet.print()
+        add_remedy(output, f"Waiting for {path['waiting_for']}", (path.get("waits") or {}).get("commands"), indent=0)
+    output.print()
 
 
 def _build_headline(path: Document, name: str) -> tuple[str, str]:
-    goal = _format_hop_target(path["hops"][-1])
+    target = _format_hop_target(path["hops"][-1])
     if path["status"] == UpgradePathStatus.SUCCESS:
-        return "ok", f"{name} was upgraded to {goal}."
+        return "ok", f"{name} was upgraded to {target}."
     if path["status"] == UpgradePathStatus.RUNNING:
-        return "running", f"{name} is being upgraded to {goal}."
-    aborted = f"The upgrade path of {name} to {goal} was aborted"
+        return "running", f"{name} is being upgraded to {target}."
+    aborted = f"The upgrade path of {name} to {target} was aborted"
     if any(hop["status"] == TaskStatus.RUNNING for hop in path["hops"]):
         return "running", f"{aborted}. Hop {path['hop']} stops at its next safe point."
     return "warn", f"{aborted}. No further hops will start."

@@ -37,9 +37,9 @@ class CanaryIsWaitingError(Exception):
     operator. An exception skips that wait.
     """
 
-    def __init__(self, followed: TaskTracker) -> None:
+    def __init__(self, tracker: TaskTracker) -> None:
         super().__init__()
-        self.tracker = followed
+        self.tracker = tracker
 
 
 def follow_task(
@@ -115,8 +115,8 @@ def report_waiting_canary(session: Session, tracker: TaskTracker, document: Docu
         status = session.get_client().get("tasks", tracker.task["task_id"], "status")
     problem = status.get("connection_problem") or status.get("canary_problem")
     if summary := status["summary"] if problem else can_redraw() and tracker.summary:
-        sheet = add_summary(OutputBuffer(make_stderr_console()), summary).add_blank_line()
-        add_next_steps(sheet, summary, tracker.summarized_task).print()
+        output = add_summary(OutputBuffer(make_stderr_console()), summary).add_blank_line()
+        add_next_steps(output, summary, tracker.summarized_task).print()
     if not session.has_server():
         print_notice("no server is running, so add --watch to the next command")
     if problem in {None, CanaryProblem.RESTARTED, CanaryProblem.REJOINED}:
@@ -150,17 +150,17 @@ class _Watcher:
     """Shows one task until it ends, either as a live view or as a log."""
 
     def __init__(
-        self, session: Session, followed: TaskTracker, since: int | None, *, can_prompt: bool, hop: str = ""
+        self, session: Session, tracker: TaskTracker, since: int | None, *, can_prompt: bool, hop: str = ""
     ) -> None:
-        self._client, self._tracker = session.get_client(), followed
+        self._client, self._tracker = session.get_client(), tracker
         self._can_prompt = can_prompt and is_interactive()
         self._until_approval = session.until_approval
         self._has_explained_approval = False
         self._warned: set[str] = set()
-        self._view = TaskView(followed, hop)
-        self._screen = LiveDisplay(self._view.draw) if can_redraw() and followed.is_running else None
-        logs = (session.verbose or not can_redraw()) and (followed.is_running or since is not None)
-        self._log = TaskLog(followed, verbose=session.verbose, since=since) if logs else None
+        self._view = TaskView(tracker, hop)
+        self._screen = LiveDisplay(self._view.draw) if can_redraw() and tracker.is_running else None
+        logs = (session.verbose or not can_redraw()) and (tracker.is_running or since is not None)
+        self._log = TaskLog(tracker, verbose=session.verbose, since=since) if logs else None
 
     def follow(self) -> None:
         tracker = self._tracker
@@ -218,7 +218,7 @@ class _Watcher:
                     tracker.wait_for_change(self._client, rest=False, wait_s=0)
                     self._update_display()
                     next_poll_s = time.monotonic() + _TASK_POLL_S
-        self._view.confirms = False
+        self._view.is_confirming = False
         self._set_prompt_visible(is_open=False)
         if action is not None:
             rejects = action is WaitAction.REJECT
@@ -239,11 +239,14 @@ class _Watcher:
         view = self._view
         key = keys.poll_key()
         action = view.key_bindings.get(key)
-        if view.confirms and action is WaitAction.APPROVE:
+        if view.is_confirming and action is WaitAction.APPROVE:
             return action
-        if key and (view.confirms or (action is WaitAction.APPROVE and view.confirmation_reason)):
+        if key and (view.is_confirming or (action is WaitAction.APPROVE and view.confirmation_reason)):
             self._set_prompt_visible(is_open=False)
-            view.confirms, keys.ready = not view.confirms, False  # a double press must not confirm the new prompt
+            view.is_confirming, keys.ready = (
+                not view.is_confirming,
+                False,
+            )  # a double press must not confirm the new prompt
             return None
         return action
 
@@ -257,22 +260,22 @@ class _Watcher:
 
 
 def print_task_result(tracker: TaskTracker, hop: str = "", *, path_goes_on: bool = False) -> None:
-    sheet, (state, sentence), name = (
+    output, (state, sentence), name = (
         OutputBuffer(make_stderr_console()),
         describe_task_result(tracker),
         tracker.task["task_id"],
     )
-    add_or_log_headline(sheet, state, f"{hop}: {sentence}" if hop else sentence)
+    add_or_log_headline(output, state, f"{hop}: {sentence}" if hop else sentence)
     retry = command("shardlift task retry {} --watch", name)
     abort = command("shardlift task abort {}", name)
     add_result_details(
-        sheet, tracker, _shorten_reference_if_terminal(retry, tracker), _shorten_reference_if_terminal(abort, tracker)
+        output, tracker, _shorten_reference_if_terminal(retry, tracker), _shorten_reference_if_terminal(abort, tracker)
     )
     if not (path_goes_on and tracker.task["status"] == TaskStatus.SUCCESS):  # otherwise the path's wait shows this
         add_rollback_options(
-            sheet, tracker.summary, tracker.summarized_task if make_stderr_console().is_terminal else {}
+            output, tracker.summary, tracker.summarized_task if make_stderr_console().is_terminal else {}
         )
-    sheet.print()
+    output.print()
 
 
 def _shorten_reference_if_terminal(text: str, tracker: TaskTracker | None) -> str:
@@ -285,8 +288,8 @@ def _shorten_reference_if_terminal(text: str, tracker: TaskTracker | None) -> st
     )
 
 
-def add_or_log_headline(sheet: OutputBuffer, state: str, sentence: str) -> None:
+def add_or_log_headline(output: OutputBuffer, state: str, sentence: str) -> None:
     if can_redraw():
-        sheet.add_headline(state, sentence)
+        output.add_headline(state, sentence)
     else:
         print_log_line(sentence)

@@ -154,7 +154,7 @@ def _wait_for_next_upgrade_task(client: NativeApiClient, path: Document, shown: 
     last_reason = None
     summarized_s = -math.inf
     redraws = can_redraw()
-    with LiveDisplay(lambda sheet: _draw_upgrade_path(sheet, summarized)) if redraws else nullcontext():
+    with LiveDisplay(lambda output: _draw_upgrade_path(output, summarized)) if redraws else nullcontext():
         while _is_next_hop_pending(path, shown):
             changed, last_reason = path["waiting_for"] != last_reason, path["waiting_for"]
             if redraws and (changed or time.monotonic() > summarized_s + _PATH_SUMMARY_S):
@@ -169,33 +169,33 @@ def _wait_for_next_upgrade_task(client: NativeApiClient, path: Document, shown: 
     return path
 
 
-def _draw_upgrade_path(sheet: OutputBuffer, path: Document) -> None:
+def _draw_upgrade_path(output: OutputBuffer, path: Document) -> None:
     if summary := path.get("summary"):
-        sheet.add_headline(summary["state"], summary["sentence"])
+        output.add_headline(summary["state"], summary["sentence"])
         if path["hops_total"] > 1:
             add_progress_bar(
-                sheet, path["hop"] / path["hops_total"], f"{path['hop']} of {pluralize(path['hops_total'], 'hop')}"
+                output, path["hop"] / path["hops_total"], f"{path['hop']} of {pluralize(path['hops_total'], 'hop')}"
             )
-        sheet.add_blank_line().text(get_summary_detail(summary), indent=2).add_blank_line()
-        add_cluster_health(sheet, path["live"])
+        output.add_blank_line().text(get_summary_detail(summary), indent=2).add_blank_line()
+        add_cluster_health(output, path["live"])
     elif path.get("waiting_for"):
-        sheet.add_headline("waiting", f"The upgrade path is waiting for {path['waiting_for']}")
+        output.add_headline("waiting", f"The upgrade path is waiting for {path['waiting_for']}")
 
 
 def _print_upgrade_path_result(client: NativeApiClient, ref: str, path: Document) -> None:
-    sheet = OutputBuffer(make_stderr_console())
+    output = OutputBuffer(make_stderr_console())
     hops = path["hops"]
     done = sum(hop["status"] == TaskStatus.SUCCESS for hop in hops)
     if path["status"] == UpgradePathStatus.SUCCESS:  # already reported by the last hop
         return
     if path["status"] != UpgradePathStatus.RUNNING:
         add_or_log_headline(
-            sheet, "warn", f"The upgrade path of {ref} ended after {done} of {pluralize(len(hops), 'hop')}."
+            output, "warn", f"The upgrade path of {ref} ended after {done} of {pluralize(len(hops), 'hop')}."
         )
     elif done == path["hop"]:  # a failed hop has already printed its next steps
         if summary := client.get("clusters", path["cluster_id"], "route", summary=True).get("summary"):
-            add_or_log_headline(sheet, summary["state"], f"{summary['sentence']}.")
-            add_next_steps(sheet.text(get_summary_detail(summary), indent=2).add_blank_line(), summary, {})
+            add_or_log_headline(output, summary["state"], f"{summary['sentence']}.")
+            add_next_steps(output.text(get_summary_detail(summary), indent=2).add_blank_line(), summary, {})
         else:
-            add_or_log_headline(sheet, "needs_operator", f"The upgrade path is waiting for {path['waiting_for']}")
-    sheet.print()
+            add_or_log_headline(output, "needs_operator", f"The upgrade path is waiting for {path['waiting_for']}")
+    output.print()

@@ -34,34 +34,34 @@ def list_command_examples(name: str) -> list[str]:
 def print_root_help(root: Any, summaries: Mapping[str, str]) -> None:
     """Print the top-level help, with the first steps and all commands."""
     purpose, *paragraphs = _split_help_paragraphs(root)
-    sheet = _make_help_buffer().text(purpose, style="bold").add_blank_line()
-    sheet.add_table(
+    output = _make_help_buffer().text(purpose, style="bold").add_blank_line()
+    output.add_table(
         ["", ""],
         [(example, Text(purpose_text, "dim")) for example, purpose_text in load_help_texts()["first_steps"]],
         indent=2,
     )
     width = max(map(len, summaries))
     for title, names in load_help_texts()["command_groups"].items():
-        _add_section(sheet, title, [(name, summaries[name]) for name in names.split()], width)
+        _add_section(output, title, [(name, summaries[name]) for name in names.split()], width)
     _add_section(
-        sheet,
+        output,
         "Options",
         [(_format_parameter_label("", param), _format_parameter_help("", param)) for param in root.params],
     )
     for paragraph in paragraphs:
-        sheet.add_blank_line().text(paragraph)
-    sheet.print()
+        output.add_blank_line().text(paragraph)
+    output.print()
 
 
 def print_help(name: str, command: Any) -> None:
     """Print the help of a command such as `task show`, or of a group such as `task`."""
-    sheet = _make_help_buffer()
+    output = _make_help_buffer()
     for at, paragraph in enumerate(_split_help_paragraphs(command)):
-        sheet.text(paragraph, style="" if at else "bold").add_blank_line()
-    sheet.text(format_usage(name, command), lead="Usage: ")
+        output.text(paragraph, style="" if at else "bold").add_blank_line()
+    output.text(format_usage(name, command), lead="Usage: ")
     if subcommands := getattr(command, "commands", None):
         _add_section(
-            sheet,
+            output,
             "Commands",
             [
                 (subcommand_name, _split_help_paragraphs(subcommand)[0])
@@ -69,16 +69,16 @@ def print_help(name: str, command: Any) -> None:
                 if not subcommand.hidden
             ],
         )
-        sheet.add_blank_line().text(f"Run `shardlift {name} COMMAND --help` for options and examples.").print()
+        output.add_blank_line().text(f"Run `shardlift {name} COMMAND --help` for options and examples.").print()
         return
-    sheet.add_blank_line().text("Examples", style="bold")
+    output.add_blank_line().text("Examples", style="bold")
     for example in list_command_examples(name):
-        sheet.command(example)
+        output.command(example)
     groups = describe_parameters(name, command)
     width = max(len(label) for entries in groups.values() for label, _ in entries if len(label) <= _LABEL_MAX)
     for title, entries in groups.items():
-        _add_section(sheet, title, entries, width)
-    sheet.print()
+        _add_section(output, title, entries, width)
+    output.print()
 
 
 def describe_parameters(name: str, command: Any) -> dict[str, list[tuple[str, str]]]:
@@ -108,23 +108,23 @@ def _make_help_buffer() -> OutputBuffer:
 
     It wraps at the terminal width even if stdout is a pipe, because help is often piped to a pager.
     """
-    sheet = OutputBuffer(make_stdout_console())
-    sheet.width = min(sheet.width, shutil.get_terminal_size().columns, _WIDTH_MAX)
-    return sheet
+    output = OutputBuffer(make_stdout_console())
+    output.width = min(output.width, shutil.get_terminal_size().columns, _WIDTH_MAX)
+    return output
 
 
 def _split_help_paragraphs(command: Any) -> list[str]:
     return [" ".join(paragraph.split()) for paragraph in inspect.cleandoc(command.help or "").split("\n\n")]
 
 
-def _add_section(sheet: OutputBuffer, title: str, entries: Sequence[tuple[str, str]], width: int = 0) -> None:
+def _add_section(output: OutputBuffer, title: str, entries: Sequence[tuple[str, str]], width: int = 0) -> None:
     width = width or max(len(label) for label, _ in entries)
-    sheet.add_blank_line().text(title, style="bold")
+    output.add_blank_line().text(title, style="bold")
     for label, description in entries:
         if len(label) > width:
-            sheet.text(label, indent=2, style="cyan").text(description, indent=width + 4)
+            output.text(label, indent=2, style="cyan").text(description, indent=width + 4)
         else:
-            sheet.text(description, indent=2, lead=Text(f"{label:<{width}}  ", "cyan"))
+            output.text(description, indent=2, lead=Text(f"{label:<{width}}  ", "cyan"))
 
 
 def _group_parameters(parameters: Sequence[Any]) -> Iterator[tuple[str, list[Any]]]:

@@ -149,13 +149,13 @@ def build_host_access(ssh: str | None, sudo_password_file: str | None, *, here: 
     return {"ssh": credentials, "compose": {"directory": compose, "host": host.strip("[]")}}
 
 
-def _reject_inline_password(user: str | None, option: str, instead: str) -> None:
+def _reject_inline_password(user: str | None, option: str, alternative: str) -> None:
     """Raise UsageError for a curl-style `USER:PASSWORD` value. Usernames never contain a colon."""
     if user is not None and ":" in user:
         raise UsageError(
             f"{option} contains a password, and every user on this machine can see command-line arguments",
             field=option,
-            remedy=f"specify only the username; {instead}",
+            remedy=f"specify only the username; {alternative}",
         )
 
 

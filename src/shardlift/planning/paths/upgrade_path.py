@@ -24,12 +24,12 @@ def find_upgrade_path(
     stops = {(image.engine, image.version): image for image in sorted(images, key=lambda image: image.priority)}
     at = start
     path = list[Image]()
-    for goal in (*via, target):
-        part = _find_shortest_path(at, goal, stops.values())
+    for final_target in (*via, target):
+        part = _find_shortest_path(at, final_target, stops.values())
         if not part:
             return ()
         path += part
-        at = (goal.engine, goal.version)
+        at = (final_target.engine, final_target.version)
     return tuple(path)
 
 
@@ -51,9 +51,9 @@ def find_reachable_releases(start: Release, images: Collection[Image]) -> dict[R
     return dict(_iter_paths(start, images))
 
 
-def _find_shortest_path(start: Release, goal: Image, stops: Collection[Image]) -> tuple[Image, ...]:
+def _find_shortest_path(start: Release, target: Image, stops: Collection[Image]) -> tuple[Image, ...]:
     """Only the last hop may lead to a different image of the same release."""
-    return next(((*path, goal) for release, path in _iter_paths(start, stops) if _can_upgrade(release, goal)), ())
+    return next(((*path, target) for release, path in _iter_paths(start, stops) if _can_upgrade(release, target)), ())
 
 
 def _iter_paths(start: Release, stops: Collection[Image]) -> Iterator[tuple[Release, tuple[Image, ...]]]:

@@ -129,7 +129,9 @@ def _build_cluster_line(cluster_state: ClusterState) -> ClusterLine:
 @authorize_as(Permission.READ)
 async def status_of_cluster(caller: ClusterDep) -> Status:
     """Return the status of a cluster and its nodes. Queries only the cluster, not its hosts."""
-    state = await state_loader.load_cluster_state(caller.service, caller.cluster, fresh_s=_MAX_AGE_S, patient=True)
+    state = await state_loader.load_cluster_state(
+        caller.service, caller.cluster, fresh_s=_MAX_AGE_S, wait_for_reading=True
+    )
     return await _build_status(caller, state, of_task=False)
 
 
@@ -140,7 +142,7 @@ async def status_of_task(caller: CallerDep, task: TaskDep) -> Status:
     cluster = await caller.service.load_cluster(task.cluster_id)
     return await _build_status(
         caller,
-        await state_loader.load_cluster_state(caller.service, cluster, task, _MAX_AGE_S, patient=True),
+        await state_loader.load_cluster_state(caller.service, cluster, task, _MAX_AGE_S, wait_for_reading=True),
         of_task=True,
     )
 

@@ -44,7 +44,7 @@ class Form:
         """
         api_error = to_native_error(error)
         field_name = (error.field or "").lstrip("-").replace("-", "_").lower()
-        self.status, visit.request.scope[ERROR_CODE_KEY] = api_error.row.status, api_error.row.code
+        self.status, visit.request.scope[ERROR_CODE_KEY] = api_error.spec.status, api_error.spec.code
         self.findings = error.findings if isinstance(error, RefusedError) else ()
         message = str(api_error.extra["message"])
         remedy = "" if self.findings else api_error.extra.get("remedy")

@@ -58,12 +58,12 @@ class Visitor:
     csrf: str
     form: Mapping[str, str]
 
-    def has_permission(self, right: Permission) -> bool:
+    def has_permission(self, permission: Permission) -> bool:
         """Return whether the user has the given permission.
 
         Pages use this to decide which controls to show.
         """
-        return self.user.level.has_permission(right)
+        return self.user.level.has_permission(permission)
 
     @property
     def token(self) -> str:

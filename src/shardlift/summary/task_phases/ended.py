@@ -139,7 +139,7 @@ class EndedTaskSummarizer(TaskSummarizer):
         by = self._find_audit_record("abort")
         done = f"{len(cluster_state.finished_nodes)} of {format_count(len(task.total), 'node')}"
         headline = text("{}: the {} ended after {}", self._cluster_name, self._kind_label, done)
-        ended = text("{} aborted it {}.", by.who, format_time_phrase(by.at, cluster_state.now)) if by else ""
+        ended = text("{} aborted it {}.", by.actor, format_time_phrase(by.at, cluster_state.now)) if by else ""
         row = cluster_state.failure
         cause = (
             text("{} had failed: {}", as_node_name(row.node), as_message(to_sentence(get_short_failure_cause(row))))
@@ -188,7 +188,7 @@ class EndedTaskSummarizer(TaskSummarizer):
             )
         by = next((record for record in reversed(self.records) if record.accepted), None)
         ended = task.ended_at or cluster_state.now
-        who = by.who if by is not None and by.is_start_request else self._wording.requester
+        who = by.actor if by is not None and by.is_start_request else self._wording.requester
         started = format_time_phrase(task.created_at, cluster_state.now)
         finished = format_time_phrase(ended, cluster_state.now)
         detail = text("{} started the {} {}. It finished {}.", who, self._kind_label, started, finished)

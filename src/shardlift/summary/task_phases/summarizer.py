@@ -53,7 +53,7 @@ class TaskSummarizer:
         return next((record for record in self.records if record.action == action and record.accepted), None)
 
     def _get_requester(self, action: str) -> str:
-        return record.who if (record := self._find_audit_record(action)) else "an operator"
+        return record.actor if (record := self._find_audit_record(action)) else "an operator"
 
     def _build_summary(
         self,

@@ -197,7 +197,7 @@ class WaitingTaskSummarizer(TaskSummarizer):
         # A gate or a restored backup can also pause the task.
         by_operator = record is not None and self.task.waits == make_pause_wait(self.task.id)
         who = (
-            text("{} paused it {}.", record.who, format_time_phrase(record.at, self.cluster_state.now))
+            text("{} paused it {}.", record.actor, format_time_phrase(record.at, self.cluster_state.now))
             if record and by_operator
             else reason
         )

@@ -53,9 +53,9 @@ async def show_cluster(visit: VisitorDep, name: str) -> Response:
     async def render() -> PageContent:
         state = await state_loader.load_cluster_state(service, await visit.load_cluster(name))
         cluster = state.cluster
-        survey = await state_loader.fetch_cluster_details(service, state)
+        details = await state_loader.fetch_cluster_details(service, state)
         values = await build_card_context(service, state)
-        saved = describe_last_snapshot(survey.saved if survey else None, state.now)
+        saved = describe_last_snapshot(details.snapshot_coverage if details else None, state.now)
         links = []
         summary = await summaries.summarize_cluster(
             service,
@@ -79,7 +79,7 @@ async def show_cluster(visit: VisitorDep, name: str) -> Response:
             "is_owner": visit.has_permission(Permission.ADOPT),
             "may_compare": visit.has_permission(Permission.COMPARE) and (kind.is_site_bound or kind.bound),
         }
-        rows = build_node_rows(state, survey, await state_loader.fetch_elected_master(service, state))
+        rows = build_node_rows(state, details, await state_loader.fetch_elected_master(service, state))
         created = kind.created
         values["project"] = await visit.load_project_name(cluster)
         return render_content(

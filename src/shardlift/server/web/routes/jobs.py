@@ -32,14 +32,14 @@ _INLINE_WAIT_S = 2.0
 class WebJob:
     """A background operation that has a progress page.
 
-    `back`: the URL of the form that started it.
-    `then`: returns the URL to redirect to on success.
+    `form_url`: the URL of the form that started it.
+    `get_result_url`: returns the URL to redirect to on success.
     `result`: data for the page at that URL.
     """
 
     title: str
-    back: str
-    then: Callable[[Operation], str]
+    form_url: str
+    get_result_url: Callable[[Operation], str]
     cluster_id: str = ""
     result: object = None
     project_id: str | None = None
@@ -50,7 +50,7 @@ async def track_job(visit: Visitor, operation: Operation, job: WebJob) -> Respon
     _get_job_cache(visit).put(operation.id, replace(job, project_id=visit.user.project_id))
     operation = await visit.service.operations.show_own_operation(operation.id, _INLINE_WAIT_S)
     return redirect_after_change(
-        visit, job.then(operation) if operation.status is OperationStatus.SUCCESS else f"/jobs/{operation.id}"
+        visit, job.get_result_url(operation) if operation.status is OperationStatus.SUCCESS else f"/jobs/{operation.id}"
     )
 
 
@@ -105,7 +105,7 @@ async def show_job(visit: VisitorDep, operation_id: str) -> Response:
             "job.html", job=job, operation=operation, findings=findings, activities=activities, now=service.clock.now()
         )
         return (
-            replace(content, redirect_url=job.then(operation))
+            replace(content, redirect_url=job.get_result_url(operation))
             if operation.status is OperationStatus.SUCCESS
             else content
         )

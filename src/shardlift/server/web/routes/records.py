@@ -51,7 +51,7 @@ async def show_activity(
         projects=await visit.load_project_names(),
         query=query,
         link=build_link,
-        actor_name=shown_lines[0].who if shown_lines else who,
+        actor_name=shown_lines[0].actor if shown_lines else who,
         start=start,
         total=records.total,
         page_size=_PAGE_SIZE,

@@ -251,7 +251,7 @@ def _render_confirmation(visit: Visitor, state: ClusterState, task: Task, form: 
         describe_point_of_no_return(state.snapshots, state.now),
         "Approve the canary",
         f"/tasks/{task.id}/do/approve",
-        sure="Yes, although this upgrade can never be undone",
+        confirmation_label="Yes, although this upgrade can never be undone",
     )
     values = {"menu_actions": [choice], "cli_command": format_cli_equivalent(state), "back_url": f"/tasks/{task.id}"}
     return form.render_page(visit, "actions.html", cluster_state=state, **values)
@@ -331,7 +331,7 @@ async def _make_stale_page_error(visit: Visitor, task_id: str) -> RefusedError |
             (record for record in reversed(records) if record.action in {"abort", "reject"} and record.accepted), None
         )
         message = (
-            f"this {noun} was aborted by {by.who if by else 'someone'} {format_time_phrase(by.at if by else at, now)}"
+            f"this {noun} was aborted by {by.actor if by else 'someone'} {format_time_phrase(by.at if by else at, now)}"
         )
     elif task.status is not TaskStatus.RUNNING:
         message = (

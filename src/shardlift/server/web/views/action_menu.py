@@ -21,7 +21,7 @@ class MenuAction:
     """An entry in the action menu.
 
     `post`: True to render the entry as a form, or False to render it as a link.
-    `sure`: the label of a checkbox that the user must select to confirm, if any.
+    `confirmation_label`: the label of a checkbox that the user must select to confirm, if any.
     `name`: the name that the user must type to confirm, if any.
     """
 
@@ -31,7 +31,7 @@ class MenuAction:
     label: str
     url: str
     post: bool = True
-    sure: str = ""
+    confirmation_label: str = ""
     name: str = ""
 
 
@@ -72,7 +72,7 @@ def _iter_task_actions(state: ClusterState, task: Task) -> Iterator[MenuAction]:
             effect,
             "Start now",
             f"{url}/do/remove_windows",
-            sure=confirm_label,
+            confirmation_label=confirm_label,
         )
     if state.phase is Phase.LIMITS:
         effect = "The next node starts regardless of the load. All gates are removed."
@@ -83,7 +83,7 @@ def _iter_task_actions(state: ClusterState, task: Task) -> Iterator[MenuAction]:
             effect,
             "Continue now",
             f"{url}/do/remove_gates",
-            sure=confirm_label,
+            confirmation_label=confirm_label,
         )
     hidden = state.phase in {Phase.WINDOW, Phase.LIMITS, Phase.QUEUE, Phase.UNREACHED} or state.problem is not None
     if hidden and task.status is TaskStatus.RUNNING and not task.paused:  # otherwise the main card has this button

@@ -24,12 +24,12 @@ class ActivityLine:
     """
 
     row: AuditRow
-    who: str
+    actor: str
     request: str
     cluster: Cluster | None
     subject: str
     outcome: str
-    door: str
+    interface: str
 
 
 def format_audit_records(
@@ -43,16 +43,16 @@ def format_audit_records(
     by_name = {(entry.project_id, entry.name): entry for entry in clusters}
     for row in rows:  # a rejected request records the cluster as the client specified it
         cluster = by_id.get(row.cluster_id) or by_name.get((row.project_id, row.cluster_id))
-        who = format_key_label(format_actor(row), keys)
+        actor = format_key_label(format_actor(row), keys)
         request = describe_audit_action(row.action)
         subject = format_key_label(row.subject, keys) or ("" if cluster else row.cluster_id)
-        subject = "" if subject == who or (cluster and subject == cluster.name) else subject
+        subject = "" if subject == actor or (cluster and subject == cluster.name) else subject
         if name := removed_names.get(row.cluster_id):
             detail = "" if subject in {"", name, row.cluster_id} else f", {subject}"
             subject = f"{name} (removed){detail}"
         yield ActivityLine(
             row,
-            who,
+            actor,
             request[:1].upper() + request[1:],
             cluster,
             subject,

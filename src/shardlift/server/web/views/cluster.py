@@ -25,15 +25,15 @@ _LEVELS = {"Errors": re.compile(r"\b(ERROR|FATAL)\b"), "Warnings": re.compile(r"
 class NodeRow:
     """A row in the node table.
 
-    If the node is not in the cluster, `member` is None and `absent` gives the reason. `marks` are the disk watermarks
-    in percent.
+    If the node is not in the cluster, `member` is None and `absence_reason` gives the reason. `watermarks` are the disk
+    watermarks in percent.
     """
 
     node: Node
     member: ObservedNode | None
-    absent: str
+    absence_reason: str
     copies: int | None
-    marks: tuple[float, ...]
+    watermarks: tuple[float, ...]
     elected: bool
 
     @property
@@ -47,11 +47,11 @@ class NodeRow:
     def is_full(self) -> bool:
         return (
             self.disk_used_percent is not None
-            and self.disk_used_percent > min(self.marks, default=_FULL_PERCENT + 5) - 5
+            and self.disk_used_percent > min(self.watermarks, default=_FULL_PERCENT + 5) - 5
         )
 
 
-def build_node_rows(state: ClusterState, survey: ClusterDetails | None, elected: str | None = None) -> list[NodeRow]:
+def build_node_rows(state: ClusterState, details: ClusterDetails | None, elected: str | None = None) -> list[NodeRow]:
     """Return a table row for each node, listing nodes that are down first."""
     members = {observed.name: observed for observed in state.reading.nodes}
     rows = []
@@ -61,10 +61,10 @@ def build_node_rows(state: ClusterState, survey: ClusterDetails | None, elected:
         absent = "down" if node.name in state.down_nodes else "unknown" if unknown else "away"
         absent = "not responding" if node.name in state.reading.unresponsive else absent
         total = member.disk_total_bytes if member is not None else None
-        marks = tuple(_iter_watermarks(survey.settings, total)) if survey is not None and total else ()
-        copies = survey.copies.get(node.name, 0) if survey is not None and member is not None else None
+        marks = tuple(_iter_watermarks(details.settings, total)) if details is not None and total else ()
+        copies = details.copies.get(node.name, 0) if details is not None and member is not None else None
         rows.append(NodeRow(node, member, "" if member else absent, copies, marks, node.name == elected))
-    return sorted(rows, key=lambda row: row.absent != "down")
+    return sorted(rows, key=lambda row: row.absence_reason != "down")
 
 
 def _iter_watermarks(settings: ClusterSettings, total: int) -> Iterator[float]:

@@ -61,7 +61,7 @@ def build_timeline(
         action = f"started the {noun}" if record.is_start_request else _ACTIONS.get(record.action)
         attempt = f"tried to {describe_audit_action(record.action)}"
         message = text(
-            "{} {}", record.who, (action or attempt) if record.accepted else f"{attempt}, but Shardlift refused"
+            "{} {}", record.actor, (action or attempt) if record.accepted else f"{attempt}, but Shardlift refused"
         )
         entries.append(
             HistoryEntry(

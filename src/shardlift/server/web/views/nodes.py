@@ -39,13 +39,13 @@ class Lane:
     """One node's row in the progress chart.
 
     `state`: one of "done", "now", "bad" or "later".
-    `word`: the display label for the state.
+    `state_label`: the display label for the state.
     `plan`: the node's estimated start and end time.
     """
 
     name: str
     state: str
-    word: str
+    state_label: str
     parts: tuple[TimelineSegment, ...] = ()
     plan: Span | None = None
 
@@ -63,7 +63,7 @@ class Zone:
     """
 
     name: str
-    words: str
+    description: str
     squares: tuple[tuple[int, str, Lane], ...]
 
 

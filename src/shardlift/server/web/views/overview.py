@@ -46,17 +46,17 @@ _SORT_KEYS: Mapping[str, Callable[[ClusterState], Any]] = {
 class ClusterRow:
     """A row in the cluster list.
 
-    `now`: the status text.
-    `strong`: the emphasized words at the start of the status.
-    `act`: the label of the link to the operator's next step.
+    `status_text`: the status text.
+    `status_prefix`: the emphasized words at the start of the status.
+    `action_label`: the label of the link to the operator's next step.
     """
 
     cluster_state: ClusterState
     url: str
-    strong: str
-    now: str
+    status_prefix: str
+    status_text: str
     version: str
-    act: str
+    action_label: str
 
     @property
     def completed_count(self) -> int | None:

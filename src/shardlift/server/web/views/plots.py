@@ -161,17 +161,17 @@ class Axis:
 class Curve:
     """A line in a chart.
 
-    `now`: its current value, or empty if unknown.
+    `current_value`: its current value, or empty if unknown.
     `level`: the height of the dotted baseline.
     `peak`: the x, y and label of its highest point.
-    `words`: a text alternative for screen readers.
+    `alt_text`: a text alternative for screen readers.
     """
 
     name: str
-    now: str
+    current_value: str
     path: Markup
     note: str
-    words: str
+    alt_text: str
     forecast: str = ""
     level: str = ""
     peak: tuple[str, str, str] | None = None
@@ -212,10 +212,10 @@ def build_latency_curve(
     note = "" if before is None else text("{} before", format_ms(before))
     return Curve(
         name=name,
-        now="" if current is None else format_ms(current),
+        current_value="" if current is None else format_ms(current),
         path=axis.build_svg_path(pieces, top),
         note=note,
-        words=text("{}: at most {}. {}", name, format_ms(peak), note),
+        alt_text=text("{}: at most {}. {}", name, format_ms(peak), note),
         level="" if before is None else f"{100 - 100 * before / top:.1f}%",
         peak=(
             f"{min(max(100 * axis.to_fraction(peak_at), 3), 97):.1f}%",
