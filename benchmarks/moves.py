@@ -135,7 +135,7 @@ async def _run_upgrade(stage: BenchmarkCluster, strategy: Strategy, batch_size: 
     done: set[str] = set()
 
     def track_progress(event: StepEvent) -> None:
-        if event.what == "journaled" and event.order is SubStep.TASK_STATUS_UPDATE:
+        if event.kind == "journaled" and event.order is SubStep.TASK_STATUS_UPDATE:
             done.add(event.node)
             if len(done) >= len(stage.cluster.nodes) / 4:
                 quarter.set()

@@ -87,11 +87,14 @@ class TriggeredFaultTrial(Trial, ABC):
         self.processes.append(process)
 
         def observe_event(event: StepEvent) -> None:
-            if event.what == "journaled":
+            if event.kind == "journaled":
                 self._trigger_faults(process, self._handle_step_end(event))
 
         loops = process.start(
-            reap="serve:" if reap else None, loops=self.loops, rest_s=_RUNNER_POLL_S, observer=observe_event
+            reap="serve:" if reap else None,
+            loops=self.loops,
+            min_poll_interval_s=_RUNNER_POLL_S,
+            observer=observe_event,
         )
         loops.add_done_callback(self._handle_process_exit)
         return process

@@ -105,13 +105,13 @@ class AuditLog:
         start: int = 1,
         limit: int = 100,
         task_id: str | None = None,
-        only: AuditFilter | None = None,
+        audit_filter: AuditFilter | None = None,
     ) -> Page[AuditRow]:
         """Return a page of audit records, newest first.
 
         Without `project_id`, the result covers all projects and includes failed sign-ins with unknown keys.
         """
-        total, rows = await self._store.list(project_id, start, limit, task_id, only)
+        total, rows = await self._store.list(project_id, start, limit, task_id, audit_filter)
         return Page(total, rows)
 
     @needs_permission(Permission.SEE)

@@ -242,7 +242,7 @@ class SessionService:
         name = user.name[:_FULL_NAME_MAX]
         row = SessionRow(hash_token(token), kind, user.project_id, int(user.role), name, user.key, until)
         row = replace(row, account=user.account, link_sha256=link_sha256)
-        await self._store.add(row, now, most_of_one=_ROWS_PER_USER, most_of_link=_ROWS_PER_LINK)
+        await self._store.add(row, now, max_per_owner=_ROWS_PER_USER, max_per_link=_ROWS_PER_LINK)
         return token
 
 

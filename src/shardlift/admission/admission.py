@@ -61,13 +61,13 @@ _ACTION_PHRASES = {
 class RequestDeadline:
     """The deadline for responding to a client's request.
 
-    `seconds` is the time from now until the deadline. `gone` is a callback that returns whether the client has closed
-    its connection.
+    `seconds` is the time from now until the deadline. `is_disconnected` is a callback that returns whether the client
+    has closed its connection.
     """
 
-    def __init__(self, seconds: float, gone: Callable[[], Awaitable[bool]] | None = None) -> None:
+    def __init__(self, seconds: float, is_disconnected: Callable[[], Awaitable[bool]] | None = None) -> None:
         self.until = asyncio.get_running_loop().time() + seconds
-        self._is_disconnected = gone
+        self._is_disconnected = is_disconnected
 
     async def require_client_connected(self) -> None:
         """Raise ShardliftError if the client has disconnected.
@@ -146,7 +146,7 @@ class Admission:
                         on_check(check)
                     if held_lease is not None:
                         held_lease.check()
-                        held_lease.over |= lease is None  # a restarted request would conflict with its own task
+                        held_lease.is_released |= lease is None  # a restarted request would conflict with its own task
                     await (save_task or self.store.add_task)(task)
                 return task
 

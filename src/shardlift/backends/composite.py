@@ -65,8 +65,8 @@ class CompositeBackend(ClusterBackend):
     def get_clock(self, cluster: Cluster, real: Clock) -> Clock:
         return self._get_cluster_backend(cluster).get_clock(cluster, real)
 
-    def on_step_event(self, cluster: Cluster, what: str, node: str, order: int) -> None:
-        self._get_cluster_backend(cluster).on_step_event(cluster, what, node, order)
+    def on_step_event(self, cluster: Cluster, kind: str, node: str, order: int) -> None:
+        self._get_cluster_backend(cluster).on_step_event(cluster, kind, node, order)
 
     def _get_cluster_backend(self, cluster: Cluster) -> ClusterBackend:
         """Return the backend for a cluster.

@@ -155,8 +155,8 @@ class IndexCatalog:
         """
         matched = self.resolve_patterns(patterns)
         matched_copies = matched.intersection(copied)
-        lacking = {self.shapes[index] for index in matched} - {self.shapes[index] for index in matched_copies}
-        others = {self.shapes[index]: index for index in sorted(copied) if self.shapes[index] in lacking}
+        missing = {self.shapes[index] for index in matched} - {self.shapes[index] for index in matched_copies}
+        others = {self.shapes[index]: index for index in sorted(copied) if self.shapes[index] in missing}
         return tuple(sorted({*matched_copies, *others.values()}))
 
 

@@ -62,12 +62,12 @@ async def write_documents(client: ClusterClient, image: Image, index: str, body:
 
 
 async def require_response(
-    client: ClusterClient, call: ClientRequest, what: str, *, is_valid: Callable[[Any], bool] | None = None
+    client: ClusterClient, call: ClientRequest, description: str, *, is_valid: Callable[[Any], bool] | None = None
 ) -> Any:
-    """Send a request and return the response body. On failure, raises EngineError prefixed with `what`."""
+    """Send a request and return the response body. On failure, raises EngineError prefixed with `description`."""
     outcome = await client.send_request(call, is_valid=is_valid)
     if not outcome.ok:
-        raise EngineError(f"{what}: {outcome}")
+        raise EngineError(f"{description}: {outcome}")
     return outcome.body
 
 

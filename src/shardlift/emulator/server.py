@@ -321,4 +321,6 @@ async def _serve_app(app: FastAPI, settings: Settings) -> AsyncIterator[str]:
 
 
 def _run_background_loops(service: Service) -> AbstractAsyncContextManager[None]:
-    return run_loops(service, service.create_runner(rest_s=_POLL_INTERVAL_S), Loops.RUNNER | Loops.SNAPSHOTS)
+    return run_loops(
+        service, service.create_runner(min_poll_interval_s=_POLL_INTERVAL_S), Loops.RUNNER | Loops.SNAPSHOTS
+    )

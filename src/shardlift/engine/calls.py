@@ -307,10 +307,10 @@ REMOVE_ARCHIVED = Call(
 )
 
 
-def build_upgrade_mode_call(feature: str, *, on: bool) -> Call:
+def build_upgrade_mode_call(feature: str, *, enabled: bool) -> Call:
     """Build the request that sets upgrade mode for `ml` or `transform`. It returns once all jobs have paused."""
     path = f"/_{feature}/set_upgrade_mode"
-    params = {"enabled": str(on).lower(), "timeout": f"{_UPGRADE_MODE_TIMEOUT_S}s"}
+    params = {"enabled": str(enabled).lower(), "timeout": f"{_UPGRADE_MODE_TIMEOUT_S}s"}
     return Call("POST", path, params, extra_timeout_s=_UPGRADE_MODE_TIMEOUT_S)
 
 

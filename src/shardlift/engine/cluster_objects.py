@@ -63,13 +63,13 @@ class RestObjects:
         unreadable: list[str] = []
         errors: dict[str, str] = {}
 
-        async def fetch_optional(call: Call, read: Callable[[Json], T], what: str) -> T | None:
+        async def fetch_optional(call: Call, read: Callable[[Json], T], description: str) -> T | None:
             try:
                 return await self._fetch(call, read)
             except EngineError as error:
-                unreadable.append(what)
+                unreadable.append(description)
                 if error.status != HTTPStatus.FORBIDDEN:  # for example, the ISM index is unavailable
-                    errors[what] = error.message
+                    errors[description] = error.message
                 return None
 
         objects = await self._fetch(STATE, parse_cluster_objects)

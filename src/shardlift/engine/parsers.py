@@ -100,7 +100,7 @@ def _parse_member(node_id: str, entry: Json, info: Json) -> ObservedNode:
         plugins=tuple(sorted(plugins, key=lambda plugin: plugin.name)),
         started_at_ms=info.get("jvm", {}).get("start_time_in_millis"),
         installed_as=str(info.get("build_type", "")),
-        unfinished=_PRERELEASE.search(info["version"]) is not None,
+        is_prerelease=_PRERELEASE.search(info["version"]) is not None,
         home=str(_get_nested(info, "settings", "path").get("home", "")),
         flavor=str(info.get("build_flavor", "")),
     )
@@ -525,7 +525,7 @@ def _parse_retention_lease(
         index=index,
         shard=shard,
         docs=copy["docs"]["count"],
-        behind=max(copy["seq_no"]["global_checkpoint"] + 1 - own_lease["retaining_seq_no"], 0),
+        retained_operations=max(copy["seq_no"]["global_checkpoint"] + 1 - own_lease["retaining_seq_no"], 0),
         bytes=copy["store"]["size_in_bytes"],
         age_s=(now_ms - own_lease["timestamp"]) / 1000 if now_ms and "timestamp" in own_lease else None,
     )

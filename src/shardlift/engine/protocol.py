@@ -355,7 +355,7 @@ class Engine(Protocol):
     async def fetch_active_features(self) -> frozenset[str]:
         """Return the Elasticsearch features (`ml`, `transform`) that have running jobs and are not in upgrade mode."""
 
-    async def set_upgrade_mode(self, feature: str, *, on: bool) -> None:
+    async def set_upgrade_mode(self, feature: str, *, enabled: bool) -> None:
         """Pause or resume a feature's jobs. When pausing, return once all jobs have paused."""
 
     async def explain_allocation(self, copy: ShardCopy) -> Explanation:

@@ -61,9 +61,9 @@ async def detect_read_filters(transport: Transport) -> ReadFilters:
     except EngineError as error:
         if error.is_retryable:
             raise
-        return ReadFilters(unknown=error.message)
+        return ReadFilters(unknown_reason=error.message)
     except (LookupError, TypeError, ValueError, AttributeError) as error:
-        return ReadFilters(unknown=f"the cluster sent an unexpected response ({type(error).__name__}: {error})")
+        return ReadFilters(unknown_reason=f"the cluster sent an unexpected response ({type(error).__name__}: {error})")
 
 
 async def is_unrestricted_client(transport: Transport) -> bool:
@@ -91,7 +91,7 @@ async def _detect_filters(transport: Transport) -> ReadFilters:
     nodes = await transport.request(PLUGINS)
     plugins = parse_plugin_names(nodes)
     if other := sorted(filter(_OTHER_SECURITY_PLUGINS.match, plugins)):
-        return ReadFilters(unknown=f"Shardlift cannot read the roles of the plugin {other[0]}")
+        return ReadFilters(unknown_reason=f"Shardlift cannot read the roles of the plugin {other[0]}")
     for plugin, prefix in _API_PREFIXES.items():
         if plugin in plugins:
             return await _detect_plugin_filters(transport, prefix)
@@ -159,4 +159,8 @@ def parse_privilege_filters(body: Json) -> ReadFilters:
 
 def _interpret_error(call: Call, body: Json) -> ReadFilters:
     reason = format_engine_error(body, "")
-    return ReadFilters() if UNSECURED.search(reason) else ReadFilters(unknown=f"{call.method} {call.path}: {reason}")
+    return (
+        ReadFilters()
+        if UNSECURED.search(reason)
+        else ReadFilters(unknown_reason=f"{call.method} {call.path}: {reason}")
+    )

@@ -99,10 +99,10 @@ async def fetch_readiness(
         templates=known,
         deprecations=deprecations,
         hosts=hosts or (),
-        expiry=expiry or {},
-        old_security=old_security,
-        agents=agents or frozenset(),
-        unread=unread,
+        certificate_expiry=expiry or {},
+        has_legacy_security=old_security,
+        user_agents=agents or frozenset(),
+        read_errors=unread,
         date_formats=formats or {},
         nested_documents=bool(nested),
         build_dates=build_dates or {},
@@ -250,7 +250,7 @@ def parse_hosts(body: Json) -> tuple[ObservedHost, ...]:
             node=node["name"],
             settings=parse_setting_values(node.get("settings", {})),
             java=_parse_java_release(node.get("jvm", {}).get("version")),
-            own_java=node.get("jvm", {}).get("using_bundled_jdk") is not True,
+            has_custom_java=node.get("jvm", {}).get("using_bundled_jdk") is not True,
             collectors=frozenset(node.get("jvm", {}).get("gc_collectors", ())),
         )
         for node in body.get("nodes", {}).values()

@@ -139,9 +139,9 @@ class RestEngine(RestSnapshots, Engine):
             voting=_parse_response(state_call, parsers.parse_voting_config, metadata),
             running_snapshots=running,
             snapshotted=None,
-            running_work=work,
+            running_operations=work,
             dangling=dangling,
-            leaving=frozenset(
+            shutdown_nodes=frozenset(
                 node_names[node_id]
                 for node_id in _parse_response(state_call, parsers.parse_node_shutdowns, metadata)
                 if node_id in node_names
@@ -163,7 +163,7 @@ class RestEngine(RestSnapshots, Engine):
         )
         return replace(
             readiness,
-            served=served,
+            endpoint_expiry=served,
             open_searches=searches or {},
             endpoints=len(self._transport.list_endpoints()),
             sends_credentials=self._transport.sends_credentials,
@@ -284,8 +284,8 @@ class RestEngine(RestSnapshots, Engine):
         pausable = _get_pausable_features(await self._fetch(calls.VERSIONS, parsers.parse_versions))
         return pausable & await self._fetch(calls.JOBS, parsers.parse_active_features) if pausable else pausable
 
-    async def set_upgrade_mode(self, feature: str, *, on: bool) -> None:
-        await self._transport.request(calls.build_upgrade_mode_call(feature, on=on))
+    async def set_upgrade_mode(self, feature: str, *, enabled: bool) -> None:
+        await self._transport.request(calls.build_upgrade_mode_call(feature, enabled=enabled))
 
     async def explain_allocation(self, copy: ShardCopy) -> Explanation:
         node = (

@@ -339,7 +339,7 @@ class RestSnapshots(ABC):
         lost = sorted(name for name in finished if listing.snapshots[name].started_at is None)
         if lost:  # without ignore_unavailable, the engine reports why a snapshot is unreadable
             await self._query_repository(
-                build_snapshot_details_call(listing.name, lost[-1:], all_of_them=True), lambda _: None
+                build_snapshot_details_call(listing.name, lost[-1:], require_all=True), lambda _: None
             )
 
     async def _fetch_listing(self, listing: _RepositoryListing) -> None:
@@ -399,12 +399,12 @@ def build_list_snapshots_call(repository: str) -> Call:
     )
 
 
-def build_snapshot_details_call(repository: str, names: Sequence[str], *, all_of_them: bool = False) -> Call:
+def build_snapshot_details_call(repository: str, names: Sequence[str], *, require_all: bool = False) -> Call:
     """Build a request for snapshot details.
 
-    The engine skips unreadable snapshots. With `all_of_them`, the request fails instead.
+    The engine skips unreadable snapshots. With `require_all`, the request fails instead.
     """
-    params = {"ignore_unavailable": str(not all_of_them).lower(), "filter_path": join_fields("snapshots.", _DETAILS)}
+    params = {"ignore_unavailable": str(not require_all).lower(), "filter_path": join_fields("snapshots.", _DETAILS)}
     return Call(
         "GET",
         f"{_format_repository_path(repository)}/{join_names(names)}",

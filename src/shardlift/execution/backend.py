@@ -92,6 +92,6 @@ class ClusterBackend(ABC):
         """Close all host connections. They are reopened on demand."""
         return
 
-    def on_step_event(self, cluster: Cluster, what: str, node: str, order: int) -> None:
+    def on_step_event(self, cluster: Cluster, kind: str, node: str, order: int) -> None:
         """Handle an `executor.StepEvent`. An error raised for the `begun` event fails that sub-step."""
         return

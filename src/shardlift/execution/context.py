@@ -150,17 +150,17 @@ async def _skip_recheck() -> bool:
 class StepContext:
     """The state and callbacks available to a sub-step for one node of a task.
 
-    `evidence_of`: returns the evidence of an earlier sub-step of this node.
+    `get_evidence`: returns the evidence of an earlier sub-step of this node.
     `report`: records the progress of the running sub-step.
     `control`: returns the current operator requests for the task.
     `check_lease`: raises FencedError if the lease is lost. Call it before each change to the cluster or a host.
     `relocate`: records the node's new address.
     `wait_for_access`: see `AccessWait.wait`.
     `also_down`: other nodes that are down at the same time, such as the rest of the batch.
-    `other_program`: a host command that may still be running; see `get_host_command_progress`.
+    `host_command_progress`: a host command that may still be running; see `get_host_command_progress`.
     `approval_wait`: the approval wait that an earlier process recorded in this sub-step.
     `upgraded_batches`: the names of the nodes that this task has upgraded, by batch.
-    `restarts`: the task only restarts nodes.
+    `is_restart`: the task only restarts nodes.
     `rejected_task_id`: for a rejection, the ID of the upgrade whose canary is reverted.
     `adjust_rate`: call it on every poll during relocations, passing whether any copies are moving.
     `recheck_stop`: call it right before a stop. It repeats outdated safety checks, and returns whether it did.
@@ -179,7 +179,7 @@ class StepContext:
     hosts: Hosts
     undo_log: UndoLog
     load_balancer: ClusterLoadBalancer
-    evidence_of: Callable[[SubStep], Mapping[str, object]]
+    get_evidence: Callable[[SubStep], Mapping[str, object]]
     report: Callable[[Mapping[str, object]], Awaitable[None]]
     count_recoveries: Callable[[], Awaitable[None]]
     control: Callable[[], Awaitable[TaskControlState]]
@@ -188,10 +188,10 @@ class StepContext:
     wait_for_access: Callable[[], Awaitable[None]]
     policy: Policy = field(default_factory=Policy)
     also_down: frozenset[str] = frozenset()
-    other_program: Mapping[str, object] = field(default_factory=dict)
+    host_command_progress: Mapping[str, object] = field(default_factory=dict)
     approval_wait: Wait | None = None
     upgraded_batches: tuple[frozenset[str], ...] = ()
-    restarts: bool = False
+    is_restart: bool = False
     rejected_task_id: str | None = None
     adjust_rate: Callable[[bool], Awaitable[None]] = _skip_rate_adjustment
     recheck_stop: Callable[[], Awaitable[bool]] = _skip_recheck
@@ -203,7 +203,7 @@ class StepContext:
         If the canary was waiting for approval, that status is preserved so that an operator can still reject it at any
         time.
         """
-        return self.other_program if self.approval_wait is None else self.approval_wait.as_progress()
+        return self.host_command_progress if self.approval_wait is None else self.approval_wait.as_progress()
 
     @property
     def driver(self) -> Driver:
@@ -240,7 +240,7 @@ class StepContext:
     def needs_replacement(self) -> bool:
         """Whether the node's image, zone or data changes. Otherwise it is only restarted."""
         changed = self.plan.fresh_data or self.target_zone != self.node.zone or self.node.image_id != self.image.id
-        return changed and not self.restarts
+        return changed and not self.is_restart
 
     def get_upgraded_nodes(self, observation: Observation) -> frozenset[str]:
         """Return the names of the nodes that this task or an earlier one has upgraded.
@@ -267,7 +267,7 @@ class StepContext:
             image=self.image,
             strategy=self.strategy,
             node=self.node,
-            own_tokens=own_exclusions,
+            own_exclusions=own_exclusions,
         )
 
     async def raise_if_aborted(self, when: str) -> None:

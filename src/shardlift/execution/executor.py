@@ -59,9 +59,9 @@ class DeferCallback(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class StepEvent:
-    """A sub-step lifecycle event. `what` is `begun`, `acted` (done, but not yet in the journal) or `journaled`."""
+    """A sub-step lifecycle event. `kind` is `begun`, `acted` (done, but not yet in the journal) or `journaled`."""
 
-    what: str
+    kind: str
     node: str
     order: SubStep
 
@@ -87,7 +87,7 @@ class Executor:
         self._try_later = try_later
         self._run = TaskRun(context, task)
         self._procedure = create_procedure(self._run)
-        self._end = TaskFinisher(self._procedure)
+        self._finisher = TaskFinisher(self._procedure)
         self._resuming = True
         self._active_nodes: list[str] = []
 
@@ -103,7 +103,7 @@ class Executor:
             self._raise_if_rejected()
             if failed is not None:
                 # The process crashed after the sub-step failed, but before the task ended.
-                return await self._end.fail(StopRun(failed.node, SubStep(failed.order), failed.desc))
+                return await self._finisher.fail(StopRun(failed.node, SubStep(failed.order), failed.desc))
             if self._task.to_prepare is not None:
                 await self._run_between_steps(self._run_deferred_preparation)
             for number, batch in enumerate(self._task.plan.batches):
@@ -111,15 +111,15 @@ class Executor:
                 if number == 0:
                     await self._activate_task()
                 await self._upgrade_batch(batch)
-            return await self._end.succeed()
+            return await self._finisher.succeed()
         except StopRun as stop:
-            return await self._end.fail(stop)
+            return await self._finisher.fail(stop)
         except AbortedError:
-            return await self._end.abort(self._active_nodes)
+            return await self._finisher.abort(self._active_nodes)
         except RejectedError:
-            return await self._end.start_rejection()
+            return await self._finisher.start_rejection()
         except SuspendedError as suspended:
-            return await self._end.suspend(suspended)
+            return await self._finisher.suspend(suspended)
 
     def _raise_if_rejected(self) -> None:
         """Raise RejectedError if an operator has rejected the canary.
@@ -256,31 +256,31 @@ class Executor:
     async def _run_steps(self, group: tuple[NodePlan, ...]) -> None:
         self._active_nodes = [plan.name for plan in group]
         for step in SubStep:
-            todo = [plan for plan in group if not self._run.is_step_done(plan.name, step)]
-            if not todo:
+            pending = [plan for plan in group if not self._run.is_step_done(plan.name, step)]
+            if not pending:
                 continue
-            may_abort = await self._run_between_steps(partial(self._procedure.can_abort_before, todo, step))
+            may_abort = await self._run_between_steps(partial(self._procedure.can_abort_before, pending, step))
             if may_abort and (await self._context.journal.load_control_state(self._task.id)).aborting:
                 raise AbortedError("an operator aborted the task")
             if step in {SubStep.DATA_MIGRATION, SubStep.NODE_SHUTDOWN} and not self._procedure.is_downtime_expected:
                 await self._run_between_steps(partial(renew_claim, self._run))
             resuming, self._resuming = self._resuming, False
-            for wave in self._procedure.split_into_waves(step, todo):
+            for wave in self._procedure.split_into_waves(step, pending):
                 await self._run_step_in_parallel(wave, step, resuming=resuming)
             if self._run.relocated:
                 raise NewExecutorNeededError
         self._active_nodes = []
 
-    async def _run_step_in_parallel(self, todo: list[NodePlan], step: SubStep, *, resuming: bool) -> None:
+    async def _run_step_in_parallel(self, pending: list[NodePlan], step: SubStep, *, resuming: bool) -> None:
         """Run the sub-step on all nodes in parallel.
 
         Wait for all even if one fails, so that nothing is left running.
         """
-        if len(todo) == 1:
-            await self._run_step(todo[0], step, resuming=resuming)
+        if len(pending) == 1:
+            await self._run_step(pending[0], step, resuming=resuming)
             return
         results = await asyncio.gather(
-            *(self._run_step(plan, step, resuming=resuming) for plan in todo), return_exceptions=True
+            *(self._run_step(plan, step, resuming=resuming) for plan in pending), return_exceptions=True
         )
         errors = [end for end in results if isinstance(end, BaseException)]
         # Losing the cluster lease or the database takes precedence over a failed sub-step.
@@ -345,7 +345,7 @@ class Executor:
 
     async def _record_success(self, node: str, step: SubStep, outcome: StepResult) -> None:
         if is_last_step(self._run.rows, node, step):
-            await self._end.last.mark_work_done(node, self._context.clock.now())
+            await self._finisher.last_step.mark_work_done(node, self._context.clock.now())
             self._run.rows[node, step] = replace(self._run.rows[node, step], status=StepStatus.SUCCESS)
         else:
             await self._end_step(node, step, StepStatus.SUCCESS, outcome)

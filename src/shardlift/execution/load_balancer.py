@@ -43,7 +43,7 @@ class ClusterLoadBalancer:
     clock: Clock
     task_id: str
     unreadable: str | None = None
-    _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def remove_node(self, node: Node, *, downtime: bool = False) -> tuple[str, tuple[str, ...] | None]:
         """Remove the node from the load balancer.
@@ -52,7 +52,7 @@ class ClusterLoadBalancer:
         one at a time, because some must remain in the load balancer unless `downtime` is true. May run twice.
         """
         client = self._require_client()
-        async with self._turn:
+        async with self._lock:
             removed = await self._find_traffic_removal_change(node.name)
             if removed is not None:
                 pools = _parse_pools(removed)

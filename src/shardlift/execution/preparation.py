@@ -46,7 +46,9 @@ async def fetch_host_reports(hosts: Hosts, cluster: Cluster, image: Image, inten
         reports = await (hosts.inspect_hosts if intent.rehearse else hosts.preview_upgrade)(cluster.nodes, image)
         return await _add_build_date(hosts, cluster, image, reports)
     # A node that moves is not restarted on its current host.
-    staying = [node for node in cluster.nodes if node.name in (intent.chosen or ()) and node.name not in intent.hosts]
+    staying = [
+        node for node in cluster.nodes if node.name in (intent.selected_nodes or ()) and node.name not in intent.hosts
+    ]
     reports = await hosts.inspect_startup(staying)
     return {name: replace(report, scripted=bool(intent.policy.script)) for name, report in reports.items()}
 
@@ -99,7 +101,7 @@ async def prepare_task(context: ClusterContext, task: Task) -> None:
         strategy=task.strategy,
         image_plugins=await hosts.list_image_plugins(image),
         kind=task.kind,
-        chosen=chosen,
+        selected_nodes=chosen,
         has_operator_installation=not isinstance(hosts, Provisioner),
         hosts=reports,
         reboots=task.policy.reboot,

@@ -35,7 +35,7 @@ class TaskFinisher:
         self._run = run = procedure.run
         self._context = run.context
         self._task = run.task
-        self.last = LastStep.from_task(run.context.journal, run.task)
+        self.last_step = LastStep.from_task(run.context.journal, run.task)
 
     async def succeed(self) -> TaskStatus:
         context = self._context
@@ -59,7 +59,7 @@ class TaskFinisher:
             "; ".join(notes) or None,
             context.clock.now(),
             cluster_image=(image.id, str(image.engine), str(image.version)),
-            last_step=self.last.result,
+            last_step=self.last_step.result,
         )
         return TaskStatus.SUCCESS
 
@@ -130,7 +130,9 @@ class TaskFinisher:
 
     async def _record_final_status(self, status: TaskStatus, *details: str) -> TaskStatus:
         at = self._context.clock.now()
-        await self._context.journal.end_task(self._task.id, status, "; ".join(details), at, last_step=self.last.result)
+        await self._context.journal.end_task(
+            self._task.id, status, "; ".join(details), at, last_step=self.last_step.result
+        )
         return status
 
     async def remove_spare_nodes(self) -> tuple[str, ...]:
@@ -144,12 +146,12 @@ class TaskFinisher:
             await ctx.hosts.prepare_image(ctx.image)
             return await decommission_all_spares(ctx)
 
-        await self.last.report_spare_node_wait("the spare node to be evacuated, so that Shardlift can remove it")
+        await self.last_step.report_spare_node_wait("the spare node to be evacuated, so that Shardlift can remove it")
         try:
             notes = await self._run.retry(decommission)
         except (EngineError, DriverError) as error:
             notes = (f"a spare node remains, because Shardlift could not remove it yet: {error.message}",)
-        await self.last.report_spare_node_wait(None)
+        await self.last_step.report_spare_node_wait(None)
         return notes
 
     async def _restore_cluster(self, *, timeout_s: float, is_final: bool = True) -> tuple[str, ...]:
@@ -164,7 +166,7 @@ class TaskFinisher:
             context.engine,
             context.clock,
             timeout_s,
-            self.last.report_wait,
+            self.last_step.report_wait,
         )
         notes: tuple[str, ...] = ()
         try:

@@ -269,7 +269,7 @@ class UndoLog:
         assert entry is not None, "just added"
         self._journal.lease.check()
         try:
-            await self._engine.set_upgrade_mode(feature, on=True)
+            await self._engine.set_upgrade_mode(feature, enabled=True)
         except EngineError as error:
             if error.status not in _REFUSED:  # an older release, or an account without the privilege
                 raise
@@ -406,7 +406,7 @@ class UndoLog:
         if change.kind == REPOSITORY:
             return await self._reregister_repository(change)
         if change.kind == JOBS:
-            await self._engine.set_upgrade_mode(change.key, on=False)
+            await self._engine.set_upgrade_mode(change.key, enabled=False)
             return ""
         settings = await self._engine.fetch_settings()
         current = settings.get_layer(change.layer).get(change.key)

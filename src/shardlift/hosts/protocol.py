@@ -257,7 +257,7 @@ class Hosts(ABC):
 
     async def read_startup_settings(self, node: Node) -> StartupSettings:
         """Return the settings of a running OpenSearch node from its host. Read-only."""
-        return StartupSettings(unknown="Shardlift cannot read the settings on its host")
+        return StartupSettings(unknown_reason="Shardlift cannot read the settings on its host")
 
     async def suspend_dashboards(self) -> None:
         """Stop OpenSearch Dashboards for an index rebuild, if Shardlift manages it."""

@@ -62,7 +62,7 @@ async def run_comparison_stage(ctx: JobContext, job: Job) -> None:
     finally:
         heartbeat.cancel()
     await ctx.journal.record_job_comparison(job.id, replace(job.comparison, outcome=outcome))
-    ctx.private.finish_job(job.id, examples)
+    ctx.sensitive_values.finish_job(job.id, examples)
     await ctx.journal.record_job_progress(job.id, {"stage": "deleting the sandbox"})
     return await _remove_sandbox(ctx, job)
 
@@ -71,7 +71,7 @@ async def _run_comparison(ctx: JobContext, job: Job, client: SandboxClient) -> t
     order = job.comparison
     backend = ctx.admission.backend
     assert order is not None, "a comparison job has a comparison"
-    values = ctx.private.of_job.get(job.id, SensitiveValues())
+    values = ctx.sensitive_values.of_job.get(job.id, SensitiveValues())
     if order.file_digest and not values.queries:
         raise ShardliftError(
             "the query file was only held in memory by a process that has exited", remedy="run the comparison again"
@@ -111,7 +111,7 @@ async def _keep_alive(client: SandboxClient) -> None:
 
 async def clean_up_comparison(ctx: JobContext, job: Job) -> None:
     """Delete the sandbox and the in-memory data of a comparison that cannot continue."""
-    ctx.private.finish_job(job.id)
+    ctx.sensitive_values.finish_job(job.id)
     await _remove_sandbox(ctx, job)
 
 

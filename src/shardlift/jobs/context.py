@@ -30,7 +30,7 @@ class JobContext:
     jobs: JobStore
     admission: Admission
     snapshots: SnapshotService
-    private: SensitiveValueCache
+    sensitive_values: SensitiveValueCache
 
     def get_time_from_now(self, seconds: float) -> datetime:
         return self.admission.clock.now() + timedelta(seconds=seconds)
@@ -40,11 +40,11 @@ class JobContext:
         remaining = job.images[len(job.task_ids) :]
         return self.admission.backend.get_target_image(self.cluster, remaining[0]) if remaining else None
 
-    def make_blocked_hop_wait(self, image: Image, reason: str, again_s: float, **evidence: object) -> Wait:
+    def make_blocked_hop_wait(self, image: Image, reason: str, retry_s: float, **evidence: object) -> Wait:
         """Build the wait status of a hop that is blocked until an operator acts."""
         names = {"cluster": self.cluster.name, "image": image.reference}
         evidence |= {"commands": list(commands)} if (commands := get_commands(reason)) else {}
-        return Wait(WaitKind.HOP_BLOCKED, reason, names | evidence, self.get_time_from_now(again_s))
+        return Wait(WaitKind.HOP_BLOCKED, reason, names | evidence, self.get_time_from_now(retry_s))
 
     async def raise_if_aborted(self, job: Job) -> None:
         """Raise AbortedError if the job was aborted after the runner loaded it."""

@@ -106,7 +106,7 @@ def add_backups(
         observation,
         snapshotted=frozenset(backups),
         backups=backups,
-        uncounted={name: reason for name, reason in uncounted.items() if name in remaining},
+        unusable_backups={name: reason for name, reason in uncounted.items() if name in remaining},
         repositories=tuple(replace(repo, unverified=repo.name in unverified) for repo in repositories),
     )
 

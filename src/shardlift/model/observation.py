@@ -86,7 +86,7 @@ class ObservedNode:
     `*_total`, `*_time_ms`: cumulative since the process started. They cover the queries and indexing operations on its
     shard copies, the time spent on them, and the requests rejected by its search and write queues.
     `installed_as`: the build type, such as `deb`, `rpm`, `docker` or `tar`, or empty if unknown.
-    `unfinished`: whether it runs a prerelease, such as 9.0.0-rc1.
+    `is_prerelease`: whether it runs a prerelease, such as 9.0.0-rc1.
     `home`: the engine's installation directory.
     `flavor`: `oss` for Elasticsearch without X-Pack.
     `reported_name`: the name that the node reports, if it differs from the stored name.
@@ -103,7 +103,7 @@ class ObservedNode:
     plugins: tuple[ObservedPlugin, ...]
     started_at_ms: int | None = None
     installed_as: str = ""
-    unfinished: bool = False
+    is_prerelease: bool = False
     home: str = ""
     flavor: str = ""
     disk_total_bytes: int | None = None
@@ -373,13 +373,14 @@ class Observation:
     `running_snapshots`: the number of snapshots in progress.
     `snapshotted`: the indices in at least one successful snapshot.
     `backups`: the latest known snapshot of each index.
-    `running_work`: running operations that a restart would break (reindex, update by query, force merge, shrink, ...).
+    `running_operations`: running operations that a restart would break (reindex, update by query, force merge, shrink,
+    ...).
     `dangling`: indices found on a disk but not in the cluster state.
-    `leaving`: nodes registered for shutdown (Elasticsearch's `_nodes/shutdown`).
+    `shutdown_nodes`: nodes registered for shutdown (Elasticsearch's `_nodes/shutdown`).
     `jobs`: the features (`ml`, `transform`) with running jobs that upgrade mode has not paused.
     `readiness`: None unless requested.
-    `uncounted`: for an index without a backup, why a snapshot that lists it does not count.
-    `lacking`: the restore and rollback privileges that the account lacks, or None unless requested.
+    `unusable_backups`: for an index without a backup, why a snapshot that lists it does not count.
+    `missing_privileges`: the restore and rollback privileges that the account lacks, or None unless requested.
     `unresponsive`: the cluster members that are missing from `nodes`, because they did not respond.
     """
 
@@ -393,15 +394,15 @@ class Observation:
     voting: VotingConfig | None
     running_snapshots: int | None
     snapshotted: frozenset[str] | None
-    running_work: tuple[str, ...] | None = ()
+    running_operations: tuple[str, ...] | None = ()
     dangling: tuple[str, ...] | None = ()
     backups: Mapping[str, ObservedBackup] = field(default_factory=dict)
-    leaving: frozenset[str] = frozenset()
+    shutdown_nodes: frozenset[str] = frozenset()
     jobs: frozenset[str] = frozenset()
     readiness: Readiness | None = None
-    uncounted: Mapping[str, str] = field(default_factory=dict)
+    unusable_backups: Mapping[str, str] = field(default_factory=dict)
     repositories: tuple[ObservedRepository, ...] = ()
-    lacking: tuple[str, ...] | None = None
+    missing_privileges: tuple[str, ...] | None = None
     unresponsive: tuple[str, ...] = ()
 
     # These lookup tables are built lazily and shared by all rules, because a large cluster has 100,000 shard copies.
@@ -489,7 +490,7 @@ class RetentionLease:
 
     The lease determines whether the copy can recover by replaying operations, or must copy files.
 
-    `behind`: the number of operations that the lease still retains although the copy already has them.
+    `retained_operations`: the number of operations that the lease still retains although the copy already has them.
     `age_s`: the time since the last renewal. Leases are renewed every 30 s.
     `docs`: the shard's document count.
     """
@@ -497,7 +498,7 @@ class RetentionLease:
     index: str
     shard: int
     docs: int
-    behind: int
+    retained_operations: int
     bytes: int
     age_s: float | None = None
 
@@ -509,7 +510,7 @@ class RetentionLease:
         (`index.recovery.file_based_threshold`; ReplicationTracker, since Elasticsearch 7.6 and in OpenSearch). This
         uses half of that limit, because clients keep writing until the node has stopped.
         """
-        return self.behind > self.docs * _LEASE_SHARE
+        return self.retained_operations > self.docs * _LEASE_SHARE
 
 
 @dataclass(frozen=True, slots=True)

@@ -43,10 +43,10 @@ class ReadFilter:
 class ReadFilters:
     """The account's security filters, as reported by the engine. An unsecured cluster has none.
 
-    `unknown`: why there may be more filters than those in `known`, or empty if the list is complete.
+    `unknown_reason`: why there may be more filters than those in `known`, or empty if the list is complete.
     `unreadable_roles`: the account's roles whose definitions it cannot read.
     """
 
     known: tuple[ReadFilter, ...] = ()
-    unknown: str = ""
+    unknown_reason: str = ""
     unreadable_roles: tuple[str, ...] = ()

@@ -1,6 +1,6 @@
 """Data used only by the pre-upgrade check: templates, deprecations, security, files, Java and clients.
 
-None always means unknown, and `Readiness.unread` gives the reason.
+None always means unknown, and `Readiness.read_errors` gives the reason.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class ObservedHost:
     """Host information that a node reports through the REST API.
 
     `settings`: the settings in its configuration file.
-    `own_java`: the node does not use the bundled JDK.
+    `has_custom_java`: the node does not use the bundled JDK.
     `java`: the feature release, such as 21.
     `collectors`: the garbage collectors, such as `G1 Young Generation`.
     """
@@ -56,7 +56,7 @@ class ObservedHost:
     node: str
     settings: Mapping[str, str]
     java: int | None
-    own_java: bool
+    has_custom_java: bool
     collectors: frozenset[str] = frozenset()
 
 
@@ -73,10 +73,10 @@ class DataMount:
 class Readiness:
     """The data that rules need to decide whether a cluster is ready for an upgrade.
 
-    `expiry`: the expiry date of each certificate on the responding node, by path.
-    `old_security`: whether the security plugin's documents have the legacy format that OpenSearch 3 cannot read.
-    `agents`: the user agents seen by the responding node, such as `Filebeat/7.17.0`.
-    `served`: the expiry date of the certificate at each URL. The certificate may belong to a proxy.
+    `certificate_expiry`: the expiry date of each certificate on the responding node, by path.
+    `has_legacy_security`: whether the security plugin's documents have the legacy format that OpenSearch 3 cannot read.
+    `user_agents`: the user agents seen by the responding node, such as `Filebeat/7.17.0`.
+    `endpoint_expiry`: the expiry date of the certificate at each URL. The certificate may belong to a proxy.
     `open_searches`: the number of scroll and point-in-time contexts (one per shard) on each node that has any.
     `date_formats`: the date formats in each template. They are collected only on Elasticsearch 6.
     `nested_documents`: whether the cluster has nested documents. This is checked only before OpenSearch 2.12.
@@ -92,11 +92,11 @@ class Readiness:
     templates: tuple[ObservedTemplate, ...] = ()
     deprecations: tuple[Deprecation, ...] | None = None
     hosts: tuple[ObservedHost, ...] = ()
-    expiry: Mapping[str, datetime] = field(default_factory=dict)
-    old_security: bool | None = None
-    agents: frozenset[str] = frozenset()
-    unread: Mapping[str, str] = field(default_factory=dict)
-    served: Mapping[str, datetime] = field(default_factory=dict)
+    certificate_expiry: Mapping[str, datetime] = field(default_factory=dict)
+    has_legacy_security: bool | None = None
+    user_agents: frozenset[str] = frozenset()
+    read_errors: Mapping[str, str] = field(default_factory=dict)
+    endpoint_expiry: Mapping[str, datetime] = field(default_factory=dict)
     open_searches: Mapping[str, int] = field(default_factory=dict)
     date_formats: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     nested_documents: bool = False

@@ -200,25 +200,25 @@ Move = MigrateRequest | ReplaceRequest | RestartRequest
 class Intent(TaskOptions):
     """The nodes and goal of a task, in a form common to all request types.
 
-    `chosen`: the node names, or None for all nodes that do not run the image yet.
+    `selected_nodes`: the node names, or None for all nodes that do not run the image yet.
     `to_zones`: the new zone of each node that moves.
-    `unsaved`: nodes rejoin with an empty disk, without being evacuated first.
+    `discards_data`: nodes rejoin with an empty disk, without being evacuated first.
     `zones`: the requested zone change.
     `hosts`: the new host of each node that moves.
     `snapshot_first`: the check assumes that Shardlift takes a snapshot first.
-    `node_s`: how long a node was down in the cluster's previous task, or None if unknown.
+    `node_downtime_s`: how long a node was down in the cluster's previous task, or None if unknown.
     `skipped`: warnings about requested names that match no node.
     """
 
     kind: TaskKind
     strategy: Strategy
-    chosen: frozenset[str] | None = None
+    selected_nodes: frozenset[str] | None = None
     to_zones: Mapping[str, str] = field(default_factory=dict)
-    unsaved: bool = False
+    discards_data: bool = False
     zones: ZoneChange | None = None
     hosts: Mapping[str, str] = field(default_factory=dict)
     snapshot_first: bool = False
-    node_s: float | None = None
+    node_downtime_s: float | None = None
     skipped: tuple[Finding, ...] = ()
 
     @property
@@ -251,4 +251,4 @@ class NodeState:
 
     pid: int | None
     version: str | None
-    answers: bool
+    is_responding: bool

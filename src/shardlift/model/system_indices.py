@@ -72,11 +72,11 @@ class StartupSettings:
     `options`: the values of `-E` command-line options, which take precedence over the files.
     `files`: the settings in each variant of the settings file, such as the current file and the container image's
     default. Each key describes the variant.
-    `edited`: a message if the settings file may have changed since the process read it, or else empty.
-    `unknown`: the reason that the settings could not be determined reliably, or empty if they could.
+    `edit_warning`: a message if the settings file may have changed since the process read it, or else empty.
+    `unknown_reason`: the reason that the settings could not be determined reliably, or empty if they could.
     """
 
     options: Mapping[str, str] = field(default_factory=dict, repr=False)
     files: Mapping[str, Mapping[str, str]] = field(default_factory=dict, repr=False)
-    edited: str = ""
-    unknown: str = ""
+    edit_warning: str = ""
+    unknown_reason: str = ""

@@ -30,16 +30,16 @@ class SignedOutError(ShardliftError):
 class _Waiter:
     """A waiting client. `has_changed` tests whether the revisions contain the change that it is waiting for."""
 
-    wanted: Subscription
+    subscription: Subscription
     has_changed: Callable[[Revisions], bool]
     woken: asyncio.Event = field(default_factory=asyncio.Event)
     error: Exception | None = None
 
     def notify(self, revisions: Revisions, now: datetime) -> None:
         """Wake the client if the awaited change has occurred or its token is no longer valid."""
-        if self.wanted not in revisions.wanted:
+        if self.subscription not in revisions.subscriptions:
             return  # the client registered after this read, so it gets the next one
-        if not revisions.is_token_valid(self.wanted.token, now):
+        if not revisions.is_token_valid(self.subscription.token, now):
             self.fail(SignedOutError("the key is no longer valid", remedy="sign in with a valid key"))
         elif self.has_changed(revisions):
             self.woken.set()
@@ -61,18 +61,20 @@ class DatabaseWatcher:
         self._mark: int | None = None
         self._revisions = Revisions()
 
-    async def wait_until(self, predicate: Callable[[Revisions], bool], wanted: Subscription, timeout_s: float) -> None:
+    async def wait_until(
+        self, predicate: Callable[[Revisions], bool], subscription: Subscription, timeout_s: float
+    ) -> None:
         """Wait until `predicate` returns true for the database's revisions, or until the timeout expires.
 
         Returns immediately if the predicate is already true. Raises SignedOutError as soon as the subscription's token
         becomes invalid.
         """
-        client = _Waiter(wanted, predicate)
+        client = _Waiter(subscription, predicate)
         self._clients.add(client)
         if self._watch_task is None:
             self._watch_task = asyncio.create_task(self._run_watch_loop(self._database.get_change_counter()))
         try:
-            client.notify(await self._load_revisions(wanted), self._clock.now())
+            client.notify(await self._load_revisions(subscription), self._clock.now())
             async with asyncio.timeout(timeout_s):
                 await client.woken.wait()
         except TimeoutError:
@@ -98,17 +100,17 @@ class DatabaseWatcher:
             for client in self._clients:
                 client.fail(error)
 
-    async def _load_revisions(self, wanted: Subscription | None = None) -> Revisions:
+    async def _load_revisions(self, subscription: Subscription | None = None) -> Revisions:
         """Return the current revisions for the subscriptions of all waiting clients.
 
-        The database is queried only if it has changed, or if the cached result does not cover the `wanted`
+        The database is queried only if it has changed, or if the cached result does not cover the `subscription`
         subscription. Concurrent clients therefore share one query.
         """
         async with self._read_lock:
             mark = self._database.get_change_counter()  # taken before the query, so that a later change is not missed
-            if mark != self._mark or (wanted is not None and wanted not in self._revisions.wanted):
+            if mark != self._mark or (subscription is not None and subscription not in self._revisions.subscriptions):
                 self._revisions = await read_revisions(
-                    self._database, frozenset(client.wanted for client in self._clients)
+                    self._database, frozenset(client.subscription for client in self._clients)
                 )
                 self._mark = mark
             return self._revisions

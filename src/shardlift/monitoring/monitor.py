@@ -49,9 +49,9 @@ class ClusterReading:
     gives the reason. If all three fields are unset, the query is still pending.
 
     `load`: the load over at least the last 15 seconds.
-    `lost`: the number of shards without an active copy, by index. Only set for a red cluster.
-    `earlier`: the nodes in the last response, if the cluster is unreachable.
-    `flooded`: the data nodes above the flood-stage watermark.
+    `unavailable_shards`: the number of shards without an active copy, by index. Only set for a red cluster.
+    `last_known_nodes`: the nodes in the last response, if the cluster is unreachable.
+    `flood_stage_nodes`: the data nodes above the flood-stage watermark.
     `connection_problem`: the kind of `problem`.
     `unresponsive`: the members that are missing from `nodes`, because they did not respond.
     `archived`: the archived cluster settings, which make the cluster reject all settings updates.
@@ -63,9 +63,9 @@ class ClusterReading:
     problem: str = ""
     since: datetime | None = None
     load: LoadCounters | None = None
-    lost: Mapping[str, int] = field(default_factory=dict)
-    earlier: tuple[ObservedNode, ...] = ()
-    flooded: tuple[str, ...] = ()
+    unavailable_shards: Mapping[str, int] = field(default_factory=dict)
+    last_known_nodes: tuple[ObservedNode, ...] = ()
+    flood_stage_nodes: tuple[str, ...] = ()
     connection_problem: ConnectionProblem | None = None
     unresponsive: tuple[str, ...] = ()
     archived: tuple[str, ...] = ()
@@ -77,8 +77,8 @@ class _CacheEntry:
 
     value: Any = None
     requested_s: float = -math.inf
-    rest_s: float = 0.0
-    work: asyncio.Task[None] | None = None
+    min_interval_s: float = 0.0
+    refresh_task: asyncio.Task[None] | None = None
 
 
 class Monitor:
@@ -128,10 +128,12 @@ class Monitor:
         """
         self._evict_stale_entries()
         entry = self._cache.setdefault(key, _CacheEntry())
-        if entry.work is None and self._clock.elapsed_s() >= entry.requested_s + max(fresh_s, entry.rest_s):
-            entry.work = asyncio.create_task(self._refresh_entry(entry, fetch))
-        if entry.work is not None:
-            await asyncio.wait({entry.work}, timeout=timeout_s)
+        if entry.refresh_task is None and self._clock.elapsed_s() >= entry.requested_s + max(
+            fresh_s, entry.min_interval_s
+        ):
+            entry.refresh_task = asyncio.create_task(self._refresh_entry(entry, fetch))
+        if entry.refresh_task is not None:
+            await asyncio.wait({entry.refresh_task}, timeout=timeout_s)
         value: T | None = entry.value
         return value if self._clock.elapsed_s() - entry.requested_s <= max(STALE_S, 2 * fresh_s) else None
 
@@ -142,7 +144,7 @@ class Monitor:
             self._cache = {
                 key: entry
                 for key, entry in self._cache.items()
-                if entry.work or now_s - entry.requested_s < _CACHE_TTL_S
+                if entry.refresh_task or now_s - entry.requested_s < _CACHE_TTL_S
             }
             self._spans = {key: spans for key, spans in self._spans.items() if key in self._cache}
             self._watermarks = {key: watermarks for key, watermarks in self._watermarks.items() if key in self._cache}
@@ -160,7 +162,7 @@ class Monitor:
                 _log.exception("cluster_not_read")
             finally:
                 rest_s = (1 + _BACKOFF_FACTOR) * (self._clock.elapsed_s() - started_s)
-                entry.requested_s, entry.rest_s, entry.work = started_s, min(rest_s, STALE_S / 2), None
+                entry.requested_s, entry.min_interval_s, entry.refresh_task = started_s, min(rest_s, STALE_S / 2), None
 
     async def _read_cluster(self, cluster: Cluster, last: ClusterReading | None) -> ClusterReading:
         at = self._clock.now()
@@ -188,7 +190,7 @@ class Monitor:
                 at,
                 problem=problem,
                 since=last.since or at,
-                earlier=last.nodes or last.earlier,
+                last_known_nodes=last.nodes or last.last_known_nodes,
                 connection_problem=kind or ConnectionProblem.NO_RESPONSE,
             )
             self._unreachable[cluster.id] = unreachable
@@ -196,7 +198,13 @@ class Monitor:
         self._unreachable.pop(cluster.id, None)
         flooded = _list_nodes_above_flood_stage(nodes, settings)
         reading = ClusterReading(
-            at, health, nodes, lost=lost, flooded=flooded, unresponsive=unresponsive, archived=settings.archived_keys
+            at,
+            health,
+            nodes,
+            unavailable_shards=lost,
+            flood_stage_nodes=flooded,
+            unresponsive=unresponsive,
+            archived=settings.archived_keys,
         )
         if last is None or last.health is None:
             return reading

@@ -65,7 +65,7 @@ def _is_recent(index: ObservedIndex, observation: Observation) -> bool:
 
 def _try_allocate_index(state: AllocationState, selector: NodeSelector, index: AllocationIndex) -> bool:
     """Allocate the index's unassigned copies in the model, and return whether all of them found a node."""
-    waiting = [copy for group in index.groups for copy in group.copies if copy.place is None]
+    waiting = [copy for group in index.groups for copy in group.copies if copy.node is None]
     for copy in sorted(waiting, key=lambda candidate: not candidate.is_primary):
         if (node := selector.select_node(copy)) is None:
             return False

@@ -42,8 +42,8 @@ def choose_recovery_method(
         return RecoveryMethod.SNAPSHOT
     if not _can_revert(rule_input, forecast.nodes[0].name):
         return RecoveryMethod.SNAPSHOT
-    lacking = {finding.subject for finding in findings if finding.tag is FindingTag.NO_OLD_PACKAGE}
-    return RecoveryMethod.NO_OLD_PACKAGE if forecast.nodes[0].name in lacking else RecoveryMethod.REJECT
+    missing = {finding.subject for finding in findings if finding.tag is FindingTag.NO_OLD_PACKAGE}
+    return RecoveryMethod.NO_OLD_PACKAGE if forecast.nodes[0].name in missing else RecoveryMethod.REJECT
 
 
 def _can_revert(rule_input: RuleInput, canary: str) -> bool:

@@ -68,14 +68,14 @@ _SNAPSHOT_TIMEOUT_S = 7200.0
 class IndexRebuilder:
     """Rebuilds an index by reindexing it into a new one, which then takes its name.
 
-    `check` raises FencedError once this process has lost the cluster lease. `report` receives the copied and total
-    document counts of the current index.
+    `check_lease` raises FencedError once this process has lost the cluster lease. `report` receives the copied and
+    total document counts of the current index.
     """
 
-    def __init__(self, engine: Engine, clock: Clock, check: Callable[[], None], report: ProgressCallback) -> None:
+    def __init__(self, engine: Engine, clock: Clock, check_lease: Callable[[], None], report: ProgressCallback) -> None:
         self._engine = engine
         self._clock = clock
-        self._check_lease = check
+        self._check_lease = check_lease
         self._report = report
         self._rate = RATE_INITIAL
         self._nodes: tuple[ObservedNode, ...] = ()
@@ -86,18 +86,18 @@ class IndexRebuilder:
         self._check_lease()
         return self._engine.indices
 
-    async def rebuild_index(self, plan: Rebuild) -> None:
+    async def rebuild_index(self, rebuild: Rebuild) -> None:
         """Rebuild an index, or resume an interrupted rebuild. Does nothing if it is already done.
 
         After a failure or a cancellation, the old index is unchanged and the new one is deleted.
         """
-        old = await self._retry_while_unreachable(lambda: self._engine.indices.fetch_index(plan.index))
+        old = await self._retry_while_unreachable(lambda: self._engine.indices.fetch_index(rebuild.index))
         if old is None:
             return
-        if plan.new is None:
+        if rebuild.new is None:
             await self._write_api.delete(old.name)
             return
-        new = await self._find_resumable_copy(old, plan.new)
+        new = await self._find_resumable_copy(old, rebuild.new)
         if new is not None and new.data_stream is not None and old.data_stream is None:
             if not get_rebuild_marker(new).get("unfiltered"):
                 await self._verify_copy(old, new.name)
@@ -112,20 +112,20 @@ class IndexRebuilder:
                 await self._discard_copy(old.name, new.name, blocked=blocked)
                 old, new = await self._fetch_index(old.name), None
             if new is None:
-                await self._create_new_index(old, plan.new)
-            await self._copy_and_swap(old, plan.new, blocked=blocked)
+                await self._create_new_index(old, rebuild.new)
+            await self._copy_and_swap(old, rebuild.new, blocked=blocked)
         except FencedError:
             raise  # another process continues
         except (ShardliftError, asyncio.CancelledError) as error:
-            undo_error = await asyncio.shield(self._undo_rebuild(old.name, plan.new, blocked=blocked))
+            undo_error = await asyncio.shield(self._undo_rebuild(old.name, rebuild.new, blocked=blocked))
             if undo_error is None or isinstance(error, asyncio.CancelledError):
                 raise
             raise ShardliftError(f"{error.message}; {undo_error.message}", remedy=undo_error.remedy) from error
 
-    async def cancel_rebuild(self, plan: Rebuild) -> None:
+    async def cancel_rebuild(self, rebuild: Rebuild) -> None:
         """Restore an index to its original state if its rebuild was left unfinished. Raises if that fails."""
-        new = None if plan.new is None else await self._engine.indices.fetch_index(plan.new)
-        old = None if new is None else await self._engine.indices.fetch_index(plan.index)
+        new = None if rebuild.new is None else await self._engine.indices.fetch_index(rebuild.new)
+        old = None if new is None else await self._engine.indices.fetch_index(rebuild.index)
         if old is None or new is None or not is_replacement_for(new, old):
             return
         if new.data_stream is not None and old.data_stream is None:  # clients already use the new index

@@ -52,18 +52,18 @@ Names = Mapping[str, str]  # maps old names to new names
 class RestoreFinisher:
     """Recreates the policies, templates, pipelines, scripts and aliases that restored indices need.
 
-    `saved`: the objects saved with the snapshot; None if Shardlift did not take it.
-    `oldest`: the target's node with the oldest version.
-    `elsewhere`: the snapshot may come from a different cluster.
+    `saved_objects`: the objects saved with the snapshot; None if Shardlift did not take it.
+    `oldest_node`: the target's node with the oldest version.
+    `may_be_foreign`: the snapshot may come from a different cluster.
     """
 
     engine: Engine
     lease: Lease
     target: Cluster
     snapshot: str
-    saved: ClusterObjects | None
-    oldest: ObservedNode
-    elsewhere: bool = False
+    saved_objects: ClusterObjects | None
+    oldest_node: ObservedNode
+    may_be_foreign: bool = False
     _created: list[ObjectName] = field(default_factory=list)
     _missing: list[MissingDependency] = field(default_factory=list)
     _suspended: list[Suspension] = field(default_factory=list)
@@ -89,8 +89,8 @@ class RestoreFinisher:
     async def _complete(
         self, plan: RestorePlan, contents: SnapshotContents, now: datetime, *, everything: bool
     ) -> RestoreReport:
-        saved = self.saved or ClusterObjects()
-        current = await self.engine.objects.read(self.oldest.engine)
+        saved = self.saved_objects or ClusterObjects()
+        current = await self.engine.objects.read(self.oldest_node.engine)
         restored, fresh = (
             await self._find_existing_indices(contents, current)
             if everything and not plan.names
@@ -120,7 +120,8 @@ class RestoreFinisher:
             remedies.report_missing_stream_template, list_streams_without_template(restored.values(), saved, current)
         )
         self._missing += [
-            remedies.report_detached_index(index, stream, self.oldest.engine) for index, stream in plan.detached.items()
+            remedies.report_detached_index(index, stream, self.oldest_node.engine)
+            for index, stream in plan.detached.items()
         ]
         await self._add_aliases([old for old, new in restored.items() if old == new], saved, current)
         return RestoreReport(
@@ -183,7 +184,7 @@ class RestoreFinisher:
                 MissingDependency(kind, name, *self._explain_skipped_policy(current, suspension_error))
             )
             return
-        typeless = self.oldest.engine is EngineKind.OPENSEARCH or self.oldest.version >= _FIRST_TYPELESS
+        typeless = self.oldest_node.engine is EngineKind.OPENSEARCH or self.oldest_node.version >= _FIRST_TYPELESS
         body = build_creation_body(kind, saved.get_definitions(kind)[name], typeless=typeless)
         if error := await self._try_change(self.engine.objects.create(kind, name, body)):
             self._missing.append(MissingDependency(kind, name, error.message, self._format_remedy(error.status)))
@@ -227,9 +228,9 @@ class RestoreFinisher:
 
     def _collect_warnings(self, plan: RestorePlan, saved: ClusterObjects, current: ClusterObjects) -> list[str]:
         warnings = []
-        if self.saved is None and not plan.global_state:
+        if self.saved_objects is None and not plan.global_state:
             warnings.append(remedies.warn_about_external_snapshot(plan))
-        if self.elsewhere and (files := remedies.warn_about_analysis_files(plan.indices.values(), current)):
+        if self.may_be_foreign and (files := remedies.warn_about_analysis_files(plan.indices.values(), current)):
             warnings.append(files)
         # Aliases report their own problems.
         if skipped := [entry for entry in saved.unreadable if "ISM" in entry]:
@@ -247,7 +248,7 @@ class RestoreFinisher:
         first = "fix the cause"
         if status == HTTPStatus.FORBIDDEN:
             first = advise(
-                "add the role shardlift_restore from `shardlift cluster role {} --upgrade`", self.oldest.engine
+                "add the role shardlift_restore from `shardlift cluster role {} --upgrade`", self.oldest_node.engine
             )
         return advise("{}, then run `{}`", first, self._format_resume_command())
 

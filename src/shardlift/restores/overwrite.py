@@ -67,7 +67,7 @@ class SafetySnapshotResult:
 class OverwriteGuard:
     """Protection for the data that a restore is about to replace.
 
-    `taken`: the names that are in use in the target cluster before the restore.
+    `existing_names`: the names that are in use in the target cluster before the restore.
     `streams`: the target cluster's data streams before the restore.
     """
 
@@ -77,7 +77,7 @@ class OverwriteGuard:
     lease: Lease
     target: Cluster
     plan: RestorePlan
-    taken: Mapping[str, NameKind]
+    existing_names: Mapping[str, NameKind]
     streams: Mapping[str, Sequence[str]]
 
     async def prepare(
@@ -143,7 +143,7 @@ class OverwriteGuard:
         """Close the indices to replace. Reopen them after an error."""
         closed: list[str] = []
         try:
-            for index in (entry for entry in self.plan.replaced if self.taken[entry] is NameKind.INDEX):
+            for index in (entry for entry in self.plan.replaced if self.existing_names[entry] is NameKind.INDEX):
                 await self._close_index(index, closed)
             yield
         except ShardliftError as error:
@@ -241,7 +241,7 @@ class OverwriteGuard:
 
         Such a cluster often has only a read-only repository, so it may be restored without a safety snapshot.
         """
-        names = [name for name, kind in self.taken.items() if kind is not NameKind.ALIAS]
+        names = [name for name, kind in self.existing_names.items() if kind is not NameKind.ALIAS]
         return not self.plan.replaced and all(name.startswith((*SYSTEM_PREFIXES, AUDIT_LOG)) for name in names)
 
     def _translate_engine_error(self, action: str, error: EngineError) -> ShardliftError:

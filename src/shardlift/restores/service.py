@@ -123,7 +123,7 @@ class RestoreOverview:
 class RestoreService:
     """A service that starts and monitors snapshot restores on any cluster.
 
-    `held` is the function that acquires a cluster's lease.
+    `hold_lease` is the function that acquires a cluster's lease.
     """
 
     def __init__(
@@ -134,14 +134,14 @@ class RestoreService:
         backend: ClusterBackend,
         clock: Clock,
         *,
-        held: LeaseAcquirer,
+        hold_lease: LeaseAcquirer,
     ) -> None:
         self._store = store
         self._objects = objects
         self._snapshots = snapshots
         self._clock = clock
         self._backend = backend
-        self._hold_lease = held
+        self._hold_lease = hold_lease
 
     @needs_permission(Permission.READ)
     async def list_restores(self, cluster: Cluster) -> RestoreOverview:

@@ -52,21 +52,21 @@ class JobProcessor:
     """
 
     kinds: frozenset[JobKind]
-    stored: JobStore
+    job_store: JobStore
     admission: Admission
     snapshots: SnapshotService
     audit: AuditLog
-    private: SensitiveValueCache
+    sensitive_values: SensitiveValueCache
 
     async def advance_due_jobs(self, lease: Lease, kind: JobKind) -> None:
         """Advance the jobs of this kind that are due on the leased cluster."""
         store = self.admission.store
         clock = self.admission.clock
-        for job in await self.stored.list_due(lease, self.kinds, clock.now()):
+        for job in await self.job_store.list_due(lease, self.kinds, clock.now()):
             if job.kind is kind:
                 journal = JobJournal(store.database, lease)
                 cluster = await store.load_cluster(job.cluster_id)
-                parts = (self.stored, self.admission, self.snapshots, self.private)
+                parts = (self.job_store, self.admission, self.snapshots, self.sensitive_values)
                 await self._advance_job(JobContext(cluster, journal, *parts), job)
 
     async def _advance_job(self, ctx: JobContext, job: Job) -> None:

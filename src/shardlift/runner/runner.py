@@ -63,7 +63,7 @@ class _CleanupPendingError(ShardliftError):
 class Runner:
     """Runs the tasks and jobs of up to `clusters_max` clusters concurrently, each under its own cluster lease.
 
-    `rest_s`: the minimum time between two polls for work.
+    `min_poll_interval_s`: the minimum time between two polls for work.
     `can_lease`: whether this runner may lease the cluster with the given ID.
     `jobs`: the job processor, or None to run no jobs.
     """
@@ -75,7 +75,7 @@ class Runner:
     settings: Settings
     clock: Clock
     observer: Callable[[StepEvent], None] = lambda _event: None
-    rest_s: float = _DEBOUNCE_S
+    min_poll_interval_s: float = _DEBOUNCE_S
     can_lease: Callable[[str], bool] = lambda _cluster_id: True
     jobs: JobProcessor | None = None
 
@@ -98,7 +98,7 @@ class Runner:
                     next_end_s = await self._claim_work()
                     free_in_s = max(next_end_s - self.clock.elapsed_s(), _DEBOUNCE_MIN_S)
                     # Every sub-step of every cluster changes the database, so let one poll cover many changes.
-                    await self.clock.sleep(min(self.rest_s, free_in_s))
+                    await self.clock.sleep(min(self.min_poll_interval_s, free_in_s))
                     pause_s = _POLL_INTERVAL_S * random.uniform(0.75, 1.25)  # noqa: S311  (only jitter)
                     free_in_s = max(next_end_s - self.clock.elapsed_s(), 0)
                     mark = await self.store.database.wait_for_change(mark, min(pause_s, free_in_s))
@@ -303,9 +303,9 @@ class Runner:
             return (stopped or self.store.database.shared) and self._unreachable.should_retry(task, stopped=stopped)
 
         def handle_event(event: StepEvent) -> None:
-            if event.what == "journaled":
+            if event.kind == "journaled":
                 self._unreachable.mark_reachable(task.id)
-            self.backend.on_step_event(context.cluster, event.what, event.node, event.order)
+            self.backend.on_step_event(context.cluster, event.kind, event.node, event.order)
             self.observer(event)
 
         try:

@@ -19,14 +19,14 @@ T = TypeVar("T")
 class ConcurrencyLimiter:
     """A limit on the number of concurrent long-lived requests per project or user."""
 
-    def __init__(self, limit: int, what: str) -> None:
+    def __init__(self, limit: int, description: str) -> None:
         """Initialize the limiter.
 
-        `limit` is the maximum number of concurrent requests per project or user. `what` describes the requests in error
-        messages.
+        `limit` is the maximum number of concurrent requests per project or user. `description` describes the requests
+        in error messages.
         """
         self._limit = limit
-        self._description = what
+        self._description = description
         self._open: Counter[str] = Counter()
 
     @contextmanager

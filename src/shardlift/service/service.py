@@ -72,8 +72,8 @@ class Service(Subsystems):
         from shardlift.runner.runner import Runner  # noqa: PLC0415 - slow to import
 
         self.build_subsystems()
-        private = self.comparisons.private
-        jobs = JobProcessor(frozenset(kinds), self._jobs, self.admission, self.snapshots, self.audit, private)
+        sensitive_values = self.comparisons.sensitive_values
+        jobs = JobProcessor(frozenset(kinds), self._jobs, self.admission, self.snapshots, self.audit, sensitive_values)
         parts = {"backend": self.backend, "settings": self.settings, "clock": self.clock, "jobs": jobs, **more}
         return Runner(self.store, self.leases, **parts)
 
@@ -237,7 +237,7 @@ class Service(Subsystems):
             if cluster.status is ClusterStatus.AVAILABLE:
                 raise
             # Creation or deletion was interrupted, so parts of the cluster may be missing.
-            return {node.name: NodeState(None, None, answers=False) for node in (*cluster.nodes, *spares)}
+            return {node.name: NodeState(None, None, is_responding=False) for node in (*cluster.nodes, *spares)}
 
     async def _fetch_node_states(self, cluster: Cluster, spares: Sequence[Node]) -> dict[str, NodeState]:
         members: dict[str, ObservedNode] = {}

@@ -104,7 +104,7 @@ class Subsystems:
         self.memberships = MembershipCache(backend, clock)
         self.runner_detector = RunnerDetector()
         self.node_versions = NodeVersionTracker(self.store, backend, self._encryption)
-        self.adoption = Adoption(self.store, backend, self._encryption, clock, settings, held=self.leases.hold)
+        self.adoption = Adoption(self.store, backend, self._encryption, clock, settings, hold_lease=self.leases.hold)
         self._objects = SnapshotObjectStore(database, self._encryption)
         self._jobs = JobStore(database)
         self.upgrade_paths = UpgradePaths(self.store, self._jobs, clock, self._control)
@@ -167,7 +167,7 @@ class Subsystems:
             self.store,
             self.backend,
             self.clock,
-            held=self.leases.hold,
+            hold_lease=self.leases.hold,
         )
 
     @cached_property
@@ -175,7 +175,7 @@ class Subsystems:
         from shardlift.restores.service import RestoreService
 
         return RestoreService(
-            self.store, self._objects, self.snapshots, self.backend, self.clock, held=self.leases.hold
+            self.store, self._objects, self.snapshots, self.backend, self.clock, hold_lease=self.leases.hold
         )
 
     @cached_property

@@ -44,8 +44,8 @@ class ClustersBackend(ClusterBackend):
         del real
         return self.simulated.get(cluster.id).clock
 
-    def on_step_event(self, cluster: Cluster, what: str, node: str, order: int) -> None:
-        if what == "begun":
+    def on_step_event(self, cluster: Cluster, kind: str, node: str, order: int) -> None:
+        if kind == "begun":
             faults.trigger_step_fault(self.simulated.get(cluster.id), node, order)
 
 

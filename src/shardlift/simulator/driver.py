@@ -64,15 +64,15 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
     async def create_node(self, node: Node, image: Image, *, seeds: tuple[Node, ...], heap_mib: int) -> None:
         world = self._get_world(node)
         world.advance()
-        known = world.nodes.get(node.name)
-        if known is None:
+        simulated = world.nodes.get(node.name)
+        if simulated is None:
             if node.name in {seed.name for seed in seeds} or not world.nodes:
                 raise DriverError(f"the simulated cluster has no node {node.name}")
-            known = build_extra_node(world, node, image)
+            simulated = build_extra_node(world, node, image)
             async with self._simulate_host_change("create", node):
-                world.nodes[node.name] = known
-        elif not known.extra:
-            known.image_id = image.id
+                world.nodes[node.name] = simulated
+        elif not simulated.extra:
+            simulated.image_id = image.id
 
     async def find_process(self, node: Node) -> EngineProcess | None:
         world = self._get_world(node)

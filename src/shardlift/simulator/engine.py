@@ -55,7 +55,7 @@ _NO_MASTER = 503
 _DISABLED = 500
 _NOT_FOUND = 400
 _CALL_LATENCY_S = 0.01
-_READY = Readiness(deprecations=(), old_security=False)  # simulated clusters have no templates, files or clients
+_READY = Readiness(deprecations=(), has_legacy_security=False)  # simulated clusters have no templates, files or clients
 _BLOCKED_READS = frozenset({"repositories", "repository_definitions", "snapshots", "snapshot_runs", "recoveries"})
 
 
@@ -106,7 +106,7 @@ class _BaseSimEngine(Engine):
                 voting=get_voting_config(world),
                 running_snapshots=int(bool(world.snapshotting)),
                 snapshotted=None,
-                running_work=(),
+                running_operations=(),
                 dangling=(),
                 jobs=frozenset(world.jobs - world.upgrade_modes),
                 readiness=_READY if readiness else None,
@@ -135,11 +135,15 @@ class _BaseSimEngine(Engine):
         try:
             await self._interceptor.before_call("answers", node, effect=False)
             self._world.advance()
-            known = self._world.nodes[node]
-            responds = (known.serving or (known.stray and known.booted)) and known.pid is not None and not known.hung
+            simulated = self._world.nodes[node]
+            responds = (
+                (simulated.serving or (simulated.stray and simulated.booted))
+                and simulated.pid is not None
+                and not simulated.hung
+            )
             ailments = self._world.ailments
-            responds = (responds and node not in ailments.slow) or ailments.is_rejecting_all_logins(known)
-            responds = responds and self._addresses.get(node, known.address) == known.address
+            responds = (responds and node not in ailments.slow) or ailments.is_rejecting_all_logins(simulated)
+            responds = responds and self._addresses.get(node, simulated.address) == simulated.address
             await self._finish_call("answers", node, effect=False)
         except EngineError:
             return False  # The protocol does not allow this method to raise.
@@ -225,9 +229,9 @@ class _BaseSimEngine(Engine):
         async with self._simulate_call("jobs") as world:
             return frozenset(world.jobs - world.upgrade_modes)
 
-    async def set_upgrade_mode(self, feature: str, *, on: bool) -> None:
-        async with self._simulate_call("set_upgrade_mode", f"{feature}={on}", effect=True) as world:
-            (world.upgrade_modes.add if on else world.upgrade_modes.discard)(feature)
+    async def set_upgrade_mode(self, feature: str, *, enabled: bool) -> None:
+        async with self._simulate_call("set_upgrade_mode", f"{feature}={enabled}", effect=True) as world:
+            (world.upgrade_modes.add if enabled else world.upgrade_modes.discard)(feature)
 
     async def explain_allocation(self, copy: ShardCopy) -> Explanation:
         async with self._simulate_call("explain", f"{copy.index}[{copy.shard}]") as world:

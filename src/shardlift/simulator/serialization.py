@@ -233,7 +233,7 @@ def _serialize_node(node: SimNode) -> Document:
     return plain | {"version": str(node.version), "disk": _serialize_disk(node.disk), "set_aside": set_aside}
 
 
-def _deserialize_node(known: SimNode | None, document: Document) -> SimNode:
+def _deserialize_node(existing: SimNode | None, document: Document) -> SimNode:
     version = document.pop("release", document.get("version"))
     node = SimNode(
         **{
@@ -250,11 +250,11 @@ def _deserialize_node(known: SimNode | None, document: Document) -> SimNode:
             },
         }
     )
-    if known is None:
+    if existing is None:
         return node
     for attribute in fields(node):
-        setattr(known, attribute.name, getattr(node, attribute.name))
-    return known
+        setattr(existing, attribute.name, getattr(node, attribute.name))
+    return existing
 
 
 def _deserialize_index(document: Document) -> SimIndex:

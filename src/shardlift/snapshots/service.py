@@ -80,7 +80,7 @@ _log = structlog.get_logger(__name__)
 class SnapshotService:
     """A service that manages the snapshots of all clusters.
 
-    `held` is the function that acquires a cluster's lease for exclusive access.
+    `hold_lease` is the function that acquires a cluster's lease for exclusive access.
     """
 
     def __init__(
@@ -91,14 +91,14 @@ class SnapshotService:
         backend: ClusterBackend,
         clock: Clock,
         *,
-        held: LeaseAcquirer,
+        hold_lease: LeaseAcquirer,
     ) -> None:
         self._snapshot_store = snapshot_store
         self._objects = objects
         self._store = store
         self._backend = backend
         self._clock = clock
-        self._hold_lease = held
+        self._hold_lease = hold_lease
         self._lister = SnapshotLister(store, snapshot_store)
         self._logged_errors: dict[str, str] = {}
 
@@ -160,7 +160,7 @@ class SnapshotService:
 
     @needs_permission(Permission.TAKE_SNAPSHOTS)
     async def create_partial_snapshot(
-        self, lease: Lease, cluster: Cluster, name: str, about: SnapshotNote, indices: Sequence[str]
+        self, lease: Lease, cluster: Cluster, name: str, note: SnapshotNote, indices: Sequence[str]
     ) -> Snapshot:
         """Start a partial snapshot of the global state and the readable shards of the given indices.
 
@@ -169,7 +169,7 @@ class SnapshotService:
         async with self._backend.open_engine(cluster) as engine:
             await require_safe_repository(self._store, cluster, engine)
             return await self._create_snapshot(
-                lease, cluster, engine, name, about, indices=",".join(indices) or "-*", partial=True
+                lease, cluster, engine, name, note, indices=",".join(indices) or "-*", partial=True
             )
 
     @needs_permission(Permission.TAKE_SNAPSHOTS)
@@ -463,11 +463,11 @@ class SnapshotService:
 
 @asynccontextmanager
 async def lock_cluster(
-    store: Store, backend: ClusterBackend, held: LeaseAcquirer, cluster: Cluster
+    store: Store, backend: ClusterBackend, hold_lease: LeaseAcquirer, cluster: Cluster
 ) -> AsyncIterator[tuple[Engine, Lease]]:
     """Acquire the cluster lease, and yield (engine client, lease). Raises BusyError if the cluster is in use."""
     require_not_busy(cluster)
-    async with held(cluster.id) as lease:
+    async with hold_lease(cluster.id) as lease:
         require_not_busy(await store.load_cluster(cluster.id))  # a task may have started while we waited for the lease
         async with backend.open_engine(cluster) as engine:
             yield engine, lease

@@ -15,8 +15,8 @@ async def load_access(database: Database, cluster_id: str) -> str | None:
     return access
 
 
-async def replace_access(database: Database, known: Cluster, access: str) -> None:
-    """Store new connection settings. Raises BusyError if they have changed since `known` was loaded."""
-    unchanged = (cluster.c.id == known.id, cluster.c.access == known.access)
+async def replace_access(database: Database, existing: Cluster, access: str) -> None:
+    """Store new connection settings. Raises BusyError if they have changed since `existing` was loaded."""
+    unchanged = (cluster.c.id == existing.id, cluster.c.access == existing.access)
     if not await write_rows(database, update(cluster).where(*unchanged).values(access=access)):
-        raise BusyError(f"the connection settings of {known.name} have just changed", remedy="repeat the request")
+        raise BusyError(f"the connection settings of {existing.name} have just changed", remedy="repeat the request")

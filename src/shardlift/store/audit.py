@@ -128,16 +128,16 @@ class AuditStore:
         start: int,
         limit: int,
         task_id: str | None = None,
-        only: AuditFilter | None = None,
+        audit_filter: AuditFilter | None = None,
     ) -> tuple[int, tuple[AuditRow, ...]]:
         """Return the total number of matching records and one page of them, newest first. `start` is 1-based."""
         where = build_project_filter(audit, project_id)
         if task_id is not None:
             where.append(audit.c.task_id == task_id)
-        if only is not None:
-            where += [audit.c.cluster_id.in_(only.cluster)] if only.cluster else []
-            where += [audit.c.actor == only.actor] if only.actor else []
-            where += [not_(_ACCEPTED)] if only.only_refused else []
+        if audit_filter is not None:
+            where += [audit.c.cluster_id.in_(audit_filter.cluster)] if audit_filter.cluster else []
+            where += [audit.c.actor == audit_filter.actor] if audit_filter.actor else []
+            where += [not_(_ACCEPTED)] if audit_filter.only_refused else []
         query = select(*COLUMNS).where(*where).order_by(audit.c.id.desc()).offset(start - 1).limit(limit)
         async with self._database.read() as connection:
             total = await connection.scalar(select(func.count()).select_from(audit).where(*where))

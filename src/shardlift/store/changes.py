@@ -57,14 +57,14 @@ class Subscription:
 
 @dataclass(frozen=True, slots=True)
 class Revisions:
-    """A point-in-time view of the database for the subscriptions in `wanted`.
+    """A point-in-time view of the database for the subscriptions in `subscriptions`.
 
     `revisions`: the revision of each existing task.
     `newest`: the (ID, revision) pairs of each existing cluster's latest tasks, oldest first.
     `tokens`: the expiry time of each token by digest, or None if it does not expire.
     """
 
-    wanted: Collection[Subscription] = ()
+    subscriptions: Collection[Subscription] = ()
     revisions: Mapping[str, int] = field(default_factory=dict)
     newest: Mapping[str, Sequence[tuple[str, int]]] = field(default_factory=dict)
     tokens: Mapping[str, datetime | None] = field(default_factory=dict)
@@ -76,11 +76,11 @@ class Revisions:
         return until is None or now < until
 
 
-async def read_revisions(database: Database, wanted: Collection[Subscription]) -> Revisions:
+async def read_revisions(database: Database, subscriptions: Collection[Subscription]) -> Revisions:
     """Read the current state for all subscriptions, using at most three SQL statements."""
-    tasks = {subscription.task for subscription in wanted} - {""}
-    clusters = {subscription.cluster for subscription in wanted} - {""}
-    digests = {subscription.token for subscription in wanted} - {""}
+    tasks = {subscription.task for subscription in subscriptions} - {""}
+    clusters = {subscription.cluster for subscription in subscriptions} - {""}
+    digests = {subscription.token for subscription in subscriptions} - {""}
     revisions: dict[str, int] = {}
     newest: dict[str, list[tuple[str, int]]] = defaultdict(list)
     tokens: dict[str, datetime | None] = {}
@@ -93,4 +93,4 @@ async def read_revisions(database: Database, wanted: Collection[Subscription]) -
             tokens[row.token_sha256] = None
             if row.previous_token_sha256 is not None:
                 tokens[row.previous_token_sha256] = row.previous_until
-    return Revisions(wanted, revisions, newest, tokens)
+    return Revisions(subscriptions, revisions, newest, tokens)

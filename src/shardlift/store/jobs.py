@@ -146,13 +146,13 @@ class JobJournal(Journal):
     async def record_job_comparison(self, job_id: str, comparison: Comparison) -> None:
         await self._update_active_job(job_id, comparison=to_json(comparison))
 
-    async def start_hop(self, of: Job, new: Task) -> None:
+    async def start_hop(self, parent_job: Job, new: Task) -> None:
         """Store the task for a job's next hop.
 
         Raises BusyError if the hop has already started, the job has ended, or another task is running.
         """
-        same = (job.c.id == of.id, ACTIVE_JOB, job.c.task_id.is_not_distinct_from(of.task_id))
-        values = {"task_id": new.id, "task_ids": [*of.task_ids, new.id], **_NO_WAIT}
+        same = (job.c.id == parent_job.id, ACTIVE_JOB, job.c.task_id.is_not_distinct_from(parent_job.task_id))
+        values = {"task_id": new.id, "task_ids": [*parent_job.task_ids, new.id], **_NO_WAIT}
         try:
             async with self._open_fenced_transaction() as connection:
                 if (await connection.execute(update(job).where(*same).values(values))).rowcount != 1:

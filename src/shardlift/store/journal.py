@@ -133,7 +133,7 @@ class Journal:
                 {"lease_cluster": lease.cluster_id, "lease_epoch": lease.epoch, "lease_owner": lease.owner},
             )
             if lease_match is None:
-                lease.lost = lease.taken = True
+                lease.is_lost = lease.is_taken_over = True
                 raise lease.make_error()
             yield connection
         self.lease.check()

@@ -100,9 +100,9 @@ class Lease:
     `trusted_until_s`: the `clock.elapsed_s()` value up to which this process trusts the lease. Each renewal extends it.
     `wait_s`: the seconds to wait before using the lease, because the previous owner may still be active.
     `is_still_held`: a function that checks ownership in the database without blocking.
-    `lost`: True once no further side effects are allowed.
-    `taken`: True once the database has shown that this process no longer owns the lease.
-    `over`: True once the owner has finished with the lease, so that a failed renewal no longer cancels it.
+    `is_lost`: True once no further side effects are allowed.
+    `is_taken_over`: True once the database has shown that this process no longer owns the lease.
+    `is_released`: True once the owner has finished with the lease, so that a failed renewal no longer cancels it.
     `gate`: the `PauseGate` that pauses the code running under the lease, or None if that code cannot be paused.
     """
 
@@ -113,9 +113,9 @@ class Lease:
     clock: Clock
     wait_s: float = 0.0
     is_still_held: Callable[[], bool] | None = None
-    lost: bool = False
-    taken: bool = False
-    over: bool = False
+    is_lost: bool = False
+    is_taken_over: bool = False
+    is_released: bool = False
     gate: PauseGate | None = None
 
     def can_stay_paused(self) -> bool:
@@ -124,11 +124,11 @@ class Lease:
         If so, it can still resume when the database confirms the lease.
         """
         late_s = self.clock.elapsed_s() - self.trusted_until_s
-        return self.gate is not None and not self.lost and late_s < self.gate.pause_limit_s
+        return self.gate is not None and not self.is_lost and late_s < self.gate.pause_limit_s
 
     def is_held(self) -> bool:
         """Return whether this process is certain to still hold the lease."""
-        if self.lost:
+        if self.is_lost:
             return False
         return self.clock.elapsed_s() < self.trusted_until_s or (
             self.is_still_held is not None and self.is_still_held()
@@ -142,7 +142,7 @@ class Lease:
     def make_error(self) -> FencedError:
         """Return the exception that explains why the lease was lost."""
         lost = f"this process lost the lease on cluster {self.cluster_id}"
-        if self.taken:
+        if self.is_taken_over:
             remedy = "wait until that process has finished, then try again"
             return FencedError(f"{lost}: another process took it over", remedy=remedy)
         remedy = "try again; if this machine or the database is still slow, increase SHARDLIFT_CLUSTER_LEASE_S"
@@ -317,9 +317,9 @@ class Leases:
             _log.warning("leases renewed late", clusters=late)
         for lease in leases:
             if lease.cluster_id not in owned_ids:
-                lease.lost = lease.taken = True
+                lease.is_lost = lease.is_taken_over = True
             elif lease.gate is not None and not lease.can_stay_paused():
-                lease.lost = True
+                lease.is_lost = True
             else:
                 lease.trusted_until_s = before_s + self._lease_s * _TRUSTED_FRACTION
             if lease.gate is not None:
@@ -365,8 +365,8 @@ class Leases:
         """Renew a lease every `renew_s` seconds during the `with` block, and release it on exit.
 
         If the lease is lost, the calling asyncio task is canceled and FencedError is raised. A caller that deletes the
-        cluster must set `lease.over` first, so that the failed renewal does not cancel it. `pause_max_s` limits how
-        long the caller stays paused while waiting for the database.
+        cluster must set `lease.is_released` first, so that the failed renewal does not cancel it. `pause_max_s` limits
+        how long the caller stays paused while waiting for the database.
         """
         body = asyncio.current_task()
         assert body is not None, "a coroutine runs in a task"
@@ -387,12 +387,12 @@ class Leases:
                 await pause_if_gate_closed()  # the claim itself may have been slow
                 yield lease
         except asyncio.CancelledError:
-            if not lease.lost or body.uncancel():  # Canceled for another reason.
+            if not lease.is_lost or body.uncancel():  # Canceled for another reason.
                 raise
         else:
             return
         finally:
-            lease.over = True
+            lease.is_released = True
             monitor.cancel()
             if lease.gate is not None and self._is_renewal_overdue(lease):
                 lease.gate.revoke()  # Stop any asyncio tasks that the block left behind.
@@ -403,8 +403,8 @@ class Leases:
         if not self._database.shared or not can_pause():
             return None
         return PauseGate(
-            is_open=lambda: lease.over or not (lease.lost or self._is_renewal_overdue(lease)),
-            is_lost=lambda: lease.lost,
+            is_open=lambda: lease.is_released or not (lease.is_lost or self._is_renewal_overdue(lease)),
+            is_lost=lambda: lease.is_lost,
             give_up=partial(self._cancel_work, lease, body),
         )
 
@@ -448,13 +448,13 @@ class Leases:
             except Exception as error:  # noqa: BLE001  (the next attempt may succeed; if not, leases expire)
                 _log.warning("leases not renewed", clusters=len(leases), error=str(error))
             for lease, body in list(self._held_leases.values()):
-                if lease.lost:
+                if lease.is_lost:
                     self._cancel_work(lease, body)
 
     def _cancel_work(self, lease: Lease, body: asyncio.Task[Any]) -> None:
         """Mark a lease as lost and cancel the asyncio task that uses it. Repeated calls have no effect."""
-        if not lease.over:
-            lease.lost = lease.over = True
+        if not lease.is_released:
+            lease.is_lost = lease.is_released = True
             self._untrack_lease(lease)
             body.cancel()
             if lease.gate is not None:
@@ -466,14 +466,14 @@ class Leases:
 
     async def release(self, lease: Lease) -> None:
         """Release the lease if this process still holds it."""
-        lease.lost = True
+        lease.is_lost = True
         async with self._database.write(exclusive=False) as connection:
             released = await connection.execute(
                 update(cluster)
                 .where(cluster.c.id == lease.cluster_id, cluster.c.epoch == lease.epoch)
                 .values(lease_until=0, lease_owner=None)
             )
-        lease.taken = not released.rowcount
+        lease.is_taken_over = not released.rowcount
 
     async def find_owner(self, cluster_id: str) -> str | None:
         """Return the lease's owner, or None if the lease has expired.

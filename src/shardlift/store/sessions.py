@@ -69,19 +69,19 @@ class SessionStore:
     def __init__(self, database: Database) -> None:
         self._database = database
 
-    async def add(self, row: SessionRow, now: datetime, *, most_of_one: int, most_of_link: int) -> None:
+    async def add(self, row: SessionRow, now: datetime, *, max_per_owner: int, max_per_link: int) -> None:
         """Store a session and delete the expired ones.
 
-        `most_of_one` is the maximum number of rows of one kind per key or account. `most_of_link` is the maximum number
-        of sessions per shared link. If a limit is exceeded, the sessions that expire first are evicted.
+        `max_per_owner` is the maximum number of rows of one kind per key or account. `max_per_link` is the maximum
+        number of sessions per shared link. If a limit is exceeded, the sessions that expire first are evicted.
 
         There is no global limit, because one user could then evict everyone else's sessions by creating many of their
         own.
         """
-        limits = [(most_of_link, session.c.link_sha256 == row.link_sha256)] if row.link_sha256 else []
+        limits = [(max_per_link, session.c.link_sha256 == row.link_sha256)] if row.link_sha256 else []
         limits.append(
             (
-                most_of_one,
+                max_per_owner,
                 SessionOwner(row.key_sha256, row.account, row.person).build_filter() & (session.c.kind == row.kind),
             )
         )

@@ -137,14 +137,14 @@ class ClusterState:
                 self.expected_down_nodes and is_recent and reading.connection_problem not in ACCESS_PROBLEMS
             )
             return None if may_be_election else ClusterProblem.SILENT
-        if reading.health.status is Health.RED and reading.lost:
+        if reading.health.status is Health.RED and reading.unavailable_shards:
             return ClusterProblem.RED
         if self.down_nodes or self.unresponsive_nodes:
             return ClusterProblem.DOWN if self.down_nodes else ClusterProblem.UNRESPONSIVE
         needs_operator = (
             _STATES.get(self.phase) is SummaryState.NEEDS_OPERATOR
         )  # the wait takes priority; the facts report the disk
-        return ClusterProblem.FLOODED if reading.flooded and not needs_operator else None
+        return ClusterProblem.FLOODED if reading.flood_stage_nodes and not needs_operator else None
 
     @cached_property
     def state(self) -> SummaryState:
@@ -299,12 +299,14 @@ class ClusterState:
     def systemd_unit(self) -> str | None:
         """The systemd unit of the nodes that are down, or None if it is unknown or differs between them."""
         units = {unit for name, unit in self.units.items() if name in self.down_nodes or not self.down_nodes}
-        return _get_single_value(units or set(map(find_systemd_unit, self.reading.nodes or self.reading.earlier)))
+        return _get_single_value(
+            units or set(map(find_systemd_unit, self.reading.nodes or self.reading.last_known_nodes))
+        )
 
     @property
     def config_dir(self) -> str | None:
         """The nodes' configuration directory, or None if it is unknown or differs between them."""
-        return _get_single_value(set(map(find_config_dir, self.reading.nodes or self.reading.earlier)))
+        return _get_single_value(set(map(find_config_dir, self.reading.nodes or self.reading.last_known_nodes)))
 
     def _has_rejoined_since_last_poll(self, node: str) -> bool:
         if self.task is None:

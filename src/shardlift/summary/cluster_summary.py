@@ -172,7 +172,9 @@ def summarize_cluster_problem(cluster_state: ClusterState, *, may_act: bool) -> 
         also = text(" {}.", down) if cluster_state.down_nodes else ""
         detail = text("Searches on the affected indices fail. All other indices are available.{}", also)
     elif cluster_state.problem is ClusterProblem.FLOODED:
-        headline = text("{}: {} above the flood-stage watermark", cluster.name, format_nodes_with_verb(reading.flooded))
+        headline = text(
+            "{}: {} above the flood-stage watermark", cluster.name, format_nodes_with_verb(reading.flood_stage_nodes)
+        )
         detail = "The engine blocks writes to every index with a shard on a full disk. Searches still work."
     else:
         cause = (
@@ -213,12 +215,13 @@ def summarize_cluster_problem(cluster_state: ClusterState, *, may_act: bool) -> 
 
 
 def describe_lost_shards(cluster_state: ClusterState) -> str:
-    return f"{format_count(sum(cluster_state.reading.lost.values()), 'shard has', 'shards have')} no started copy"
+    count = sum(cluster_state.reading.unavailable_shards.values())
+    return f"{format_count(count, 'shard has', 'shards have')} no started copy"
 
 
 def _iter_disk_space_steps(cluster_state: ClusterState) -> Iterator[Step]:
     yield Step(
-        text("Free up disk space on {}", format_node_list(cluster_state.reading.flooded)),
+        text("Free up disk space on {}", format_node_list(cluster_state.reading.flood_stage_nodes)),
         "Enlarge the disk, add a data node, or delete unneeded indices.",
     )
     if (
@@ -405,14 +408,14 @@ def summarize_upgrade_path(
         )
     retry_at = None if cluster_state.unattended else path.look_at
     retry_note = text("Shardlift will retry {}.", format_time_phrase(retry_at, cluster_state.now)) if retry_at else ""
-    todo = tuple(create_finding_step(finding) for finding in finding_list)
+    steps = tuple(create_finding_step(finding) for finding in finding_list)
     return replace(
         summary,
         sentence=text("{} is waiting for {}: it cannot be upgraded to {} yet", cluster.name, audience, target),
         detail=text(
             "{}{}{}", so_far, "" if finding_list else text("{} ", as_message(to_sentence(wait.reason))), retry_note
         ),
-        steps=todo[:_MAX_SUGGESTIONS],
+        steps=steps[:_MAX_SUGGESTIONS],
         detail_commands=() if finding_list else tuple(cmd for cmd in wait.commands if cmd in wait.reason),
     )
 

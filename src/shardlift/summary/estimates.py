@@ -31,17 +31,20 @@ _DURATION = "Estimated duration"
 
 
 def estimate_plan_costs(
-    cluster: Cluster, reports: Sequence[CheckReport], node_s: float | None, range_s: tuple[float, float] | None = None
+    cluster: Cluster,
+    reports: Sequence[CheckReport],
+    node_downtime_s: float | None,
+    range_s: tuple[float, float] | None = None,
 ) -> tuple[Fact, ...]:
     """Estimate the duration, availability and data movement of an upgrade's hops.
 
     Returns no facts if a rule blocks any hop.
 
-    `node_s`: the seconds per node in the cluster's last task.
+    `node_downtime_s`: the seconds per node in the cluster's last task.
     `range_s`: the estimated duration range in seconds, given the cluster's shard recovery limit.
     """
     if restart := reports[0].with_downtime:
-        return (_estimate_downtime(cluster, [restart], node_s),)
+        return (_estimate_downtime(cluster, [restart], node_downtime_s),)
     plans = [report.plan for report in reports if report.plan is not None and report.plan.batches]
     if len(plans) < len(reports):
         return ()
@@ -50,10 +53,10 @@ def estimate_plan_costs(
     most = max(len(batch) for plan in plans for batch in plan.batches)
     exclusions = ", excluding the wait for approval" if any(node.canary for node in plans[0].nodes) else ""
     exclusions += ", excluding the wait to finalize" if plans[0].keeps and len(plans) > 1 else ""
-    if node_s is not None:
+    if node_downtime_s is not None:
         time = Fact(
             _DURATION,
-            format_time_estimate(sum(sum(estimate_batch_durations_s(plan, node_s)) for plan in plans)),
+            format_time_estimate(sum(sum(estimate_batch_durations_s(plan, node_downtime_s)) for plan in plans)),
             f"Based on the last task{exclusions}",
         )
     elif cluster.driver and not get_cluster_type(cluster.driver).real and not plans[0].downtime:
@@ -66,14 +69,14 @@ def estimate_plan_costs(
     )
     return (
         time,
-        _estimate_downtime(cluster, reports, node_s) if plans[0].downtime else nodes_up,
+        _estimate_downtime(cluster, reports, node_downtime_s) if plans[0].downtime else nodes_up,
         _describe_data_movement(plans, reports, moved),
     )
 
 
-def _estimate_downtime(cluster: Cluster, reports: Sequence[CheckReport], node_s: float | None) -> Fact:
+def _estimate_downtime(cluster: Cluster, reports: Sequence[CheckReport], node_downtime_s: float | None) -> Fact:
     """Estimate how long the cluster is unavailable to clients."""
-    time = format_downtime_estimate(node_s)
+    time = format_downtime_estimate(node_downtime_s)
     each = " in each hop" if len(reports) > 1 else ""
     detail = "Clients get no response"
     if not cluster.driver or get_cluster_type(cluster.driver).by_hand:

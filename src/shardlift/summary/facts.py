@@ -46,8 +46,10 @@ def build_action_required_fact(
         return Fact(label, "Yes", text("{} down", format_nodes_with_verb(cluster_state.down_nodes)))
     if cluster_state.problem is ClusterProblem.RED:
         return Fact(label, "Yes", "The cluster is red")
-    if cluster_state.reading.flooded:
-        return Fact(label, "Yes", text("{} out of disk space", format_nodes_with_verb(cluster_state.reading.flooded)))
+    if cluster_state.reading.flood_stage_nodes:
+        return Fact(
+            label, "Yes", text("{} out of disk space", format_nodes_with_verb(cluster_state.reading.flood_stage_nodes))
+        )
     if names := cluster_state.unresponsive_nodes:
         answer, reason = "If this persists", text("{} not responding", format_nodes_with_verb(names))
     if (
@@ -67,10 +69,10 @@ def describe_client_impact(cluster_state: ClusterState) -> Fact:
         return Fact(label, "Yes", "They can reach an empty node, and their writes to it will be lost")
     if reading.health is None:
         return Fact(label, *_describe_unreachable_impact(cluster_state))
-    if cluster_state.problem is ClusterProblem.RED or reading.flooded:
-        lost = f"Searches fail on {format_count(len(reading.lost), 'index', 'indices')}"
+    if cluster_state.problem is ClusterProblem.RED or reading.flood_stage_nodes:
+        lost = f"Searches fail on {format_count(len(reading.unavailable_shards), 'index', 'indices')}"
         full = Fact(label, "Possibly", "Writes fail on every index with a shard on a full disk")
-        return Fact(label, "Yes", lost) if reading.lost else full
+        return Fact(label, "Yes", lost) if reading.unavailable_shards else full
     before = None if cluster_state.is_idle else cluster_state.series.before
     slow = "Requests that involve an unresponsive node can be delayed" if cluster_state.unresponsive_nodes else ""
     if (
@@ -189,8 +191,8 @@ def describe_last_snapshot(snapshots: SnapshotCoverage | None, now: datetime) ->
         return Fact(label, last, describe_failed_repositories(snapshots), warns=True)
     if snapshots.missing:
         none = len(snapshots.missing) == snapshots.indices
-        lacking = f"{format_count(len(snapshots.missing), 'index', 'indices')} of {snapshots.indices:,}"
-        reason = "No index is in a snapshot" if none else f"Not in any snapshot: {lacking}"
+        missing = f"{format_count(len(snapshots.missing), 'index', 'indices')} of {snapshots.indices:,}"
+        reason = "No index is in a snapshot" if none else f"Not in any snapshot: {missing}"
         return Fact(label, "None" if none else "Incomplete", reason, warns=True)
     every = "the only index" if snapshots.indices == 1 else f"all {snapshots.indices:,} indices"
     last = format_time(snapshots.oldest_at, now) if snapshots.oldest_at else "Complete"

@@ -73,7 +73,7 @@ def iter_status_facts(cluster_state: ClusterState, records: Sequence[AuditRecord
             join_text((*parts, used and text("{} used on the data disks", format_bytes(used))), ", "),
         )
         clients = describe_client_impact(cluster_state)
-        is_healthy = health.status is Health.GREEN and not reading.flooded and cluster_state.is_idle
+        is_healthy = health.status is Health.GREEN and not reading.flood_stage_nodes and cluster_state.is_idle
         if not is_healthy or (reading.load is not None and (reading.load.searches or reading.load.refused)):
             yield Fact("clients", f"{clients.why[:1].lower()}{clients.why[1:]}")
     elif cluster_state.is_serving_without_data:
@@ -122,7 +122,7 @@ def build_node_lines(cluster_state: ClusterState, elected: str | None) -> list[N
             state, now = SummaryState.TROUBLE, join_text(("down", now if state is SummaryState.TROUBLE else ""), ", ")
         elif name in cluster_state.unresponsive_nodes:
             state, now = SummaryState.TROUBLE, "not responding"
-        elif name in cluster_state.reading.flooded:
+        elif name in cluster_state.reading.flood_stage_nodes:
             state, now = SummaryState.TROUBLE, join_text(("above the flood stage", now), ", ")
         elif node is None:
             now = (

@@ -58,7 +58,7 @@ def _describe_problem(cluster_state: ClusterState) -> tuple[str, str]:
         return text("{} not responding", format_nodes_with_verb(cluster_state.unresponsive_nodes)), ""
     if cluster_state.problem is ClusterProblem.FLOODED:
         return "Disk full:", text(
-            "{} above the flood-stage watermark", format_nodes_with_verb(cluster_state.reading.flooded)
+            "{} above the flood-stage watermark", format_nodes_with_verb(cluster_state.reading.flood_stage_nodes)
         )
     if cluster_state.problem is ClusterProblem.RED:
         return "Red:", f"{describe_lost_shards(cluster_state)}, so some searches fail"

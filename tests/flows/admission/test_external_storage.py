@@ -28,7 +28,7 @@ async def test_rollback_is_unavailable_with_data_outside_data_paths(
     name = lab.cluster.nodes[0].name
     readiness = Readiness(unknown_settings=frozenset({name}))
     if settings is not None:
-        readiness = Readiness(hosts=(ObservedHost(name, settings, 21, own_java=False),))
+        readiness = Readiness(hosts=(ObservedHost(name, settings, 21, has_custom_java=False),))
     patch_readiness(lab, monkeypatch, readiness)
     request = UpgradeRequest(lab.cluster.id, NEW.id, strategy=Strategy.IN_PLACE, policy=Policy(downtime=True))
     report = await lab.service.check(request)

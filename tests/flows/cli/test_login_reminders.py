@@ -24,7 +24,10 @@ INTERNAL = AuthenticationMethod("local", "internal", internal=True)
 # Each case has the readiness that the engine reports and the expected reminder text.
 CASES = {
     "external": (Readiness(authentication=(INTERNAL, AuthenticationMethod("office", "ldap"))), "office (ldap)"),
-    "unreadable": (Readiness(unread={build_security_config_call("_plugins").path: "403"}), "authentication methods"),
+    "unreadable": (
+        Readiness(read_errors={build_security_config_call("_plugins").path: "403"}),
+        "authentication methods",
+    ),
 }
 
 

@@ -95,7 +95,7 @@ class HangingSandbox(Sandbox):
         self.removed.append(cleanup)
 
     def start_runner(self):
-        return run_loops(self.world.service, self.world.service.create_runner(rest_s=0.05), Loops.RUNNER)
+        return run_loops(self.world.service, self.world.service.create_runner(min_poll_interval_s=0.05), Loops.RUNNER)
 
     async def start_comparison(self, request: CompareRequest = REQUEST):
         return await self.world.service.comparisons.start(self.world.cluster, request)
@@ -141,7 +141,7 @@ async def test_abort_waits_for_sandbox_removal(slow: HangingSandbox, wording) ->
         ended = await slow.world.service.operations.abort(job.id)
     assert ended.error.message == wording
     assert slow.removed == [True]
-    assert slow.world.service.comparisons.private.of_job == {}
+    assert slow.world.service.comparisons.sensitive_values.of_job == {}
 
 
 async def test_status_shows_sandbox_host_during_comparison(slow: HangingSandbox, wording) -> None:
@@ -179,7 +179,7 @@ async def test_comparison_cannot_resume_without_in_memory_queries(slow: HangingS
     service, job = slow.world.service, await slow.start_comparison()
     other = Leases(service.store.database, service.clock, "another", 10)
     assert [len((await leases.find_work(JobKind)).with_job) for leases in (service.leases, other)] == [1, 0]
-    service.comparisons.private.of_job.clear()
+    service.comparisons.sensitive_values.of_job.clear()
     async with slow.start_runner():
         assert (await slow.wait_for_job(job)).error.message == wording
     assert (slow.starts.is_set(), slow.removed) == (False, [True])
@@ -232,7 +232,7 @@ async def store_finished_comparison(slow: HangingSandbox, request: CompareReques
         journal = JobJournal(service.store.database, lease)
         await journal.record_job_comparison(job.id, replace(job.comparison, outcome=replace(outcome, **changes)))
         await journal.end_job(job.id, JobStatus.SUCCESS)
-    service.comparisons.private.finish_job(job.id, (Example(f"GET _search {SECRET}", "a", "b"),))
+    service.comparisons.sensitive_values.finish_job(job.id, (Example(f"GET _search {SECRET}", "a", "b"),))
     return await JobStore(service.store.database).get(job.id)
 
 

@@ -27,7 +27,7 @@ async def lab(fast_home: Path) -> AsyncIterator[SimulationLab]:
 def simulate_settings_archival(lab: SimulationLab, event: StepEvent) -> None:
     """Archive settings as an upgraded master would. While an old node remains, ISM writes its setting again."""
     world = lab.world
-    if event.order is not SubStep.CLUSTER_REJOIN or event.what != "begun":
+    if event.order is not SubStep.CLUSTER_REJOIN or event.kind != "begun":
         return
     for layer in (world.persistent, world.transient):
         layer |= {f"archived.{key}": layer.pop(key) for key in (ISM, KNN, UNLISTED, SECRET) if key in layer}

@@ -153,7 +153,7 @@ async def test_batch_resumes_after_crash_at_each_sub_step(lab: SimulationLab) ->
     visited: set[StepEvent] = set()
 
     def crash_once(event: StepEvent) -> None:
-        if event.what == "acted" and event.node in batch and event not in visited:
+        if event.kind == "acted" and event.node in batch and event not in visited:
             visited.add(event)
             raise Crash
 

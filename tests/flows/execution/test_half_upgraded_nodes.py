@@ -229,7 +229,7 @@ async def test_retry_handles_stopped_node_in_batch_first(lab: SimulationLab) -> 
     order: list[str] = []
 
     def record_step_order(event: StepEvent) -> None:
-        if event.what == "acted" and event.order in (6, 11) and event.node in (first, second):
+        if event.kind == "acted" and event.order in (6, 11) and event.node in (first, second):
             order.append(f"{event.node == first} {event.order}")
 
     await lab.service.retry(task.id)
@@ -261,7 +261,7 @@ async def test_retry_rechecks_all_running_nodes_in_batch(lab: SimulationLab) -> 
     checked: list[str] = []
 
     def record_safety_check(event: StepEvent) -> None:
-        if event.what == "acted" and event.order == 1:
+        if event.kind == "acted" and event.order == 1:
             checked.append(event.node)
 
     await lab.service.retry(task.id)

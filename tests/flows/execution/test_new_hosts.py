@@ -110,7 +110,7 @@ async def test_node_that_joined_under_different_name_is_not_stopped(lab: Simulat
 
 async def submit_two_node_move(lab: SimulationLab) -> Task:
     hosts = {node.name: f"spare-{at}" for at, node in enumerate(lab.cluster.nodes[:2])}
-    intent = Intent(kind=TaskKind.REPLACING, strategy=Strategy.DRAIN, chosen=frozenset(hosts), hosts=hosts)
+    intent = Intent(kind=TaskKind.REPLACING, strategy=Strategy.DRAIN, selected_nodes=frozenset(hosts), hosts=hosts)
     return await lab.service.admission.admit_task(lab.cluster, OLD, intent)
 
 

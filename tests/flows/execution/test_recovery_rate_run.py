@@ -157,7 +157,7 @@ async def test_recovery_limit_is_reported_and_restored_after_each_evacuation(lab
     between: set[str] = set()
 
     def record_limit_between_evacuations(event: StepEvent) -> None:
-        if event.what == "begun" and event.order > 0:
+        if event.kind == "begun" and event.order > 0:
             between.add(lab.world.get_setting(RECOVERY_LIMIT))
         if event == StepEvent("journaled", second, 0):
             raise Crash

@@ -199,7 +199,7 @@ async def test_spare_node_of_failed_task_is_kept_for_retry(lab: SimulationLab) -
     cluster = await lab.service.load_cluster(lab.cluster.id)
     spares = await lab.service.store.list_spare_nodes(cluster.id)
     states = await lab.service.fetch_node_states(cluster, spares)
-    shown = [(spare.name, states[spare.name].answers) for spare in spares]
+    shown = [(spare.name, states[spare.name].is_responding) for spare in spares]
     assert shown == [(task.plan.nodes[0].spare, True)], "operators see the spare node"
     lab.world.repair()
     await lab.service.retry(task.id)

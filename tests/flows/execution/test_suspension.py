@@ -34,7 +34,7 @@ async def test_upgrade_survives_process_suspension_in_every_sub_step(
     lab: SimulationLab, strategy: Strategy, after_s: float
 ) -> None:
     def suspend(event: StepEvent) -> None:
-        if event.what == "begun":
+        if event.kind == "begun":
             get_loop().call_later(after_s, get_loop().suspend, 1000)
 
     task = await lab.finish_upgrade(await lab.submit_upgrade(strategy), suspend)

@@ -137,7 +137,7 @@ async def test_temporary_master_appears_in_plan_and_node_list(
     assert [(node.name, node.zone, node.roles, node.instance_type) for node in shown] == [
         (SPARE_NAME, task.plan.nodes[0].to_zone, ("cluster_manager",), InstanceType.MASTER)
     ]
-    assert (await lab.service.fetch_node_states(cluster, shown))[SPARE_NAME].answers
+    assert (await lab.service.fetch_node_states(cluster, shown))[SPARE_NAME].is_responding
     assert (await lab.reload_task(task)).plan == task.plan, "the stored plan includes the temporary master"
 
 

@@ -102,7 +102,7 @@ async def test_upgrade_is_not_started_if_css_client_disconnects(slow: SlowHostSc
 async def test_slow_cluster_does_not_delay_other_clusters(slow: SlowHostScenario) -> None:
     service, other = slow.world.service, await add_cluster(slow.world.api, slow.world.credentials, "other", "a")
     await service.upgrades.enqueue([UpgradeRequest(slow.world.cluster.id, NEW)])
-    async with run_loops(service, service.create_runner(rest_s=0.05), Loops.RUNNER):
+    async with run_loops(service, service.create_runner(min_poll_interval_s=0.05), Loops.RUNNER):
         await slow.requested.wait()
         await service.upgrades.enqueue([UpgradeRequest(other.id, NEW)])
         while (await service.upgrade_paths.load_latest(other)).status is UpgradePathStatus.RUNNING:

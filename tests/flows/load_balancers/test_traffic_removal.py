@@ -86,7 +86,7 @@ async def test_node_is_added_back_to_load_balancer_after_crashes(lab: Simulation
             crash_once(f"{when} {what}")
 
     def crash_at_sub_step(event: StepEvent) -> None:
-        if event.what == "acted" and event.order in {3, 6, 10, 11}:
+        if event.kind == "acted" and event.order in {3, 6, 10, 11}:
             crash_once(f"sub-step {event.order}")
 
     lab.fault = crash_at_balancer_call

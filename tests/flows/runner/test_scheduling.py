@@ -30,7 +30,7 @@ async def start_background_runner(
 ) -> AsyncIterator[None]:
     """Run a task runner in the background for the duration of the context."""
     parts = {"backend": service.backend, "settings": service.settings, "clock": service.clock, "observer": observer}
-    work = asyncio.create_task(Runner(service.store, service.leases, **parts, rest_s=0.05).run())
+    work = asyncio.create_task(Runner(service.store, service.leases, **parts, min_poll_interval_s=0.05).run())
     try:
         yield
     finally:

@@ -235,4 +235,4 @@ async def test_delete_fails_if_task_started_after_cluster_was_loaded(fast_home: 
         with pytest.raises(BusyError, match=task.id):
             await lifecycle.delete(idle)
         states = await service.fetch_node_states(idle)
-        assert all(state.answers for state in states.values())
+        assert all(state.is_responding for state in states.values())

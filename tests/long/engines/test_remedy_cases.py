@@ -197,7 +197,7 @@ async def test_remedy_enables_or_disables_awareness_after_move(managed: ManagedC
     case, spread = CASES["a zone will have two nodes"], ZoneChange("ess", "multi_az_change", "a", "a,b", ())
     for zones, aware in (({"test-2": "a", THIRD: "a"}, "zone"), ({THIRD: "a"}, None)):
         await reset_cluster(managed)
-        intent = replace(case.intent, chosen=frozenset(zones), to_zones=zones, zones=spread)
+        intent = replace(case.intent, selected_nodes=frozenset(zones), to_zones=zones, zones=spread)
         (finding,) = await fetch_findings(managed, replace(case, intent=intent))
         await managed.request_engine(*build_cluster_settings_request(**{f"{ALLOCATION}.awareness.attributes": "rack"}))
         await managed.request_engine(*parse_remedy_options(finding.remedy)[0].requests[0])

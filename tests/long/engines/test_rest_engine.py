@@ -82,7 +82,7 @@ def _assert_cluster_fields_present(observation: Observation) -> None:
     None means that the engine rejected a call.
     """
     assert (observation.running_snapshots, observation.snapshotted, observation.backups) == (0, frozenset(), {})
-    assert (observation.running_work, observation.dangling, observation.leaving) == ((), (), frozenset())
+    assert (observation.running_operations, observation.dangling, observation.shutdown_nodes) == ((), (), frozenset())
     assert observation.settings.get_effective_value("cluster.routing.allocation.disk.watermark.low")
     assert observation.settings.get_effective_value("cluster.max_shards_per_node") == "1000"
     assert all(node.rejected_total is not None and node.search_time_ms is not None for node in observation.nodes)
@@ -126,7 +126,7 @@ async def _verify_retention_leases(cluster: LocalEngineCluster) -> None:
         assert not {index for index, _ in leases} & {"pinned"}, "an index without replicas has no leases"
         for group in shard_groups:
             assert leases[group].docs > 0
-            assert 0 <= leases[group].behind <= leases[group].docs
+            assert 0 <= leases[group].retained_operations <= leases[group].docs
             assert leases[group].bytes > 0
             assert -1 < leases[group].age_s < 3600
     assert await cluster.engine.fetch_retention_leases("nobody") == ()

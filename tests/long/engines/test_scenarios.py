@@ -55,7 +55,7 @@ class RealOperator:
 
     async def run_tasks(self, observer: Callable[[StepEvent], None]) -> None:
         def log_event(event: StepEvent) -> None:
-            log_progress(f"{event.node} {event.order} {event.what}")
+            log_progress(f"{event.node} {event.order} {event.kind}")
             observer(event)
 
         await self._managed.run_tasks(log_event)

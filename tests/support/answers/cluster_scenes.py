@@ -79,7 +79,7 @@ async def scene_overview(stage: SceneContext) -> None:
         observed.settings.get_effective_value(RECOVERY_RATE),
     ) == ("rack", "50mb")
     assert observed.dangling == (("ghost",) if facts.is_at_least("7.9.0") else None)
-    assert (observed.running_snapshots, observed.running_work, observed.leaving, observed.jobs) == (
+    assert (observed.running_snapshots, observed.running_operations, observed.shutdown_nodes, observed.jobs) == (
         0,
         (),
         frozenset(),
@@ -99,7 +99,7 @@ async def scene_data_mounts(stage: SceneContext) -> None:
 def _assert_nodes(stage: SceneContext, observed: Observation) -> None:
     assert ({node.name for node in observed.nodes}, observed.elected) == ({stage.a, stage.b}, stage.a)
     for node in observed.nodes:
-        assert (node.engine, node.version, node.unfinished) == (stage.facts.engine, stage.facts.version, False)
+        assert (node.engine, node.version, node.is_prerelease) == (stage.facts.engine, stage.facts.version, False)
         assert len(node.id) == len(node.ephemeral_id) == 22
         assert node.id != node.ephemeral_id
         assert node.address.startswith("127.")
@@ -167,15 +167,15 @@ def _assert_readiness(stage: SceneContext, observed: Observation) -> None:
         assert 11 <= (host.java or 0) < 40
         assert host.collectors
     if facts.is_at_least("7.13.0", None):
-        assert "shardlift" in readiness.agents
+        assert "shardlift" in readiness.user_agents
     if facts.is_at_least("7.0.0", None) and facts.secured:
-        ((path, end),) = readiness.expiry.items()
+        ((path, end),) = readiness.certificate_expiry.items()
         assert path == f"certs/{stage.a}.pem"
         started = datetime.fromtimestamp((observed.nodes[0].started_at_ms or 0) / 1000, UTC)
         assert timedelta(days=89) < end - started < timedelta(days=91)
     refused = facts.secured and facts.engine is EngineKind.OPENSEARCH
     assert readiness.authentication == (None if refused else ())
-    assert any(path.endswith("/securityconfig") for path in readiness.unread) is refused
+    assert any(path.endswith("/securityconfig") for path in readiness.read_errors) is refused
     assert readiness.open_searches == {}
     assert (readiness.date_formats, readiness.nested_documents) == (
         {} if facts.is_at_least("7.0.0") else {"dates": ("YYYY",)},
@@ -205,8 +205,8 @@ async def scene_security(stage: SceneContext) -> None:
     if stage.facts.engine is EngineKind.OPENSEARCH:
         readiness = (await stage.admin.observe(readiness=True)).readiness
         assert readiness is not None
-        assert readiness.old_security is False, (
-            readiness.unread
+        assert readiness.has_legacy_security is False, (
+            readiness.read_errors
         )  # OpenSearch 3 has neither the old format nor the route
         # The default configuration also has disabled domains for LDAP, JWT, Kerberos, proxies and certificates.
         internal = (AuthenticationMethod("basic_internal_auth_domain", "internal", internal=True),)
@@ -258,7 +258,7 @@ async def scene_settings(stage: SceneContext) -> None:
         await engine.put_setting("persistent", "no.such", "1")
     assert await engine.fetch_active_features() == set()
     with pytest.raises(EngineError) as refused:  # the test archives lack the machine learning module
-        await engine.set_upgrade_mode("ml", on=True)
+        await engine.set_upgrade_mode("ml", enabled=True)
     assert refused.value.status in {400, 404, 405}, "a task tolerates these statuses"
 
 
@@ -332,7 +332,7 @@ async def scene_before_a_stop(stage: SceneContext) -> None:
     assert "single" not in leases
     if stage.facts.is_at_least("7.4.0"):
         assert (leases["books"].docs, leases["books"].bytes > 0) == (30, True)
-        assert 0 <= leases["books"].behind <= 30
+        assert 0 <= leases["books"].retained_operations <= 30
         assert 0 <= (leases["books"].age_s or -1) < 600
     else:
         assert leases == {}

@@ -81,7 +81,7 @@ async def scene_read_filters(stage: SceneContext) -> None:
     if stage.facts.engine is EngineKind.ELASTICSEARCH:
         assert read_filters == ReadFilters()
         return
-    assert (read_filters.known, read_filters.unreadable_roles, bool(read_filters.unknown)) == (
+    assert (read_filters.known, read_filters.unreadable_roles, bool(read_filters.unknown_reason)) == (
         (),
         ("compare", "shardlift"),
         True,
@@ -130,7 +130,7 @@ async def scene_kibana_poll(stage: SceneContext) -> None:
     for name in (alias, index):
         await stage.send_request(f"POST {name}/{slowly}")
     assert len(parsers.parse_running_tasks(await stage.transports[READER].request(calls.RUNNING_WORK)) or ()) == 2
-    assert len((await stage.reader.observe()).running_work or ()) == 1
+    assert len((await stage.reader.observe()).running_operations or ()) == 1
     await stage.send_request("POST _tasks/_cancel?actions=*byquery&wait_for_completion=true")
 
 

@@ -135,7 +135,7 @@ def make_full_restart_input(size: int = 2, **more: object) -> RuleInput:
             make_shard_copy(NAMES[1] if size > 1 else None, primary=False),
         ),
         "downtime": True,
-        "keep_problems": {},
+        "rollback_data_problems": {},
     }
     return make_rule_input(Strategy.IN_PLACE, **(base | more))
 
@@ -183,7 +183,7 @@ def make_zone_migration_input(
         shards=tuple(make_shard_copy(name, primary=name == NAMES[0]) for name in NAMES),
         kind=TaskKind.AZ_MIGRATION,
         image=OLD,
-        chosen=frozenset(NAMES[at] for at in to_zones),
+        selected_nodes=frozenset(NAMES[at] for at in to_zones),
         to_zones={NAMES[at]: zone for at, zone in to_zones.items()},
     )
 

@@ -26,19 +26,19 @@ async def do_nothing(*_args: object) -> None:
     return None
 
 
-async def record_hop(connection: Any, of: Job, new: Task) -> None:
-    values = {"task_id": new.id, "task_ids": [*of.task_ids, new.id], "waiting_for": None, "look_at": None}
-    await connection.execute(job.update().where(job.c.id == of.id).values(values))
+async def record_hop(connection: Any, parent_job: Job, new: Task) -> None:
+    values = {"task_id": new.id, "task_ids": [*parent_job.task_ids, new.id], "waiting_for": None, "look_at": None}
+    await connection.execute(job.update().where(job.c.id == parent_job.id).values(values))
 
 
 def split_hop_transaction() -> Any:
     """Insert a hop's task in a separate transaction, so that a crash can leave the job unaware of the task."""
 
-    async def begin_hop(self: JobJournal, of: Job, new: Task) -> None:
+    async def begin_hop(self: JobJournal, parent_job: Job, new: Task) -> None:
         async with self._open_fenced_transaction() as connection:
             await insert_task(connection, new)
         async with self._open_fenced_transaction() as connection:
-            await record_hop(connection, of, new)
+            await record_hop(connection, parent_job, new)
 
     return patch.object(JobJournal, "start_hop", begin_hop)
 
@@ -47,10 +47,10 @@ def split_hop_transaction() -> Any:
 def skip_abort_check() -> Iterator[None]:
     """Make a job ignore an abort request that arrives while it prepares the next hop."""
 
-    async def begin_hop(self: JobJournal, of: Job, new: Task) -> None:
+    async def begin_hop(self: JobJournal, parent_job: Job, new: Task) -> None:
         async with self._open_fenced_transaction() as connection:
             await insert_task(connection, new)
-            await record_hop(connection, of, new)
+            await record_hop(connection, parent_job, new)
 
     with patch.object(JobJournal, "start_hop", begin_hop), patch.object(JobContext, "raise_if_aborted", do_nothing):
         yield

@@ -23,7 +23,7 @@ from shardlift.server.serve import run
 def main(home: Path, points: Path) -> int:
     def crash_if_listed(event: StepEvent) -> None:
         remaining = json.loads(points.read_text())
-        point = [event.what, event.node, event.order]
+        point = [event.kind, event.node, event.order]
         if point in remaining:
             remaining.remove(point)
             points.write_text(json.dumps(remaining))

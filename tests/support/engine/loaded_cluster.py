@@ -76,7 +76,7 @@ class LoadedCluster:
         """
 
         def record_event(event: StepEvent) -> None:
-            self.events.append((event.node, event.order, event.what))
+            self.events.append((event.node, event.order, event.kind))
             observer(event)
 
         runner = make_task_runner(self.stage.service, record_event)

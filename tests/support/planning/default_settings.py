@@ -18,7 +18,7 @@ def make_hop_input(source: str, target: str, **changes: Any) -> RuleInput:
     fields: dict[str, Any] = {
         "nodes": tuple(make_observed_node(name, str(version), engine=engine) for name in NAMES),
         "image": replace(NEW, engine=target_engine, version=target_version),
-        "readiness": Readiness(hosts=tuple(ObservedHost(name, {}, 21, own_java=False) for name in NAMES)),
+        "readiness": Readiness(hosts=tuple(ObservedHost(name, {}, 21, has_custom_java=False) for name in NAMES)),
     }
     return make_rule_input(**fields | changes)
 

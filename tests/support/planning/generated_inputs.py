@@ -106,9 +106,9 @@ def generate_observation(draw: st.DrawFn) -> Observation:
         voting=draw(st.none() | st.builds(VotingConfig, voters, st.just(frozenset()))),
         running_snapshots=draw(optional_numbers),
         snapshotted=draw(st.none() | st.frozensets(st.just("books"))),
-        running_work=draw(st.none() | st.just(("work",)) | st.just(())),
+        running_operations=draw(st.none() | st.just(("work",)) | st.just(())),
         dangling=draw(st.none() | st.just(("ghost",))),
-        leaving=draw(st.frozensets(st.sampled_from(NAMES))),
+        shutdown_nodes=draw(st.frozensets(st.sampled_from(NAMES))),
     )
 
 

@@ -81,7 +81,7 @@ BLOCKS: dict[str, RuleInput] = {
     ),
     "nodes_present": make_rule_input(cluster=LAST_ON_NEW, nodes=tuple(make_observed_node(name) for name in NAMES[:2])),
     "unavailable_budget": make_rule_input(nodes=(make_observed_node(NAMES[0]),), shards=(), indices=()),
-    "not_leaving": make_rule_input(leaving=frozenset({NAMES[1]})),
+    "not_leaving": make_rule_input(shutdown_nodes=frozenset({NAMES[1]})),
     "cluster_healthy": make_rule_input(health=RED, shards=(make_shard_copy(None, primary=True),)),
     "cluster_state_at_rest": make_rule_input(health=replace(GREEN, in_flight_fetch=1)),
     "data_nodes_minimum": make_input_with_roles("data+master", "data+master", "master", shards=(), indices=()),
@@ -123,7 +123,7 @@ BLOCKS: dict[str, RuleInput] = {
     ),
     "empty_disk_room": make_rule_input(new_hosts={NAMES[1]: NewHost("spare", "10.0.0.2", "10.0.0.9", free_bytes=1)}),
     "no_running_snapshot": make_rule_input(running_snapshots=1),
-    "no_running_work": make_rule_input(running_work=("indices:data/write/reindex (task x:7)",)),
+    "no_running_work": make_rule_input(running_operations=("indices:data/write/reindex (task x:7)",)),
     "cluster_writable": make_rule_input(settings=ClusterSettings({"cluster.blocks.read_only": "true"})),
     "canary_name_clear": make_rule_input(
         canary=True,
@@ -147,11 +147,13 @@ BLOCKS: dict[str, RuleInput] = {
     "no_removed_settings": make_rule_input(
         readiness=Readiness((ObservedTemplate("_template/t", {"index.store.hybrid.mmap.extensions": "dvd"}),))
     ),
-    "security_documents_current": make_rule_input(readiness=Readiness(old_security=True)),
+    "security_documents_current": make_rule_input(readiness=Readiness(has_legacy_security=True)),
     "clients_supported": make_rule_input(
         settings=ClusterSettings({"compatibility.override_main_response_version": "true"})
     ),
-    "certificates_valid": make_rule_input(readiness=Readiness(expiry={"certs/node.pem": datetime.now(UTC)})),
+    "certificates_valid": make_rule_input(
+        readiness=Readiness(certificate_expiry={"certs/node.pem": datetime.now(UTC)})
+    ),
     "upgrade_finalized": make_rule_input(
         cluster=replace(CLUSTER, kept=RollbackData("t", OLD.id, OLD.reference, datetime.now(UTC)))
     ),
@@ -160,10 +162,10 @@ BLOCKS: dict[str, RuleInput] = {
     ),
     "cluster_can_form": make_full_restart_input(
         readiness=Readiness(
-            hosts=(ObservedHost(NAMES[0], {"gateway.recover_after_data_nodes": "3"}, 21, own_java=False),)
+            hosts=(ObservedHost(NAMES[0], {"gateway.recover_after_data_nodes": "3"}, 21, has_custom_java=False),)
         )
     ),
-    "way_back_exists": make_full_restart_input(keep_problems=None),
+    "way_back_exists": make_full_restart_input(rollback_data_problems=None),
     "data_outlives_container": make_rule_input(
         has_operator_installation=True,
         readiness=Readiness(containers=frozenset(NAMES), data_mounts={NAMES[0]: (DataMount("/data", "/", "overlay"),)}),
@@ -172,7 +174,7 @@ BLOCKS: dict[str, RuleInput] = {
 # Rule ID -> an input for which a warning from this rule is the only finding
 WARNS: dict[str, RuleInput] = {
     "members_known": make_rule_input(nodes=(*make_observation().nodes, make_observed_node("stranger-9-1"))),
-    "dead_node_is_down": make_rule_input(IN_PLACE, unsaved=True, chosen=frozenset(NAMES[:1])),
+    "dead_node_is_down": make_rule_input(IN_PLACE, discards_data=True, selected_nodes=frozenset(NAMES[:1])),
     "no_open_searches": make_rule_input(readiness=Readiness(open_searches={NAMES[0]: 3})),
     "no_deprecated_requests": make_rule_input(
         deprecation_logs={NAMES[0]: DeprecationLog(problem="the log has an unknown layout", remedy="read it")}
@@ -181,7 +183,7 @@ WARNS: dict[str, RuleInput] = {
         hosts={NAMES[0]: replace(HOST, home_changes=HomeChanges((HomeFile("bin/opensearch-env", "changed"),)))}
     ),
     "dangling_indices": make_rule_input(dangling=("ghost",)),
-    "way_back_permitted": make_rule_input(lacking=("cluster:admin/snapshot/restore",)),
+    "way_back_permitted": make_rule_input(missing_privileges=("cluster:admin/snapshot/restore",)),
     "writes_go_on": make_rule_input(
         IN_PLACE, indices=(make_observed_index(settings={"index.write.wait_for_active_shards": "all"}),)
     ),
@@ -189,7 +191,7 @@ WARNS: dict[str, RuleInput] = {
         make_rule_input(
             has_operator_installation=True,
             readiness=Readiness(
-                hosts=(ObservedHost("a", {"cluster.initial_master_nodes": "a"}, java=21, own_java=False),)
+                hosts=(ObservedHost("a", {"cluster.initial_master_nodes": "a"}, java=21, has_custom_java=False),)
             ),
         )
     ),
@@ -198,16 +200,19 @@ WARNS: dict[str, RuleInput] = {
     ),
     "own_java_fits": keep_old_defaults(
         make_rule_input(
-            has_operator_installation=True, readiness=Readiness(hosts=(ObservedHost("a", {}, java=8, own_java=True),))
+            has_operator_installation=True,
+            readiness=Readiness(hosts=(ObservedHost("a", {}, java=8, has_custom_java=True),)),
         )
     ),
     "jvm_options_fit": keep_old_defaults(
         make_rule_input(
             has_operator_installation=True,
-            readiness=Readiness(hosts=(ObservedHost(NAMES[0], {}, java=21, own_java=False),)),
+            readiness=Readiness(hosts=(ObservedHost(NAMES[0], {}, java=21, has_custom_java=False),)),
         )
     ),
-    "defaults_unchanged": make_rule_input(readiness=Readiness(hosts=(ObservedHost("a", {}, java=21, own_java=False),))),
+    "defaults_unchanged": make_rule_input(
+        readiness=Readiness(hosts=(ObservedHost("a", {}, java=21, has_custom_java=False),))
+    ),
     "logins_tested": make_rule_input(readiness=Readiness(authentication=(AuthenticationMethod("sso", "saml"),))),
     "others_in_order": make_rule_input(
         readiness=Readiness(), indices=(make_observed_index(), make_observed_index(".kibana_1"))
@@ -241,7 +246,7 @@ WARNS: dict[str, RuleInput] = {
     "compose_project_ready": make_rule_input(
         hosts={name: replace(HOST, publishes_port=name == NAMES[0]) for name in NAMES}
     ),
-    "downtime_needed": make_rule_input(IN_PLACE, downtime=True, keep_problems={}),
+    "downtime_needed": make_rule_input(IN_PLACE, downtime=True, rollback_data_problems={}),
     "no_transient_settings": make_full_restart_input(
         settings=ClusterSettings(transient={"indices.breaker.total.limit": "80%"})
     ),
@@ -251,8 +256,11 @@ WARNS: dict[str, RuleInput] = {
 BLOCKS_ORDER: dict[str, tuple[RuleInput, Sequence[Sequence[int]]]] = {
     "unavailable_budget": (make_input_with_roles("data", "data", "data+master", shards=()), [[0, 1], [2]]),
     "tier_order": (make_input_with_roles("data+master", "data_hot+data", "data_cold+data"), [[1], [2], [0]]),
-    "one_master_at_a_time": (make_rule_input(shards=(), budget=2), [[0, 1], [2]]),
+    "one_master_at_a_time": (make_rule_input(shards=(), max_nodes_down=2), [[0, 1], [2]]),
     "last_old_master": (make_input_with_roles("data+master", "data", "data"), [[1], [0], [2]]),
-    "no_shared_shards": (make_input_with_roles("data", "data", "data+master", budget=2), [[0, 1], [2]]),
-    "tier_stays": (make_input_with_roles("data_hot", "data_hot", "data_warm+master", shards=(), budget=2), [[0, 1]]),
+    "no_shared_shards": (make_input_with_roles("data", "data", "data+master", max_nodes_down=2), [[0, 1], [2]]),
+    "tier_stays": (
+        make_input_with_roles("data_hot", "data_hot", "data_warm+master", shards=(), max_nodes_down=2),
+        [[0, 1]],
+    ),
 }

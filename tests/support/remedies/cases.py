@@ -21,7 +21,7 @@ DOCUMENTS = 3
 THIRD = "test-3"  # the only node in its rack and, on Elasticsearch, in the warm tier
 
 _DRAIN, _IN_PLACE = (Intent(TaskKind.UPGRADING, strategy) for strategy in (Strategy.DRAIN, Strategy.IN_PLACE))
-_MOVE = Intent(TaskKind.AZ_MIGRATION, Strategy.DRAIN, chosen=frozenset({THIRD}), to_zones={THIRD: "a"})
+_MOVE = Intent(TaskKind.AZ_MIGRATION, Strategy.DRAIN, selected_nodes=frozenset({THIRD}), to_zones={THIRD: "a"})
 _AWARE, _ENABLE = f"{ALLOCATION}.awareness", f"{ALLOCATION}.enable"
 _LIMIT = "routing.allocation.total_shards_per_node"
 _OVERRIDE = "compatibility.override_main_response_version"

@@ -20,12 +20,12 @@ async def test_opensearch_privileges_are_checked_only_if_secured_and_repository_
     sent: list[tuple[str, Call]] = []
     async with open_replay_context("opensearch:2.19.4", "way_back_privileges", sent) as stage:
         for skipped in (make_observation(nodes=(SECURED,)), make_observation(repositories=REPOSITORIES)):
-            assert ((await add_missing_privileges(stage.upgrader, skipped)).lacking, sent) == (None, [])
+            assert ((await add_missing_privileges(stage.upgrader, skipped)).missing_privileges, sent) == (None, [])
         observation = make_observation(nodes=(SECURED,), repositories=REPOSITORIES)
-        assert (await add_missing_privileges(stage.upgrader, observation)).lacking == (
+        assert (await add_missing_privileges(stage.upgrader, observation)).missing_privileges == (
             "cluster:admin/repository/delete",
         )
-        assert (await add_missing_privileges(stage.restorer, observation)).lacking == ()
+        assert (await add_missing_privileges(stage.restorer, observation)).missing_privileges == ()
 
 
 @pytest.mark.parametrize(("reference", "missing"), [("elasticsearch:8.19.21", 3), ("elasticsearch:9.2.4", 0)])
@@ -34,6 +34,6 @@ async def test_elasticsearch_reports_missing_privileges_only_if_secured(referenc
         nodes=(replace(make_observed_node(NAMES[0]), engine=EngineKind.ELASTICSEARCH),), repositories=REPOSITORIES
     )
     async with open_replay_context(reference, "way_back_privileges", []) as stage:
-        lacking = (await add_missing_privileges(stage.reader, observation)).lacking
-    assert lacking is not None
-    assert len(lacking) == missing
+        missing_privileges = (await add_missing_privileges(stage.reader, observation)).missing_privileges
+    assert missing_privileges is not None
+    assert len(missing_privileges) == missing

@@ -99,7 +99,7 @@ async def test_upgrade_path_reports_log_at_its_major_hop():
     ],
 )
 async def test_level_in_any_place_can_disable_log(level, in_file, in_cluster, is_on):
-    readiness = Readiness(hosts=(ObservedHost(NAMES[0], in_file, java=21, own_java=False),))
+    readiness = Readiness(hosts=(ObservedHost(NAMES[0], in_file, java=21, has_custom_java=False),))
     findings, passed = await check(
         lambda _: DeprecationLog(level=level), readiness=readiness, settings=ClusterSettings(in_cluster)
     )

@@ -45,7 +45,7 @@ async def test_only_translated_node_settings_stop_blocking_and_only_with_host_ac
     )
     for rule_input, expected in (
         (by_hand, TRANSLATED + others),
-        (replace(by_hand, hosts_later=True), others),
+        (replace(by_hand, defers_host_checks=True), others),
         (replace(by_hand, hosts={NAMES[0]: HOST}), others),
     ):
         blocking = [finding.reason for finding in deprecations_resolved(rule_input) if finding.severity == "block"]

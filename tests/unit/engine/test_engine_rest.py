@@ -47,7 +47,7 @@ async def test_observe_returns_complete_cluster_state(cluster: str) -> None:
     assert observation.settings.get_effective_value("cluster.routing.allocation.disk.watermark.low") == "85%"
     assert observation.settings.get_effective_value("cluster.routing.allocation.awareness.attributes") == ""
     assert "cluster.name" not in observation.settings.defaults
-    assert observation.running_work == ("indices:data/write/reindex (task x:7)",)
+    assert observation.running_operations == ("indices:data/write/reindex (task x:7)",)
     assert observation.dangling == (None if cluster == "elasticsearch-6.8.23" else ("ghost",))
 
 
@@ -79,7 +79,7 @@ async def test_failed_optional_requests_leave_observation_fields_unset() -> None
     assert {(node.disk_total_bytes, node.write_queue) for node in observation.nodes} == {(None, None)}
     assert {copy.size_bytes for copy in observation.shards} == {None}
     assert (observation.running_snapshots, observation.snapshotted) == (None, None)
-    assert (observation.running_work, observation.dangling, observation.backups) == (None, None, {})
+    assert (observation.running_operations, observation.dangling, observation.backups) == (None, None, {})
 
 
 # Responses from real 2.19.4 and 8.19.0 nodes, and one from Elastic's documentation for a build that is not available.
@@ -159,15 +159,15 @@ async def test_observe_upgrade_readiness_on_opensearch(
     }
     (host,) = readiness.hosts
     assert host.collectors == {"G1 Young Generation"}
-    assert (host.node, host.java, host.own_java, host.settings["discovery.seed_hosts"]) == (
+    assert (host.node, host.java, host.has_custom_java, host.settings["discovery.seed_hosts"]) == (
         "node-1",
         21,
         True,
         "127.0.0.1",
     )
-    assert (readiness.old_security, readiness.deprecations) == (old, None)
-    assert (unread or "") in readiness.unread.get(VALIDATE, "")
-    assert (unread is None) == (VALIDATE not in readiness.unread)
+    assert (readiness.has_legacy_security, readiness.deprecations) == (old, None)
+    assert (unread or "") in readiness.read_errors.get(VALIDATE, "")
+    assert (unread is None) == (VALIDATE not in readiness.read_errors)
     assert not [request for request in node.requests if "_migration" in request.path or "_ssl" in request.path]
 
 
@@ -191,9 +191,9 @@ async def test_observe_upgrade_readiness_on_elasticsearch() -> None:
     transient, old = readiness.deprecations
     assert (transient.group, transient.critical, transient.settings) == ("cluster_settings", False, ("a.b",))
     assert (old.subject, old.critical, old.rebuild, old.resolved_by_upgrade) == ("books", True, True, False)
-    assert readiness.expiry == {"certs/node-1.pem": datetime(2027, 3, 18, 16, 31, 28, tzinfo=UTC)}
-    assert readiness.agents == {"python-httpx/0.28.1"}
-    assert list(readiness.unread) == ["/_nodes/settings,jvm"]
+    assert readiness.certificate_expiry == {"certs/node-1.pem": datetime(2027, 3, 18, 16, 31, 28, tzinfo=UTC)}
+    assert readiness.user_agents == {"python-httpx/0.28.1"}
+    assert list(readiness.read_errors) == ["/_nodes/settings,jvm"]
 
 
 async def test_metadata_request_has_longer_master_timeout() -> None:

@@ -120,7 +120,10 @@ async def test_unusable_snapshot_does_not_count_as_backup(unusable: dict[str, An
         observation = await observe_backups(
             a=FakeRepository([unusable]), b=FakeRepository([make_snapshot("s2")], {"readonly": "true"})
         )
-        assert (observation.snapshotted, observation.uncounted) == (frozenset(), {"books": wording(name="reason")})
+        assert (observation.snapshotted, observation.unusable_backups) == (
+            frozenset(),
+            {"books": wording(name="reason")},
+        )
 
 
 async def test_broken_repository_is_queried_once_and_others_are_still_read() -> None:

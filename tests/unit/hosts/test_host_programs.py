@@ -56,7 +56,7 @@ def test_script_scanner_finds_programs_in_all_command_positions() -> None:
 def test_missing_program_blocks_only_tasks_that_need_it(kind, task, scripted, required, optional) -> None:
     missing = MissingPrograms.from_missing_names({"tar", "cpio", "gzip", "flock", "ss", "useradd"}, kind)
     hosts = dict.fromkeys(NAMES, replace(HOST, missing_programs=missing, scripted=scripted))
-    findings = check_hosts(make_rule_input(hosts=hosts, chosen=frozenset(NAMES), **task))
+    findings = check_hosts(make_rule_input(hosts=hosts, selected_nodes=frozenset(NAMES), **task))
     evidence = {finding.severity: finding.evidence for finding in findings if finding.rule == "host_programs_installed"}
     assert (evidence.get(Severity.BLOCK), evidence.get(Severity.WARN)) == (required, optional)
 
@@ -90,5 +90,5 @@ async def test_missing_agent_dependency_blocks_restart(tmp_path: Path) -> None:
     with pytest.raises(MissingProgramsError, match="setpriv") as raised:
         await HostAgent(HostWithoutSetpriv()).inspect_startup("opensearch.service")
     reports = await make_remote_hosts(tmp_path, inspect_startup=[raised.value])[1].inspect_startup(CLUSTER.nodes)
-    findings = check_hosts(make_rule_input(hosts=reports, kind=TaskKind.REBOOTING, chosen=frozenset(NAMES)))
+    findings = check_hosts(make_rule_input(hosts=reports, kind=TaskKind.REBOOTING, selected_nodes=frozenset(NAMES)))
     assert [finding.evidence for finding in findings if finding.severity is Severity.BLOCK] == ["setpriv"]

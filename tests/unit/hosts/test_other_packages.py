@@ -60,7 +60,9 @@ def test_standard_package_is_suggested_only_for_vendor_packages(package: str, ho
 
 def test_keystore_password_variable_is_named_after_engine(wording) -> None:
     host = replace(WAZUH, keystore="password", password=PasswordSource(certain=True))
-    inputs = make_rule_input(hosts={NAMES[0]: host}, kind=TaskKind.REBOOTING, image=OLD, chosen=frozenset(NAMES))
+    inputs = make_rule_input(
+        hosts={NAMES[0]: host}, kind=TaskKind.REBOOTING, image=OLD, selected_nodes=frozenset(NAMES)
+    )
     (finding,) = check_plan(inputs)
     assert finding.evidence == wording
     assert "OPENSEARCH_KEYSTORE_PASSPHRASE_FILE" in finding.evidence

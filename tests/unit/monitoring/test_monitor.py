@@ -84,7 +84,7 @@ async def test_flood_stage_follows_cluster_settings() -> None:
         ({f"{disk}threshold_enabled": "false"}, 60, ()),
     ):
         clock.advance(after_s)
-        assert (await monitor.read(CLUSTER)).flooded == flooded, backend.persistent
+        assert (await monitor.read(CLUSTER)).flood_stage_nodes == flooded, backend.persistent
 
 
 async def test_latency_is_computed_between_consecutive_readings() -> None:
@@ -106,7 +106,7 @@ async def test_latency_is_computed_between_consecutive_readings() -> None:
     assert second.load.search_ms == 20
     unreachable, still = await poll_cluster(), await poll_cluster()
     assert (still.health, still.problem, still.since) == (None, "no node answers", unreachable.at)
-    assert still.earlier == second.nodes
+    assert still.last_known_nodes == second.nodes
 
 
 async def test_readings_are_cached_until_stale() -> None:

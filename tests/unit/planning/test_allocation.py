@@ -65,7 +65,7 @@ def find_objections(
     state = build_allocation_state(observed, CLUSTER.nodes, TARGET)
     moved = next(copy for copy in state.groups[shards[0].group].copies if copy.is_primary is not replica)
     return {
-        objection.decider: objection.explanation for objection in list_objections(state, moved, state.places[target])
+        objection.decider: objection.explanation for objection in list_objections(state, moved, state.nodes[target])
     }
 
 
@@ -329,5 +329,5 @@ def test_replica_cannot_move_without_active_primary():
 def test_relocating_copy_is_counted_on_target_node():
     moving = make_shard_copy(A, primary=True, relocating_to=C, state="RELOCATING")
     state: AllocationState = build_allocation_state(make_observation(shards=(moving,)), CLUSTER.nodes, TARGET)
-    assert [node.name for node in state.places.values() if node.copies] == [C]
-    assert state.places[C].used_bytes == 110
+    assert [node.name for node in state.nodes.values() if node.copies] == [C]
+    assert state.nodes[C].used_bytes == 110

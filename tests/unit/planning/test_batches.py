@@ -28,5 +28,5 @@ def test_generated_batches_never_violate_rules(rule_input: RuleInput, size: int,
         assert len(batch) <= max(size, 1)
         assert len({node.zone for node in batch}) == 1
     if any(len(batch) > 1 for batch in batches):
-        findings = check_batches(replace(rule_input, budget=size), batches)
+        findings = check_batches(replace(rule_input, max_nodes_down=size), batches)
         assert [finding for finding in findings if finding.severity is Severity.BLOCK] == []

@@ -58,7 +58,7 @@ def test_data_on_ephemeral_container_storage_is_reported(
 
 
 def test_java_checks_are_skipped_for_containers() -> None:
-    hosts = (ObservedHost(NAMES[0], {}, java=8, own_java=True),)
+    hosts = (ObservedHost(NAMES[0], {}, java=8, has_custom_java=True),)
     on_host = keep_old_defaults(make_rule_input(has_operator_installation=True, readiness=Readiness(hosts=hosts)))
     assert {finding.rule for finding in check_plan(on_host)} == {"jvm_options_fit", "own_java_fits"}
     assert (
@@ -141,7 +141,7 @@ def test_adopt_rejects_invalid_options(shardlift: Command, words: tuple[str, ...
 
 def test_remedy_mentions_env_file_that_defines_setting(wording) -> None:
     key = "compatibility.override_main_response_version"
-    readiness = Readiness(hosts=(ObservedHost(NAMES[0], {key: "true"}, 21, own_java=False),))
+    readiness = Readiness(hosts=(ObservedHost(NAMES[0], {key: "true"}, 21, has_custom_java=False),))
     inputs = make_rule_input(
         readiness=readiness, hosts={NAMES[0]: HostReport(setting_files={key: "/srv/shop/search.env"})}
     )

@@ -98,7 +98,9 @@ def test_full_cluster_restart_must_include_all_nodes(names: tuple[str, ...]) -> 
 
 
 def test_plan_has_single_batch_with_masters_last() -> None:
-    inputs = make_input_with_roles("master", "data", "data", downtime=True, keep_problems={}, node_s=40.0)
+    inputs = make_input_with_roles(
+        "master", "data", "data", downtime=True, rollback_data_problems={}, node_downtime_s=40.0
+    )
     plan, forecast, findings = plan_and_forecast(replace(inputs, strategy=Strategy.IN_PLACE))
     assert plan is not None
     assert forecast is not None
@@ -109,7 +111,11 @@ def test_plan_has_single_batch_with_masters_last() -> None:
 
 @pytest.mark.parametrize(
     "change",
-    [{"keep_problems": None}, {"keep_problems": {NAMES[0]: "/data has no hard links"}}, {"cluster": MIXED}],
+    [
+        {"rollback_data_problems": None},
+        {"rollback_data_problems": {NAMES[0]: "/data has no hard links"}},
+        {"cluster": MIXED},
+    ],
     ids=["no_host_access", "no_hard_links", "mixed_images"],
 )
 def test_upgrade_without_rollback_data_warns_and_requires_snapshot(change: dict[str, object], wording) -> None:
@@ -124,7 +130,7 @@ def test_upgrade_without_rollback_data_warns_and_requires_snapshot(change: dict[
 
 def test_restart_requires_no_rollback_data_or_snapshot() -> None:
     plan, _, findings = plan_and_forecast(
-        make_full_restart_input(keep_problems=None, chosen=frozenset(NAMES[:2]), **RESTART)
+        make_full_restart_input(rollback_data_problems=None, selected_nodes=frozenset(NAMES[:2]), **RESTART)
     )
     assert (plan and plan.keeps, plan and plan.downtime, findings) == (None, True, ())
 
@@ -143,7 +149,7 @@ def test_rollback_data_counts_toward_disk_watermarks(free: int, data: int, sever
     findings = findings[len(existing) :]
     assert [finding.severity for finding in findings] == ([severity] if severity else [])
     assert [finding.reason for finding in findings] == wording
-    assert list_findings(make_full_restart_input(1, chosen=frozenset(NAMES[:1]), **disk, **RESTART)) == existing
+    assert list_findings(make_full_restart_input(1, selected_nodes=frozenset(NAMES[:1]), **disk, **RESTART)) == existing
 
 
 def test_transient_setting_that_hides_disabled_allocation_blocks_full_cluster_restart() -> None:
@@ -164,7 +170,9 @@ def test_transient_setting_that_hides_disabled_allocation_blocks_full_cluster_re
 )
 def test_gateway_settings_are_checked_against_node_count(settings: dict[str, str], severities: list[Severity]) -> None:
     inputs = keep_old_defaults(
-        make_full_restart_input(readiness=Readiness(hosts=(ObservedHost(NAMES[0], settings, 21, own_java=False),)))
+        make_full_restart_input(
+            readiness=Readiness(hosts=(ObservedHost(NAMES[0], settings, 21, has_custom_java=False),))
+        )
     )
     assert list_findings(inputs) == [("cluster_can_form", severity) for severity in severities]
 
@@ -184,7 +192,7 @@ def test_only_restart_is_allowed_until_upgrade_is_finalized(kind: TaskKind) -> N
     [
         make_full_restart_input(1, downtime=False),
         make_full_restart_input(2, downtime=False),
-        make_full_restart_input(1, downtime=False, chosen=frozenset(NAMES[:1]), **RESTART),
+        make_full_restart_input(1, downtime=False, selected_nodes=frozenset(NAMES[:1]), **RESTART),
         make_input_with_roles("data+master", "data", "data"),
         make_input_with_roles("data+master", "master", "master", shards=(make_shard_copy(NAMES[0], primary=True),)),
         make_input_with_roles(
@@ -193,7 +201,7 @@ def test_only_restart_is_allowed_until_upgrade_is_finalized(kind: TaskKind) -> N
             "master",
             shards=(make_shard_copy(NAMES[0], primary=True),),
             strategy=Strategy.IN_PLACE,
-            chosen=frozenset(NAMES),
+            selected_nodes=frozenset(NAMES),
             **RESTART,
         ),
     ],
@@ -241,7 +249,7 @@ def test_check_lists_only_available_recovery_options(wording) -> None:
     assert list_recovery_options(canary) == wording(name="canary_can_be_rejected")
     assert list_recovery_options(replace(canary, hosts=no_package)) == wording(name="no_old_package")
     assert list_recovery_options(make_full_restart_input(snapshotted=None)) == wording(name="rollback_data")
-    snapshot_only = make_full_restart_input(keep_problems=None, snapshotted=SAVED)
+    snapshot_only = make_full_restart_input(rollback_data_problems=None, snapshotted=SAVED)
     assert list_recovery_options(snapshot_only) == wording(name="snapshot_only")
 
 
@@ -257,7 +265,7 @@ def test_manual_instructions_stop_all_nodes_before_starting_any(wording) -> None
 
 def test_runbook_downloads_packages_before_stopping_nodes_and_starts_master_first() -> None:
     nodes = tuple(make_observed_node(name, **PACKAGED) for name in NAMES[:2])
-    inputs = make_full_restart_input(nodes=nodes, keep_problems=None, snapshotted=SAVED)
+    inputs = make_full_restart_input(nodes=nodes, rollback_data_problems=None, snapshotted=SAVED)
     plan = plan_and_forecast(inputs)[0]
     assert plan is not None
     on_hosts = [

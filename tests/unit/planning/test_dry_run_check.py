@@ -156,12 +156,12 @@ async def test_planner_and_simulator_allow_same_moves(own: dict[str, str], aware
     world.nodes[cluster.nodes[2].name].filler_bytes = 90_000 * 2**20
     observation = await SimBackend(world, (OLD, NEW)).open_engine(cluster).observe()
     state = build_allocation_state(observation, cluster.nodes, (True, NEW.version))
-    for copy, target in itertools.product(world.copies, state.places.values()):
+    for copy, target in itertools.product(world.copies, state.nodes.values()):
         if target.name == copy.node:
             continue
         group = state.groups[copy.group]
         modeled = next(
-            candidate for candidate in group.copies if candidate.place is not None and candidate.place.name == copy.node
+            candidate for candidate in group.copies if candidate.node is not None and candidate.node.name == copy.node
         )
         planned = {objection.decider for objection in list_objections(state, modeled, target)}
         simulated = {

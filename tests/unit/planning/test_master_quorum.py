@@ -52,7 +52,7 @@ def make_input_with_roles(
         "shards": (),
         "indices": (),
         "cluster": cluster,
-        "budget": 9,
+        "max_nodes_down": 9,
         "batch_size": 9,
     }
     return make_rule_input(Strategy.IN_PLACE, **{**defaults, **more})
@@ -75,7 +75,7 @@ def test_concurrent_master_stops_are_limited_by_cluster_size(masters: int, most:
     assert at_once(inputs) == most
     nodes = inputs.cluster.nodes
     for number in range(2, masters):
-        findings = check_batches(replace(inputs, budget=masters), (nodes[:number],))
+        findings = check_batches(replace(inputs, max_nodes_down=masters), (nodes[:number],))
         assert ("one_master_at_a_time" not in get_blocking_rules(findings)) is (number <= most)
 
 
@@ -154,7 +154,7 @@ def test_batch_can_stop_if_majority_of_voters_remains(config: set[int], *, allow
     inputs = make_input_with_roles(*[PLAIN] * 6, voting=voting)
     first, second = inputs.cluster.nodes[:2]
     for node, mate in ((first, second), (second, first)):
-        findings = check_node(replace(inputs, node=node, batch_peers=frozenset({mate.name}), budget=2))
+        findings = check_node(replace(inputs, node=node, batch_peers=frozenset({mate.name}), max_nodes_down=2))
         assert ("master_quorum" not in get_blocking_rules(findings)) is allowed
 
 
@@ -294,7 +294,7 @@ def test_batch_never_stops_majority_of_voters(rule_input: RuleInput, data: st.Da
             observation=replace(rule_input.observation, nodes=members, voting=voting),
             node=node,
             batch_peers=peers,
-            budget=len(peers) + 1,
+            max_nodes_down=len(peers) + 1,
         )
     )
     if {"master_quorum", "one_master_at_a_time"} & get_blocking_rules(findings) or not get_observed_node(

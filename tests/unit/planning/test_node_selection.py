@@ -41,9 +41,9 @@ def make_cluster_with_nodes(names: tuple[str, ...]) -> Cluster:
 def test_restart_selects_nodes_by_name_id_position_or_pattern(
     names: tuple[str, ...], typed: str, chosen: tuple[str, ...]
 ) -> None:
-    assert build_move_intent(make_cluster_with_nodes(names), RestartRequest("", "node", typed), None).chosen == {
-        *chosen
-    }
+    assert build_move_intent(
+        make_cluster_with_nodes(names), RestartRequest("", "node", typed), None
+    ).selected_nodes == {*chosen}
 
 
 @pytest.mark.parametrize(
@@ -78,11 +78,11 @@ def test_unknown_name_raises_error_with_suggestion(names: tuple[str, ...], by, t
 )
 def test_unknown_names_in_list_are_skipped_with_warning(by, typed: str, message: str) -> None:
     intent = build_move_intent(make_cluster_with_nodes(LOGS), RestartRequest("", by, typed), None)
-    assert intent.chosen == {"es-1"}
+    assert intent.selected_nodes == {"es-1"}
     assert message in f"{intent.skipped[0].reason}; {intent.skipped[0].remedy}"
 
 
 def test_replace_accepts_node_position_but_not_pattern() -> None:
-    assert build_move_intent(make_cluster_with_nodes(BOOKS), ReplaceRequest("", "2"), None).chosen == {BOOKS[1]}
+    assert build_move_intent(make_cluster_with_nodes(BOOKS), ReplaceRequest("", "2"), None).selected_nodes == {BOOKS[1]}
     with pytest.raises(NotFoundError):
         build_move_intent(make_cluster_with_nodes(BOOKS), ReplaceRequest("", "*-2-1"), None)

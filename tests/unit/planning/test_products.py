@@ -111,7 +111,7 @@ def test_web_ui_shows_systemd_unit_of_down_node(place: dict[str, str], unit: str
     assert list_suggested_commands(ClusterReading(START, GREEN, make_installed_nodes(place, ONE, TWO))) == expected
     assert (
         list_suggested_commands(
-            ClusterReading(START, since=START, earlier=make_installed_nodes(place, ONE, TWO, THREE))
+            ClusterReading(START, since=START, last_known_nodes=make_installed_nodes(place, ONE, TWO, THREE))
         )
         == expected
     )

@@ -67,7 +67,7 @@ def test_manual_instructions_list_which_files_to_move_out_of_data_path(wording) 
     ["", "node.name", "discovery.seed_hosts", "cluster.initial_master_nodes", "cluster.initial_cluster_manager_nodes"],
 )
 def test_canary_may_bootstrap_new_cluster_unless_its_settings_rule_it_out(key: str) -> None:
-    host = ObservedHost(CANARY.name, {key: CANARY.name} if key else {}, 21, own_java=False)
+    host = ObservedHost(CANARY.name, {key: CANARY.name} if key else {}, 21, has_custom_java=False)
     assert is_bootstrap_impossible(make_observation(readiness=Readiness(hosts=(host,))), CANARY.name) is (
         key == "discovery.seed_hosts"
     )

@@ -37,7 +37,7 @@ from tests.support.remedies.remedy_parser import RemedyOption, RestRequest, extr
 TASKS: dict[str, tuple[str, dict[str, object]]] = {
     "restart": ("restart", {"kind": TaskKind.REBOOTING, "strategy": Strategy.IN_PLACE}),
     "replace": ("replace", {"kind": TaskKind.REPLACING, "strategy": Strategy.DRAIN}),
-    "unsaved": ("replace", {"kind": TaskKind.REPLACING, "strategy": Strategy.IN_PLACE, "unsaved": True}),
+    "unsaved": ("replace", {"kind": TaskKind.REPLACING, "strategy": Strategy.IN_PLACE, "discards_data": True}),
     "migrate": ("migrate", {"kind": TaskKind.AZ_MIGRATION, "strategy": Strategy.DRAIN}),
 }
 DECIDERS = (
@@ -58,11 +58,11 @@ def adapt_input_to_task(inputs: RuleInput, task: str) -> RuleInput:
     chosen = frozenset(node.name for node in inputs.cluster.nodes)
     overrides = {
         "image": image,
-        "chosen": chosen,
-        "budget": 1,
+        "selected_nodes": chosen,
+        "max_nodes_down": 1,
         "canary": inputs.canary and task == "restart",
         "downtime": inputs.downtime and task == "restart",
-        "unsaved": False,
+        "discards_data": False,
     }
     return replace(inputs, **(overrides | TASKS[task][1]))  # type: ignore[arg-type]
 
@@ -148,7 +148,8 @@ def test_searchable_snapshot_index_moves_within_tier_or_blocks_restart(
             "shards": (make_shard_copy(NAMES[1], primary=True),),
         }
         return replace(
-            adapt_input_to_task(make_input_with_roles(*roles, **mounted), "restart"), chosen=frozenset({NAMES[1]})
+            adapt_input_to_task(make_input_with_roles(*roles, **mounted), "restart"),
+            selected_nodes=frozenset({NAMES[1]}),
         )
 
     plan, forecast, _ = plan_and_forecast(make_restart_input("data+master", role, role))
@@ -253,7 +254,7 @@ def test_remedy_preserves_allocation_exclusion_of_running_task() -> None:
         (task_exclusion, []),
         (f"{task_exclusion},{user_exclusion}", [{"persistent": {key: task_exclusion}}]),
     ):
-        inputs = make_rule_input(settings=ClusterSettings({key: value}), own_tokens=frozenset({task_exclusion}))
+        inputs = make_rule_input(settings=ClusterSettings({key: value}), own_exclusions=frozenset({task_exclusion}))
         assert [
             body
             for option in parse_remedy_options(suggest_allocation_remedy(inputs, "books", "filter"))

@@ -215,7 +215,7 @@ def test_backing_indices_are_restored_into_existing_data_stream(wording) -> None
 
 
 def test_saved_aliases_are_used_to_detect_conflicts() -> None:
-    context = RestoreContext(saved=ClusterObjects(aliases={"books": {"shelf": {}}}))
+    context = RestoreContext(saved_objects=ClusterObjects(aliases={"books": {"shelf": {}}}))
     assert plan_restore(ALL, "books", RenamePattern(), {"logs": NameKind.ALIAS}, context).aliases
     assert not plan_restore(ALL, "books", RenamePattern(), {"shelf": NameKind.ALIAS}, context).aliases
 

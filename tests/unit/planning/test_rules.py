@@ -212,7 +212,7 @@ def test_unsafe_batch_order_triggers_only_its_rule(rule: str) -> None:
         ({"load_check": True, "nodes": tuple(make_observed_node(n, load_1m=None) for n in NAMES)}, "load_low"),
         ({"backup_check": True, "snapshotted": None}, "indices_backed_up"),
         ({"running_snapshots": None}, "no_running_snapshot"),
-        ({"running_work": None}, "no_running_work"),
+        ({"running_operations": None}, "no_running_work"),
         ({"settings": ClusterSettings({"cluster.max_shards_per_node": "many"})}, "shard_limit_room"),
         ({"settings": ClusterSettings({"cluster.routing.allocation.disk.watermark.low": "?"})}, "disk_watermarks"),
     ],
@@ -231,7 +231,7 @@ def test_failed_dangling_index_query_warns(wording) -> None:
 def test_voting_exclusions_of_running_task_are_ignored() -> None:
     node = CLUSTER.nodes[0]
     excluded = VotingConfig(frozenset(f"id-{name}" for name in NAMES), frozenset({node.name}))
-    assert check_node(make_rule_input(node=node, voting=excluded, own_tokens=frozenset({node.name}))) == ()
+    assert check_node(make_rule_input(node=node, voting=excluded, own_exclusions=frozenset({node.name}))) == ()
     assert {f.rule for f in check_node(make_rule_input(node=node, voting=excluded))} == {"voting_exclusions_clean"}
 
 
@@ -311,7 +311,7 @@ def test_externally_excluded_node_cannot_stop() -> None:
     first, second = CLUSTER.nodes[:2]
     assert get_rule_ids(check_node(make_rule_input(node=first, settings=settings))) == {"not_leaving"}
     assert check_node(make_rule_input(node=second, settings=settings)) == ()
-    assert check_node(make_rule_input(node=first, settings=settings, own_tokens=frozenset({NAMES[0]}))) == ()
+    assert check_node(make_rule_input(node=first, settings=settings, own_exclusions=frozenset({NAMES[0]}))) == ()
 
 
 def test_old_or_incomplete_backup_warns() -> None:
@@ -548,7 +548,7 @@ def test_mixed_version_elasticsearch_cluster_cannot_upgrade_to_third_version() -
 
 
 def test_upgrade_from_release_candidate_is_blocked() -> None:
-    nodes = (make_observed_node(NAMES[0], unfinished=True), *(make_observed_node(name) for name in NAMES[1:]))
+    nodes = (make_observed_node(NAMES[0], is_prerelease=True), *(make_observed_node(name) for name in NAMES[1:]))
     (finding,) = check_plan(make_rule_input(nodes=nodes))
     assert (finding.rule, finding.subject, finding.severity) == ("version_hop_allowed", NAMES[0], Severity.BLOCK)
 
@@ -581,4 +581,4 @@ def test_rollback_space_check_ignores_transient_watermarks() -> None:
 def test_downtime_is_not_reported_as_unnecessary_if_images_prevent_rolling_upgrade() -> None:
     finding = Finding("", Severity.BLOCK, NAMES[0], "the demo CA differs", "root-ca.pem", "upgrade with --downtime")
     hosts = {NAMES[0]: replace(HOST, rolling_findings=(finding,))}
-    assert list(downtime_needed(make_rule_input(IN_PLACE, downtime=True, keep_problems={}, hosts=hosts))) == []
+    assert list(downtime_needed(make_rule_input(IN_PLACE, downtime=True, rollback_data_problems={}, hosts=hosts))) == []

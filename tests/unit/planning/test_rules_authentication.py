@@ -91,7 +91,10 @@ def test_only_enabled_external_domains_are_listed() -> None:
     assert check_plan(make_input_with_domains(authc, {})) == ()
     authc |= {"sso": make_auth_domain("saml", "noop"), "proxy": make_auth_domain("proxy", "internal")}
     assert list_methods(make_input_with_domains(authc, {})) == ["proxy (proxy), sso (saml)"]
-    assert check_plan(make_input_with_domains(authc, {}, kind=TaskKind.REBOOTING, chosen=frozenset(NAMES[:1]))) == ()
+    assert (
+        check_plan(make_input_with_domains(authc, {}, kind=TaskKind.REBOOTING, selected_nodes=frozenset(NAMES[:1])))
+        == ()
+    )
 
 
 def test_disabled_security_plugin_has_no_auth_methods() -> None:
@@ -100,7 +103,7 @@ def test_disabled_security_plugin_has_no_auth_methods() -> None:
 
 @pytest.mark.parametrize(("target", "mentions_bug"), [("3.4.0", True), ("3.8.0", False)])
 def test_unreadable_security_config_only_warns(target: str, mentions_bug: bool) -> None:
-    readiness = Readiness(unread={build_security_config_call("_plugins").path: "403"})
+    readiness = Readiness(read_errors={build_security_config_call("_plugins").path: "403"})
     inputs = make_rule_input(readiness=readiness, image=replace(NEW, version=Version.parse(target)))
     (finding,) = check_plan(inputs)
     assert (finding.rule, finding.severity, "5832" in finding.evidence) == ("logins_tested", WARN, mentions_bug)
@@ -112,7 +115,7 @@ def test_auth_rule_is_not_marked_passed_if_methods_are_unknown() -> None:
 
 
 def make_input_with_realms(settings: dict[str, str], target: str = "9.2.4") -> RuleInput:
-    methods = parse_realms([ObservedHost(name, settings, 21, own_java=False) for name in NAMES])
+    methods = parse_realms([ObservedHost(name, settings, 21, has_custom_java=False) for name in NAMES])
     inputs = make_elasticsearch_9_input(readiness=Readiness(deprecations=(), authentication=methods))
     return replace(inputs, image=replace(inputs.image, version=Version.parse(target)))
 

@@ -24,7 +24,9 @@ NODES = (
 
 
 def get_remedies(*settings, containers=()):
-    hosts = tuple(ObservedHost(name, own, 21, own_java=False) for name, own in zip(NAMES, settings, strict=False))
+    hosts = tuple(
+        ObservedHost(name, own, 21, has_custom_java=False) for name, own in zip(NAMES, settings, strict=False)
+    )
     readiness = Readiness(hosts=hosts, containers=frozenset(containers))
     findings = bootstrap_over(make_rule_input(nodes=NODES, has_operator_installation=True, readiness=readiness))
     return {finding.subject: finding.remedy for finding in findings}

@@ -73,11 +73,11 @@ def make_default_installation(size: int, **more: object) -> RuleInput:
                 name,
                 bundled_plugins.NODE_SETTINGS | {"discovery.seed_hosts": "masters.example.com"},
                 java=21,
-                own_java=False,
+                has_custom_java=False,
             )
             for name in names
         ),
-        unread={"/_plugins/_security/api/validate": "403"},
+        read_errors={"/_plugins/_security/api/validate": "403"},
     )
     host = replace(HOST, plugins=plugins, rehearsal=Rehearsal(starts=True))
     return make_rule_input(
@@ -97,7 +97,10 @@ def make_default_installation(size: int, **more: object) -> RuleInput:
 @pytest.mark.parametrize("version", ["3.0.0", "3.5.0", "3.8.0"])
 def test_default_installation_has_no_findings_once_defaults_are_kept(version: str) -> None:
     target = replace(NEW, version=Version.parse(version))
-    for inputs in (make_default_installation(3), make_default_installation(1, downtime=True, keep_problems={})):
+    for inputs in (
+        make_default_installation(3),
+        make_default_installation(1, downtime=True, rollback_data_problems={}),
+    ):
         hosts = {name: replace(host, offered=("2.19.4", version)) for name, host in inputs.hosts.items()}
         findings = check_plan(keep_old_defaults(replace(inputs, image=target, hosts=hosts)))
         # 3.0.0 has a known issue with systemd, which a later target avoids.
@@ -196,16 +199,16 @@ def test_single_node_check_also_lists_full_restart_blockers() -> None:
     single_node = make_full_restart_input(
         1, settings=ClusterSettings({ALLOCATION_ENABLE: "none", "cluster.blocks.read_only": "true"})
     )
-    _, _, findings = plan_and_forecast(replace(single_node, downtime=False, keep_problems=None))
+    _, _, findings = plan_and_forecast(replace(single_node, downtime=False, rollback_data_problems=None))
     assert {"data_nodes_minimum", "allocation_enabled", "cluster_writable"} <= get_rule_ids(findings, BLOCK)
     assert not get_rule_ids(findings) & {"master_quorum", "last_started_copy", "copies_fit"}
 
 
 def test_removed_gateway_setting_blocks_only_if_rollback_is_planned() -> None:
-    host = ObservedHost(NAMES[0], {"gateway.recover_after_nodes": "3"}, 21, own_java=False)
+    host = ObservedHost(NAMES[0], {"gateway.recover_after_nodes": "3"}, 21, has_custom_java=False)
     inputs = make_full_restart_input(readiness=Readiness(hosts=(host,)), snapshotted=frozenset({"books"}))
     assert "cluster_can_form" in get_rule_ids(check_plan(inputs), BLOCK)
-    assert "cluster_can_form" not in get_rule_ids(check_plan(replace(inputs, keep_problems=None)))
+    assert "cluster_can_form" not in get_rule_ids(check_plan(replace(inputs, rollback_data_problems=None)))
 
 
 def test_unknown_target_version_warns() -> None:

@@ -28,7 +28,7 @@ def list_settings(rule_input: RuleInput) -> list[str]:
 
 def configure_nodes(count: int) -> Readiness:
     files = [{DESTRUCTIVE: "false"} if at < count else {} for at in range(len(NAMES))]
-    hosts = (ObservedHost(name, file, 21, own_java=False) for name, file in zip(NAMES, files, strict=True))
+    hosts = (ObservedHost(name, file, 21, has_custom_java=False) for name, file in zip(NAMES, files, strict=True))
     return Readiness(hosts=tuple(hosts))
 
 

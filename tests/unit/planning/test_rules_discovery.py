@@ -28,7 +28,9 @@ def make_input(first, *, others=ENROLLED, running=FIRST, addresses=ADDRESSES, ma
         for name, address in zip(NAMES, addresses, strict=False)
     )
     config = first if isinstance(first, DiscoveryConfig) else DiscoveryConfig(first, "opensearch.yml")
-    hosts = [ObservedHost(node.name, others if at else running, 21, own_java=False) for at, node in enumerate(nodes)]
+    hosts = [
+        ObservedHost(node.name, others if at else running, 21, has_custom_java=False) for at, node in enumerate(nodes)
+    ]
     defaults = {
         "nodes": nodes,
         "cluster": replace(CLUSTER, nodes=CLUSTER.nodes[: len(nodes)]),

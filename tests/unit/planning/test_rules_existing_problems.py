@@ -37,7 +37,7 @@ def make_input_with_disks(*free: int | None, version: str = "2.19.4", **more: ob
     )
     shards = (make_shard_copy(NAMES[0], primary=True),)
     return make_full_restart_input(
-        len(free), nodes=nodes, shards=shards, keep_problems=None, snapshot_first=True, **more
+        len(free), nodes=nodes, shards=shards, rollback_data_problems=None, snapshot_first=True, **more
     )
 
 
@@ -99,7 +99,7 @@ HARMLESS = {
 @pytest.mark.parametrize("name", PROBLEMS)
 def test_existing_problem_warns_but_does_not_block(name: str, kind: TaskKind) -> None:
     inputs, rule, expected = PROBLEMS[name]
-    inputs = replace(inputs, kind=kind, chosen=None if kind is TaskKind.UPGRADING else frozenset(NAMES))
+    inputs = replace(inputs, kind=kind, selected_nodes=None if kind is TaskKind.UPGRADING else frozenset(NAMES))
     findings = check_plan(inputs)
     assert {
         (finding.rule, finding.severity, expected in str(finding)) for finding in findings if finding.rule in RULES

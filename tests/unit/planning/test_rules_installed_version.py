@@ -18,7 +18,7 @@ REPLACED = replace(HOST, installed=InstalledPackage("deb", "opensearch", str(NEW
 
 def check_restart(installed: InstalledPackage, kind: TaskKind = TaskKind.REBOOTING, **more: object) -> list[Finding]:
     hosts = {NAMES[0]: replace(HOST, installed=installed)}
-    inputs = make_rule_input(hosts=hosts, kind=kind, chosen=frozenset(NAMES), image=OLD, **more)
+    inputs = make_rule_input(hosts=hosts, kind=kind, selected_nodes=frozenset(NAMES), image=OLD, **more)
     return [finding for finding in check_plan(inputs) if finding.rule == "node_can_start"]
 
 

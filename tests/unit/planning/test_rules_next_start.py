@@ -33,7 +33,7 @@ def get_startup_findings(
     change: dict[str, object], kind: TaskKind = TaskKind.REBOOTING, **more: object
 ) -> list[Finding]:
     hosts = {NAMES[0]: replace(HOST, **{"keystore": "password", "password": UNIT_PASSWORD, **change})}  # type: ignore[arg-type]
-    inputs = make_rule_input(hosts=hosts, kind=kind, **{"chosen": frozenset(NAMES), **more})  # type: ignore[arg-type]
+    inputs = make_rule_input(hosts=hosts, kind=kind, **{"selected_nodes": frozenset(NAMES), **more})  # type: ignore[arg-type]
     return [finding for finding in check_plan(inputs) if finding.rule in {"node_can_start", "hosts_ready"}]
 
 
@@ -83,7 +83,7 @@ def test_keystore_password_must_survive_reboot(change: dict[str, object], severi
 
 def test_missing_keystore_password_blocks_upgrade() -> None:
     (finding,) = get_startup_findings(
-        {"password": MISSING_PASSWORD, "untried": ("rehearsed.yml",)}, TaskKind.UPGRADING, chosen=None
+        {"password": MISSING_PASSWORD, "untried": ("rehearsed.yml",)}, TaskKind.UPGRADING, selected_nodes=None
     )
     assert (finding.rule, finding.severity) == ("node_can_start", BLOCK)
 
@@ -95,12 +95,14 @@ def test_expired_certificate_is_reported_with_its_age(wording) -> None:
 
 
 def test_unselected_nodes_are_not_checked() -> None:
-    assert get_startup_findings({"password": MISSING_PASSWORD}, chosen=frozenset(NAMES[1:])) == []
+    assert get_startup_findings({"password": MISSING_PASSWORD}, selected_nodes=frozenset(NAMES[1:])) == []
 
 
 def test_expired_certificate_reported_by_engine_is_only_a_warning_for_restart() -> None:
-    readiness = Readiness(expiry={"http.p12": make_rule_input().observation.at - timedelta(days=1)})
-    findings = check_plan(make_rule_input(kind=TaskKind.REBOOTING, chosen=frozenset(NAMES), readiness=readiness))
+    readiness = Readiness(certificate_expiry={"http.p12": make_rule_input().observation.at - timedelta(days=1)})
+    findings = check_plan(
+        make_rule_input(kind=TaskKind.REBOOTING, selected_nodes=frozenset(NAMES), readiness=readiness)
+    )
     assert [finding.severity for finding in findings if finding.rule == "certificates_valid"] == [WARN]
 
 
@@ -135,7 +137,7 @@ async def test_restart_check_queries_hosts_but_not_package_repositories(tmp_path
 
 async def test_unreachable_host_does_not_fail_check(tmp_path: Path) -> None:
     agent, hosts = make_remote_hosts(tmp_path, inspect_startup=[HostUnreachableError("no route to host")])
-    replacement = Intent(TaskKind.REPLACING, Strategy.IN_PLACE, frozenset(NAMES[:1]), unsaved=True)
+    replacement = Intent(TaskKind.REPLACING, Strategy.IN_PLACE, frozenset(NAMES[:1]), discards_data=True)
     assert await fetch_host_reports(hosts, CLUSTER, NEW, replace(replacement, hosts={NAMES[0]: "spare"})) == {}
     assert await fetch_host_reports(hosts, CLUSTER, NEW, replace(RESTART, policy=Policy(by_hand=True))) == {}
     assert agent.calls == []

@@ -62,4 +62,6 @@ def test_vendor_warning_is_omitted_for_unrelated_clusters_patch_upgrades_and_res
         "2.19.4", "3.4.0", "graylog_export", "my-wazuh-alerts-1", home="/usr/share/opensearch"
     )
     assert not get_product_warnings("2.19.4", "2.19.5", "graylog_0", "wazuh-alerts-4.x-2026.01.01")
-    assert not get_product_warnings("2.19.4", "2.19.4", home=WAZUH, kind=TaskKind.REBOOTING, chosen=frozenset(NAMES))
+    assert not get_product_warnings(
+        "2.19.4", "2.19.4", home=WAZUH, kind=TaskKind.REBOOTING, selected_nodes=frozenset(NAMES)
+    )

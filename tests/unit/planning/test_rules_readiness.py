@@ -80,7 +80,7 @@ def test_deprecation_level_determines_finding_severity(wording) -> None:
 
 
 def test_unreadable_deprecations_warn_only_before_major_upgrade() -> None:
-    unread = Readiness(unread={"/_migration/deprecations": "the account lacks the privilege x"})
+    unread = Readiness(read_errors={"/_migration/deprecations": "the account lacks the privilege x"})
     (finding,) = check_plan(make_elasticsearch_9_input(readiness=unread))
     assert (finding.severity, finding.evidence) == (Severity.WARN, "the account lacks the privilege x")
     minor = replace(NEW, engine=EngineKind.ELASTICSEARCH, version=Version(8, 19, 9))
@@ -166,7 +166,7 @@ def test_version_override_in_config_blocks_upgrade_unless_cluster_setting_disabl
     stored: str | None, blocked: bool, operated: bool
 ) -> None:
     key = "compatibility.override_main_response_version"
-    readiness = Readiness(hosts=(ObservedHost("a", {key: "true"}, 21, own_java=False),))
+    readiness = Readiness(hosts=(ObservedHost("a", {key: "true"}, 21, has_custom_java=False),))
     settings = ClusterSettings({} if stored is None else {key: stored})
     findings = check_plan(make_rule_input(readiness=readiness, settings=settings, has_operator_installation=operated))
     remedies = [
@@ -181,7 +181,7 @@ def test_version_override_in_config_blocks_upgrade_unless_cluster_setting_disabl
 
 def test_cluster_setting_overrides_config_file_for_known_issue() -> None:
     key = "cluster.remote_store.publication.enabled"
-    readiness = Readiness(hosts=(ObservedHost("a", {key: "true"}, 21, own_java=False),))
+    readiness = Readiness(hosts=(ObservedHost("a", {key: "true"}, 21, has_custom_java=False),))
     assert [finding.rule for finding in check_plan(keep_old_defaults(make_rule_input(readiness=readiness)))] == [
         "known_faults"
     ]
@@ -194,7 +194,7 @@ def test_cluster_setting_overrides_config_file_for_known_issue() -> None:
 def test_config_and_java_are_checked_only_on_operator_managed_hosts(wording) -> None:
     settings = {"gateway.expected_nodes": "3", "client.type": "node", "node.name": "a"}
     readiness = Readiness(
-        hosts=(ObservedHost("a", settings, 8, own_java=True), ObservedHost("b", {}, 8, own_java=False))
+        hosts=(ObservedHost("a", settings, 8, has_custom_java=True), ObservedHost("b", {}, 8, has_custom_java=False))
     )
     assert check_plan(keep_old_defaults(make_rule_input(readiness=readiness))) == ()
     file, java = check_plan(keep_old_defaults(make_rule_input(readiness=readiness, has_operator_installation=True)))
@@ -218,7 +218,7 @@ def test_cms_collector_warns_only_if_java_version_changes(running: str, java: in
     image = replace(NEW, engine=EngineKind.ELASTICSEARCH, version=version, java_min=low, java_max=high)
     nodes = tuple(make_observed_node(name, running, engine=EngineKind.ELASTICSEARCH) for name in NAMES)
     hosts = tuple(
-        ObservedHost(name, {}, java, own_java=java == 11, collectors=frozenset({collector}))
+        ObservedHost(name, {}, java, has_custom_java=java == 11, collectors=frozenset({collector}))
         for name, collector in zip(NAMES, ("ConcurrentMarkSweep", "G1 Young Generation"), strict=False)
     )
     inputs = make_rule_input(
@@ -255,7 +255,7 @@ def test_new_index_forecast_uses_last_weeks_creation_rate(
 
 
 def test_warning_shows_permission_error_if_security_documents_are_unreadable() -> None:
-    readiness = Readiness(unread={VALIDATE: "No permission to access REST API"})
+    readiness = Readiness(read_errors={VALIDATE: "No permission to access REST API"})
     (finding,) = check_plan(make_rule_input(readiness=readiness))
     assert (finding.rule, finding.evidence) == ("security_documents_current", "No permission to access REST API")
     assert f"GET {VALIDATE}" in finding.remedy
@@ -265,18 +265,20 @@ def test_warning_shows_permission_error_if_security_documents_are_unreadable() -
 
 def test_elastic_clients_two_major_versions_behind_are_reported() -> None:
     agents = ("Elastic-Filebeat/7.17.0 (linux)", "logstash/8.19.0 logstash-output-elasticsearch/11.2", "curl/7.88.1")
-    (finding,) = check_plan(make_elasticsearch_9_input(readiness=Readiness(deprecations=(), agents=frozenset(agents))))
+    (finding,) = check_plan(
+        make_elasticsearch_9_input(readiness=Readiness(deprecations=(), user_agents=frozenset(agents)))
+    )
     assert (finding.rule, finding.evidence) == ("clients_supported", agents[0])
 
 
 @pytest.mark.parametrize(("days", "severity"), [(-3, ["block"]), (0.5, ["block"]), (7, ["warn"]), (30, [])])
 def test_certificate_severity_depends_on_time_until_expiry(days: float, severity: list[str]) -> None:
-    readiness = Readiness(expiry={"certs/node.pem": make_observation().at + timedelta(days=days)})
+    readiness = Readiness(certificate_expiry={"certs/node.pem": make_observation().at + timedelta(days=days)})
     assert [str(finding.severity) for finding in check_plan(make_rule_input(readiness=readiness))] == severity
 
 
 def test_remote_clusters_in_config_file_are_reported_for_minor_upgrade() -> None:
-    host = ObservedHost("a", {"cluster.remote.paris.seeds": "x:9300"}, java=21, own_java=False)
+    host = ObservedHost("a", {"cluster.remote.paris.seeds": "x:9300"}, java=21, has_custom_java=False)
     image = replace(NEW, version=Version(2, 20, 0))
     (finding,) = check_plan(make_rule_input(image=image, readiness=Readiness(hosts=(host,))))
     assert (finding.rule, finding.evidence) == ("others_in_order", "paris")
@@ -381,9 +383,9 @@ def test_plugin_bundled_with_elasticsearch_8_needs_no_package(name: str, is_repo
 
 
 def test_restart_skips_release_compatibility_rules() -> None:
-    bad = Readiness((ObservedTemplate("_template/t", {MMAP: "dvd"}),), old_security=True)
+    bad = Readiness((ObservedTemplate("_template/t", {MMAP: "dvd"}),), has_legacy_security=True)
     chosen = frozenset({CLUSTER.nodes[0].name})
-    assert check_plan(make_rule_input(readiness=bad, kind=TaskKind.REBOOTING, chosen=chosen)) == ()
+    assert check_plan(make_rule_input(readiness=bad, kind=TaskKind.REBOOTING, selected_nodes=chosen)) == ()
 
 
 def test_removed_settings_and_known_issue_data_are_valid() -> None:
@@ -416,7 +418,7 @@ def test_removed_cluster_setting_is_reported_before_upgrade(wording) -> None:
 @pytest.mark.parametrize(("hours", "expected"), [(-1, ["warn"]), (2, ["warn"]), (720, [])])
 def test_expiring_endpoint_certificate_warns(hours: int, expected: list[str]) -> None:
     end = make_observation().at + timedelta(hours=hours)
-    findings = check_plan(make_rule_input(readiness=Readiness(served={"https://a": end, "https://b": end})))
+    findings = check_plan(make_rule_input(readiness=Readiness(endpoint_expiry={"https://a": end, "https://b": end})))
     assert [str(finding.severity) for finding in findings] == expected
     assert all("https://a" in finding.evidence and "https://b" in finding.evidence for finding in findings)
 
@@ -424,7 +426,14 @@ def test_expiring_endpoint_certificate_warns(hours: int, expected: list[str]) ->
 def test_certificate_found_by_engine_and_endpoint_is_reported_once() -> None:
     end = make_observation().at + timedelta(days=3)
     assert (
-        len(check_plan(make_rule_input(readiness=Readiness(expiry={"http.p12": end}, served={"https://a": end})))) == 1
+        len(
+            check_plan(
+                make_rule_input(
+                    readiness=Readiness(certificate_expiry={"http.p12": end}, endpoint_expiry={"https://a": end})
+                )
+            )
+        )
+        == 1
     )
 
 

@@ -166,6 +166,6 @@ def test_batch_can_share_auto_expanded_index_if_one_copy_remains() -> None:
         indices=(everywhere,),
         shards=copies,
     )
-    assert check_batches(replace(base, budget=2), ([FIRST, SECOND],)) == ()
-    two_copies = replace(base, budget=2, observation=replace(base.observation, shards=copies[:2]))
+    assert check_batches(replace(base, max_nodes_down=2), ([FIRST, SECOND],)) == ()
+    two_copies = replace(base, max_nodes_down=2, observation=replace(base.observation, shards=copies[:2]))
     assert get_rule_ids(check_batches(two_copies, ([FIRST, SECOND],)), BLOCK) == {"no_shared_shards"}

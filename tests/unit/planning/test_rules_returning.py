@@ -73,7 +73,7 @@ def make_elasticsearch_overrides(version: str, *roles: str, **more: object) -> d
 
 def make_restart_input(*versions: str) -> RuleInput:
     nodes = tuple(make_observed_node(name, version) for name, version in zip(NAMES, versions, strict=True))
-    return make_input(nodes=nodes, kind=TaskKind.REBOOTING, image=OLD, chosen=frozenset({A}))
+    return make_input(nodes=nodes, kind=TaskKind.REBOOTING, image=OLD, selected_nodes=frozenset({A}))
 
 
 TWO_SHARDS = tuple(make_shard_copy(name, primary=name == A, shard=shard) for shard in (0, 1) for name in (A, B))
@@ -185,7 +185,7 @@ ACCEPTED = {
         shared={EXCLUDE_ID: f"id-{A}", ALLOCATION_ENABLE: "primaries"},
         shards=EVERYWHERE,
         node=CLUSTER.get_node(A),
-        own_tokens=frozenset({f"id-{A}"}),
+        own_exclusions=frozenset({f"id-{A}"}),
         holds_replicas=True,
     ),
     "a small replica on a full disk": make_input(nodes=FULL, shards=EVERYWHERE),

@@ -93,7 +93,7 @@ def test_awareness_is_enabled_only_if_all_copies_can_be_allocated(wording) -> No
     def check_awareness(replicas: int, zones: dict[int, str], **more: object) -> tuple[bool, list[str]]:
         inputs = make_zone_migration_input(zones, None, replicas, "zone-b")
         observation = replace(inputs.observation, settings=ClusterSettings(**more))  # type: ignore[arg-type]
-        inputs = replace(inputs, observation=observation, spreads=True)
+        inputs = replace(inputs, observation=observation, spreads_over_zones=True)
         return should_enable_awareness(inputs), [
             finding.reason for finding in check_plan(inputs) if finding.rule == "zone_ceiling"
         ]

@@ -81,11 +81,11 @@ def test_dry_run_finds_same_last_copies_as_safety_check(stopping: frozenset[str]
     )
     state = build_allocation_state(observation, (), (True, NEW.version))
     for name in stopping:
-        state.places[name].open = False
+        state.nodes[name].accepts_copies = False
     last = {
         (copy.group.index.name, copy.group.shard)
         for name in stopping
-        for copy in state.places[name].copies
+        for copy in state.nodes[name].copies
         if copy.is_last_copy
     }
     assert last == find_last_copies(copies, stopping)

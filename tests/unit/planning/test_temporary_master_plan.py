@@ -34,7 +34,7 @@ def make_migration_input(
         "indices": (),
         "cluster": cluster,
         "kind": TaskKind.AZ_MIGRATION,
-        "chosen": frozenset(names),
+        "selected_nodes": frozenset(names),
         "to_zones": dict.fromkeys(names, to),
     }
     return make_rule_input(strategy, **{**defaults, **more})

@@ -74,7 +74,7 @@ def inject_crash_after(lab: SimulationLab, call: str) -> None:
     lab.fault = crash
 
 
-@pytest.mark.parametrize("filters", [MASKED, ReadFilters(unknown="the security API is disabled")])
+@pytest.mark.parametrize("filters", [MASKED, ReadFilters(unknown_reason="the security API is disabled")])
 async def test_rebuild_is_refused_if_account_may_have_read_filters(lab: SimulationLab, filters: ReadFilters) -> None:
     rebuilder, _ = make_restricted_rebuilder(lab, filters)
     effects: list[str] = []

@@ -61,8 +61,8 @@ def test_allow_default_init_securityindex_is_detected_in_config_and_arguments(so
 def test_security_index_auto_init_is_ruled_out_only_if_settings_are_fully_known(source: tuple[str, ...]) -> None:
     settings = parse_settings(*source)
     assert find_security_auto_init_evidence(settings) is None
-    assert find_security_auto_init_evidence(replace(settings, unknown="cause")) == "cause"
-    assert find_security_auto_init_evidence(replace(settings, edited="cause")) == (
+    assert find_security_auto_init_evidence(replace(settings, unknown_reason="cause")) == "cause"
+    assert find_security_auto_init_evidence(replace(settings, edit_warning="cause")) == (
         None if settings.options else "cause"
     )
 

@@ -56,7 +56,7 @@ def test_settings_that_need_manual_action_have_reason_and_remedy() -> None:
 
 def check_removed_settings(old: str, new: str, settings: dict[str, str], **more: object) -> list[Finding]:
     (engine, version), target = parse_release(old), parse_release(new)
-    readiness = Readiness(hosts=(ObservedHost(NAMES[0], settings, 21, own_java=False),))
+    readiness = Readiness(hosts=(ObservedHost(NAMES[0], settings, 21, has_custom_java=False),))
     nodes = tuple(make_observed_node(name, str(version), engine=engine) for name in NAMES)
     image = replace(NEW, engine=target[0], version=target[1])
     return list(no_removed_settings(make_rule_input(nodes=nodes, image=image, readiness=readiness, **more)))

@@ -318,6 +318,6 @@ async def test_open_pages_and_sessions_are_limited_per_guest(world: ApiProject, 
         row = SessionRow(
             f"{world.credentials.ak} {number}", "session", None, 1, user, "", now + timedelta(hours=number + 1)
         )
-        await store.add(row, now, most_of_one=3, most_of_link=3)
+        await store.add(row, now, max_per_owner=3, max_per_link=3)
     retained = [await store.find(f"{world.credentials.ak} {number}", now) is not None for number in range(5)]
     assert retained == [True, False, True, True, True], "only the guest's oldest session was evicted"

@@ -66,8 +66,8 @@ def test_adopt_registers_cluster_and_forget_removes_it(
         "installed_as": "deb",
         "folders": {"home": "/usr/share/elasticsearch", "data": "/data/1,/data/2"},
     }
-    _, known, _ = shardlift("cluster", "show", "prod", "--json")
-    assert [(node["name"], node["url"], node["zone"], node["version"]) for node in known["nodes"]] == [
+    _, existing, _ = shardlift("cluster", "show", "prod", "--json")
+    assert [(node["name"], node["url"], node["zone"], node["version"]) for node in existing["nodes"]] == [
         (name, f"http://{cluster.addresses[name]}", "zone-a", "8.19.0") for name in sorted(NAMES)
     ]
     assert cluster.auth_headers == {"Basic bGlmdDpoaWRkZW4taG9yc2U="}
@@ -95,15 +95,17 @@ def test_adopting_different_cluster_under_existing_name_is_rejected(
 ) -> None:
     """The two clusters must be told apart even though their nodes have the same names."""
     test, prod = start(), start(uuid="another")
-    known = shardlift("cluster", "adopt", "search", test.url, "--json")[1]["cluster"]["cluster_id"]
+    existing = shardlift("cluster", "adopt", "search", test.url, "--json")[1]["cluster"]["cluster_id"]
     assert shardlift("cluster", "adopt", "search-2", start(uuid="a-third").url)[0] == 0
     code, _, err = shardlift("cluster", "adopt", "search", prod.url)
     assert (code, "search-3" in err) == (2, True), err
     assert err == wording
     assert test.url in {node["url"] for node in shardlift("cluster", "show", "search", "--json")[1]["nodes"]}
-    assert shardlift("cluster", "adopt", "search", test.url, "--replace", "--json")[1]["cluster"]["cluster_id"] == known
+    assert (
+        shardlift("cluster", "adopt", "search", test.url, "--replace", "--json")[1]["cluster"]["cluster_id"] == existing
+    )
     _, new, _ = shardlift("cluster", "adopt", "search", prod.url, "--replace", "--json")
-    assert new["cluster"]["cluster_id"] != known
+    assert new["cluster"]["cluster_id"] != existing
     assert prod.url in {node["url"] for node in shardlift("cluster", "show", "search", "--json")[1]["nodes"]}
 
 
@@ -154,14 +156,16 @@ async def test_cluster_without_stored_uuid_is_identified_by_its_nodes(
     """Early releases did not store the cluster UUID."""
     async with open_home_service(Settings(home=fast_home)) as service:
         project, access = (await service.create_project("p")).project_id, Access((start().url,))
-        known = (await service.adopt(project, "search", access)).cluster
+        existing = (await service.adopt(project, "search", access)).cluster
         keys = Encryption(service.settings.master_key_path)
-        early = replace(decrypt_connection_settings(keys, known), cluster_uuid=None)
-        await service.store.replace_cluster(replace(known, access=encrypt_connection_settings(keys, known, early)))
+        early = replace(decrypt_connection_settings(keys, existing), cluster_uuid=None)
+        await service.store.replace_cluster(
+            replace(existing, access=encrypt_connection_settings(keys, existing, early))
+        )
         with pytest.raises(UsageError) as raised:
             await service.adopt(project, "search", Access((start(uuid="another").url,)))
         assert raised.value.message == wording
-        assert (await service.adopt(project, "search", access)).cluster.id == known.id
+        assert (await service.adopt(project, "search", access)).cluster.id == existing.id
 
 
 def test_multiple_reachable_urls_suppress_single_address_warning(
@@ -213,12 +217,12 @@ async def test_node_left_down_by_failed_upgrade_stays_registered(
     """Adopting the cluster again must keep the stopped node, because a retry of the task needs it."""
     async with open_home_service(Settings(home=fast_home)) as service:
         project_id = (await service.create_project("p")).project_id
-        known = (await service.adopt(project_id, "prod", Access((start().url,)))).cluster
-        failed = make_task(known, make_image("9.1.0"), id="t1", status=TaskStatus.FAILED)
+        existing = (await service.adopt(project_id, "prod", Access((start().url,)))).cluster
+        failed = make_task(existing, make_image("9.1.0"), id="t1", status=TaskStatus.FAILED)
         await service.store.add_task(failed)
         some = start(down=frozenset(NAMES[1:2]))
         readopted = (await service.adopt(project_id, "prod", Access((some.url,)))).cluster
-        assert {node.name: node.id for node in readopted.nodes} == {node.name: node.id for node in known.nodes}
+        assert {node.name: node.id for node in readopted.nodes} == {node.name: node.id for node in existing.nodes}
         await service.abort(failed.id)
         later = (await service.adopt(project_id, "prod", Access((some.url,)))).cluster
         assert {node.name for node in later.nodes} == set(NAMES) - set(NAMES[1:2])
@@ -229,9 +233,9 @@ async def test_multi_hop_upgrade_requires_host_access(
 ) -> None:
     async with open_home_service(Settings(home=fast_home)) as service:
         project_id = (await service.create_project("p")).project_id
-        known = (await service.adopt(project_id, "prod", Access((start().url,)))).cluster
+        existing = (await service.adopt(project_id, "prod", Access((start().url,)))).cluster
         with pytest.raises(UsageError) as raised:
-            await service.upgrades.start(UpgradeRequest(known.id, "elasticsearch:9.2.4"), kind=UpgradeKind.PATH)
+            await service.upgrades.start(UpgradeRequest(existing.id, "elasticsearch:9.2.4"), kind=UpgradeKind.PATH)
         assert raised.value.message == wording
 
 
@@ -258,15 +262,15 @@ async def test_adopted_cluster_nodes_can_move_to_spare_hosts(
         with pytest.raises(UsageError, match=node.name) as raised:
             await service.spare_hosts.add(cluster, node.address, "zone-b")
         assert (raised.value.field, raised.value.value) == ("host", node.address)
-        known = await service.load_cluster(cluster.id)
+        existing = await service.load_cluster(cluster.id)
         keys = Encryption(service.settings.master_key_path)
         by_name = replace(
-            decrypt_connection_settings(keys, known),
+            decrypt_connection_settings(keys, existing),
             urls=(node.url, "https://old.example:9200/search", "https://other"),
         )
-        known = replace(known, access=encrypt_connection_settings(keys, known, by_name))
+        existing = replace(existing, access=encrypt_connection_settings(keys, existing, by_name))
         host = NewHost("h9", node.address, "10.9.9.9", names=(("old.example", "new.example"),))
-        moved = service.backend.replace_node_address(known, node.name, host.address, host)
+        moved = service.backend.replace_node_address(existing, node.name, host.address, host)
         assert decrypt_connection_settings(keys, moved).urls[1:] == ("https://new.example:9200/search", "https://other")
         assert (
             decrypt_connection_settings(

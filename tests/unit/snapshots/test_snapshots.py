@@ -71,7 +71,7 @@ class SnapshotHarness:
             service.store,
             service.backend,
             self.calendar,
-            held=service.leases.hold,
+            hold_lease=service.leases.hold,
         )
 
     async def load_cluster(self) -> Cluster:
@@ -219,9 +219,9 @@ async def test_partial_snapshot_does_not_count_as_backup(fast_home: Path, wordin
         observation = await engine.observe()
         assert observation.snapshotted == frozenset()
         assert observation.backups == {}
-        assert sorted(set(observation.uncounted.values())) == wording
+        assert sorted(set(observation.unusable_backups.values())) == wording
         await engine.delete_snapshot(REPOSITORY, "by-hand")
-        assert (await engine.observe()).uncounted == {}
+        assert (await engine.observe()).unusable_backups == {}
 
 
 async def test_snapshot_is_marked_automatic_even_if_response_is_lost(fast_home: Path) -> None:

@@ -94,7 +94,7 @@ async def test_other_process_can_claim_expired_lease(lab: SimulationLab) -> None
     assert claimed is not None
     assert claimed.epoch == lease.epoch + 1
     await holder.renew(lease)
-    assert lease.lost
+    assert lease.is_lost
 
 
 async def test_released_lease_is_available_immediately(lab: SimulationLab) -> None:
@@ -170,10 +170,10 @@ async def test_lease_holder_can_finish_after_deleting_cluster(lab: SimulationLab
     lease = await leases.claim(lab.cluster.id)
     assert lease is not None
     async with leases.keep_alive(lease, 2):
-        lease.over = True
+        lease.is_released = True
         await lab.service.store.remove_cluster(lab.cluster.id)
         await lab.clock.sleep(10)
-    assert lease.lost
+    assert lease.is_lost
 
 
 async def test_journal_write_requires_current_lease(lab: SimulationLab) -> None:
@@ -193,7 +193,7 @@ async def test_journal_write_requires_current_lease(lab: SimulationLab) -> None:
     with pytest.raises(FencedError):
         old.check()
     await lab.service.leases.renew(old)
-    assert old.lost
+    assert old.is_lost
 
 
 async def test_lease_holder_detects_expiry_using_its_own_clock(lab: SimulationLab) -> None:

@@ -215,12 +215,12 @@ async def test_session_limit_evicts_earliest_expiring_sessions(lab: SimulationLa
         for at, name in enumerate("abc")
     ]
     for row in rows:
-        await store.add(row, now, most_of_one=2, most_of_link=9)
+        await store.add(row, now, max_per_owner=2, max_per_link=9)
     assert [await store.find(row.token_sha256, now) for row in rows] == [None, *rows[1:]]
     assert [await store.remove(rows[1].token_sha256) for _ in range(2)] == [True, False]
     assert await store.find(rows[2].token_sha256, now + timedelta(hours=4)) is None
     wall = SessionRow("wall", "screen", None, 1, "guest of ann", "", now + timedelta(hours=1))
-    await store.add(wall, now, most_of_one=10, most_of_link=10)
+    await store.add(wall, now, max_per_owner=10, max_per_link=10)
     await store.extend_expiry("wall", now + timedelta(days=2))
     await store.remove_all(["screen"], SessionOwner("", "", "guest of bob"))
     assert await store.find("wall", now + timedelta(days=1)) is not None
@@ -228,7 +228,7 @@ async def test_session_limit_evicts_earliest_expiring_sessions(lab: SimulationLa
     assert await store.find("wall", now) is None
     for at, (name, link) in enumerate((("w", "other"), ("x", "link"), ("y", "link"), ("z", "link")), 1):
         guest = replace(rows[0], token_sha256=name, kind="guest", link_sha256=link, until=now + timedelta(hours=at))
-        await store.add(guest, now, most_of_one=9, most_of_link=2)
+        await store.add(guest, now, max_per_owner=9, max_per_link=2)
     whose = SessionOwner(hash_token((await lab.service.keys.rotate(key.ak)).token), "", "")
     assert {row.token_sha256 for row in await store.list_by_kind(["guest"], whose, now)} == {"w", "y", "z"}
     await store.remove_all(["guest"], whose, "link")

@@ -149,12 +149,14 @@ async def _observe_and_plan(
             await build_rule_input(observation, hosts, cluster, image, intent),
             new_hosts=new_hosts or await inspect_new_hosts(hosts, cluster, observation, intent),
             hosts=await fetch_host_reports(hosts, cluster, image, intent) if reports is None else reports,
-            hosts_later=defers_hosts and hosts.inspects and not intent.policy.is_operator_managed,
+            defers_host_checks=defers_hosts and hosts.inspects and not intent.policy.is_operator_managed,
         )
-        if not rule_input.hosts_later and not intent.policy.is_operator_managed:
+        if not rule_input.defers_host_checks and not intent.policy.is_operator_managed:
             rule_input = await add_discovery_configs(hosts, rule_input)
         rule_input = await add_deprecation_logs(hosts, rule_input, image)
-        rule_input = replace(rule_input, keep_problems=await _find_rollback_data_problems(hosts, rule_input, intent))
+        rule_input = replace(
+            rule_input, rollback_data_problems=await _find_rollback_data_problems(hosts, rule_input, intent)
+        )
         plan, forecast, findings = await run_in_thread_if_large(observation, plan_and_forecast, rule_input)
         if plan is not None:
             plan = replace(plan, zones=intent.zones)
@@ -164,15 +166,15 @@ async def _observe_and_plan(
 
 
 async def _find_rollback_data_problems(hosts: Hosts, rule_input: RuleInput, intent: Intent) -> Mapping[str, str] | None:
-    """Map each node that cannot save rollback data to the reason, for `RuleInput.keep_problems`.
+    """Map each node that cannot save rollback data to the reason, for `RuleInput.rollback_data_problems`.
 
-    If the host inspection is deferred (`hosts_later`), only problems that the settings reveal are reported.
+    If the host inspection is deferred (`defers_host_checks`), only problems that the settings reveal are reported.
     """
     wanted = intent.policy.downtime and intent.kind is TaskKind.UPGRADING and not intent.policy.is_operator_managed
     if not (wanted and isinstance(hosts, RollbackDriver)):
         return None
     storage = find_storage_problems(rule_input.observation)
-    if rule_input.hosts_later:
+    if rule_input.defers_host_checks:
         return storage
     replaced = {name: "; ".join(host.cannot_restore) for name, host in rule_input.hosts.items() if host.cannot_restore}
     return {**replaced, **await hosts.check_rollback_support(rule_input.cluster.nodes), **storage}
@@ -217,15 +219,15 @@ async def build_rule_input(
         java_problem=None if hosts is None else await hosts.find_java_problem(image),
         canary=intent.policy.canary,
         kind=intent.kind,
-        chosen=intent.chosen,
+        selected_nodes=intent.selected_nodes,
         to_zones=intent.to_zones,
-        unsaved=intent.unsaved,
-        spreads=intent.zones is not None and intent.zones.is_multi_zone,
+        discards_data=intent.discards_data,
+        spreads_over_zones=intent.zones is not None and intent.zones.is_multi_zone,
         has_operator_installation=intent.policy.is_operator_managed or not isinstance(hosts, Provisioner),
         reboots=intent.policy.reboot,
         downtime=intent.policy.downtime,
         snapshot_first=intent.snapshot_first,
-        node_s=intent.node_s,
+        node_downtime_s=intent.node_downtime_s,
     )
 
 

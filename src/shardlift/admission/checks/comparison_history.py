@@ -53,5 +53,5 @@ async def find_comparison_warnings(store: Store, cluster: Cluster, image: Image)
 
 
 def _describe_difference(difference: Difference) -> str:
-    places = [*(f"line {line}" for line in difference.lines), *difference.objects] or difference.indices
-    return f"{difference.title} ({format_names(places)})" if places else difference.title
+    locations = [*(f"line {line}" for line in difference.lines), *difference.objects] or difference.indices
+    return f"{difference.title} ({format_names(locations)})" if locations else difference.title

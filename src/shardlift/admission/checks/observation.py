@@ -44,7 +44,7 @@ async def observe_cluster_for_check(
 
 
 async def add_missing_privileges(engine: Engine, observation: Observation) -> Observation:
-    """Return the observation with `lacking` set to the account's missing privileges.
+    """Return the observation with `missing_privileges` set to the account's missing privileges.
 
     This covers the privileges for a rollback or a snapshot restore. They are needed only if the cluster has a snapshot
     repository.
@@ -56,6 +56,6 @@ async def add_missing_privileges(engine: Engine, observation: Observation) -> Ob
         return observation
     try:
         kind = EngineKind.OPENSEARCH if has_plugin else EngineKind.ELASTICSEARCH
-        return replace(observation, lacking=await engine.restores.find_missing_privileges(kind))
+        return replace(observation, missing_privileges=await engine.restores.find_missing_privileges(kind))
     except EngineError:
         return observation

@@ -64,11 +64,11 @@ async def fetch_rebuild_input(
     if not list_incompatible_indices(observation, target):
         return RebuildInput()
     roles = await engine.indices.fetch_roles() if target.engine is EngineKind.ELASTICSEARCH else IndexRoles()
-    known = RebuildInput(roles=roles, system_indices=system_indices)
+    rebuild_input = RebuildInput(roles=roles, system_indices=system_indices)
     try:
-        return replace(known, mappings=await engine.indices.fetch_mapping_parts(INSPECTED_MAPPING_PATHS))
+        return replace(rebuild_input, mappings=await engine.indices.fetch_mapping_parts(INSPECTED_MAPPING_PATHS))
     except EngineError as error:
-        return replace(known, read_error=error.message)
+        return replace(rebuild_input, read_error=error.message)
 
 
 async def check_hops(

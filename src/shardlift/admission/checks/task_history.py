@@ -45,4 +45,4 @@ async def add_node_duration_estimate(store: Store, cluster: Cluster, intent: Int
     )
     if supports_rolling_restart(masters, data_nodes) and not intent.policy.downtime:
         return intent
-    return replace(intent, node_s=await estimate_node_duration_s(store, cluster))
+    return replace(intent, node_downtime_s=await estimate_node_duration_s(store, cluster))

@@ -143,9 +143,9 @@ class NativeApiClient:
             "version; otherwise, check that --url points to a Shardlift server",
         )
 
-    def _make_bad_response_error(self, what: str) -> ShardliftError:
+    def _make_bad_response_error(self, description: str) -> ShardliftError:
         return ShardliftError(
-            f"{self._application.name} returned {what}",
+            f"{self._application.name} returned {description}",
             remedy="check that --url points to a Shardlift server of this version",
         )
 

@@ -93,9 +93,9 @@ class TaskLog:
         how = "was killed after the stop timeout" if row["evidence"].get("killed") else "stopped"
         return how if order == SubStep.NODE_SHUTDOWN else ""
 
-    def _log_once(self, row: Document, what: str, message: str) -> None:
+    def _log_once(self, row: Document, description: str, message: str) -> None:
         logged = self._logged_events.setdefault(row["node"], set())
-        key = (row["order"], row["attempts"], row["status"], what)
+        key = (row["order"], row["attempts"], row["status"], description)
         if key not in logged:
             logged.add(key)
             self._log_line(f"{row['node']}: {message}")

@@ -99,12 +99,12 @@ class QueryRunner:
                 [{"function_score": {"random_score": {"seed": 1, "field": "_seq_no"}}}], size
             )
         sources = [hit.get("_source", {}) for hit in hits]
-        lacking = [
+        missing = [
             leaf
             for leaf in select_representative_fields(list_leaf_fields(mappings), sources)
             if not (leaf.nested or leaf.extract_values(sources))
         ]
-        rare = [{"exists": {"field": leaf.path}} for leaf in lacking[:_RARE_FIELDS]]
+        rare = [{"exists": {"field": leaf.path}} for leaf in missing[:_RARE_FIELDS]]
         return hits + (await fetch_hits(rare, 1) if rare else [])
 
     async def query_old_version(self, release: str) -> None:

@@ -69,7 +69,7 @@ class FullRestartSteps:
         async def run_if_in_service(ctx: StepContext) -> StepResult:
             if await self._downtime.is_in_service():
                 return await work(ctx)
-            return StepResult("Not needed: the cluster is already down.", extract_node_identity(ctx.evidence_of(step)))
+            return StepResult("Not needed: the cluster is already down.", extract_node_identity(ctx.get_evidence(step)))
 
         return run_if_in_service
 
@@ -123,7 +123,7 @@ class FullRestartSteps:
         if self._downtime.task.plan.keeps is None:
             return stopped
         if self._downtime.has_changed_nodes:
-            return replace(stopped, evidence={**ctx.evidence_of(SubStep.NODE_SHUTDOWN), **stopped.evidence})
+            return replace(stopped, evidence={**ctx.get_evidence(SubStep.NODE_SHUTDOWN), **stopped.evidence})
         await ctx.report({"waiting_for": "the host to save the data directory for a rollback", STOPPING: True})
         ctx.check_lease()
         kept_bytes = self._saved_bytes[ctx.node.name] = await ctx.rollback_driver.save_rollback_data(
@@ -213,5 +213,5 @@ class FullRestartSteps:
 
 async def _is_restarted_externally(ctx: StepContext) -> bool:
     """Return whether an operator has already restarted the node, possibly while Shardlift was not running."""
-    known = ctx.evidence_of(SubStep.SAFETY_CHECK).get("ephemeral_id")
+    known = ctx.get_evidence(SubStep.SAFETY_CHECK).get("ephemeral_id")
     return ctx.policy.is_operator_managed and not (await ctx.engine.fetch_members()).has_process(known)

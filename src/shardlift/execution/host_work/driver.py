@@ -41,7 +41,7 @@ class DriverOperations:
     async def stop(self, ctx: StepContext) -> StepResult:
         await confirm_data_paths(ctx)
         await _write_recovery_note(ctx)
-        if not ctx.restarts and (ctx.policy.downtime or ctx.image.version.major != ctx.cluster.version.major):
+        if not ctx.is_restart and (ctx.policy.downtime or ctx.image.version.major != ctx.cluster.version.major):
             ctx.check_lease()
             await ctx.driver.stop_dashboards()
         progress = {
@@ -131,7 +131,7 @@ class DriverOperations:
 
     async def verify_plugins(self, ctx: StepContext) -> StepResult:
         installed = await ctx.driver.list_plugins(ctx.node)
-        missing = find_missing_plugins(ctx.evidence_of(SubStep.CONFIGURATION_BACKUP), ctx.image, installed)
+        missing = find_missing_plugins(ctx.get_evidence(SubStep.CONFIGURATION_BACKUP), ctx.image, installed)
         if missing:
             raise StepFailedError(
                 "the target image is missing plugins that the node had",
@@ -192,7 +192,7 @@ async def confirm_data_paths(ctx: StepContext) -> None:
     This applies only if the plan gives the node empty data paths on its current host.
     """
     if ctx.plan.fresh_data and ctx.plan.host is None:
-        node_id = str(ctx.evidence_of(SubStep.SAFETY_CHECK).get("node_id", ""))
+        node_id = str(ctx.get_evidence(SubStep.SAFETY_CHECK).get("node_id", ""))
         await ctx.driver.confirm_data_paths(ctx.node, task_id=ctx.task_id, node_id=node_id)
         ctx.check_lease()
 

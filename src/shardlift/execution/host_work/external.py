@@ -39,7 +39,7 @@ async def fetch_members_if_reachable(ctx: StepContext) -> Members | None:
 
 def has_original_process_exited(ctx: StepContext, member: ObservedNode | UnresponsiveNode | None) -> bool:
     """Return whether the process seen by the safety check has exited. A new one may already be running."""
-    return member is None or member.ephemeral_id != ctx.evidence_of(SubStep.SAFETY_CHECK).get("ephemeral_id")
+    return member is None or member.ephemeral_id != ctx.get_evidence(SubStep.SAFETY_CHECK).get("ephemeral_id")
 
 
 async def has_node_stopped(ctx: StepContext, members: Members | None) -> bool:

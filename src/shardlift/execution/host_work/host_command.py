@@ -119,7 +119,7 @@ async def _run_host_command(ctx: StepContext, action: str) -> dict[str, object]:
     """Run the host command for this node, and return its exit code, duration and output. Raises StepFailedError."""
     command = ctx.policy.host_command
     state_dir_id = load_state_dir_id(ctx.settings.home)
-    if ctx.other_program.get(_STATE_DIR_KEY, state_dir_id) != state_dir_id:
+    if ctx.host_command_progress.get(_STATE_DIR_KEY, state_dir_id) != state_dir_id:
         await _wait_for_orphaned_command(ctx)
     timeout_s = ctx.settings.host_command_timeout_s
     description = f"your script {command[0]} to {action} the node"
@@ -173,8 +173,8 @@ async def _wait_for_orphaned_command(ctx: StepContext) -> None:
     The Shardlift server that started the command has stopped, but the command may still be running. Running it twice
     concurrently could break the host.
     """
-    until = datetime.fromisoformat(str(ctx.other_program[_DEADLINE_KEY]))
+    until = datetime.fromisoformat(str(ctx.host_command_progress[_DEADLINE_KEY]))
     reason = f"your script, which was started by a server that has since stopped: it may run until {until:%H:%M:%S} UTC"
-    await ctx.report({"waiting_for": reason, **ctx.other_program})
+    await ctx.report({"waiting_for": reason, **ctx.host_command_progress})
     async for _ in ctx.poll_until_timeout((until - ctx.clock.now()).total_seconds()):
         pass

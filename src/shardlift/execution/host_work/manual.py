@@ -61,7 +61,7 @@ class ManualOperations(ExternalOperations):
     """Implements `HostOperations` by showing instructions to an operator and waiting until they are carried out."""
 
     async def stop(self, ctx: StepContext) -> StepResult:
-        todo = ""
+        instructions = ""
         monitor = _StopMonitor(ctx)
         async for _ in ctx.poll_until_timeout(math.inf):
             await _raise_if_aborted_or_paused(ctx)
@@ -69,15 +69,18 @@ class ManualOperations(ExternalOperations):
                 members = await fetch_members_if_reachable(ctx)
                 if await has_node_stopped(ctx, members):
                     return StepResult(
-                        "The node was stopped manually.", {"todo": todo, "commands": list(get_commands(todo))}
+                        "The node was stopped manually.",
+                        {"todo": instructions, "commands": list(get_commands(instructions))},
                     )
                 if members is None:
                     continue
-                if not todo or not ctx.plan.fresh_data:  # a stopping node no longer reports its data paths
-                    todo = await _build_instruction(ctx, members.details.get(ctx.node.name))
+                if not instructions or not ctx.plan.fresh_data:  # a stopping node no longer reports its data paths
+                    instructions = await _build_instruction(ctx, members.details.get(ctx.node.name))
                 if await monitor.can_stop():
                     then = "Shardlift continues when the node has rejoined"
-                    await _prompt_operator(ctx, f"you: on {quote_name(ctx.node.name)}, {todo}. {then}", todo)
+                    await _prompt_operator(
+                        ctx, f"you: on {quote_name(ctx.node.name)}, {instructions}. {then}", instructions
+                    )
         raise AssertionError("this wait never ends")
 
     async def replace(self, _ctx: StepContext) -> StepResult:
@@ -90,7 +93,9 @@ class ManualOperations(ExternalOperations):
 
         If the old version starts again, for example after a reboot, the operator is prompted to stop it again.
         """
-        todo = read_remedy(ctx.evidence_of(SubStep.NODE_SHUTDOWN), "todo") or await _build_instruction(ctx, None)
+        instructions = read_remedy(ctx.get_evidence(SubStep.NODE_SHUTDOWN), "todo") or await _build_instruction(
+            ctx, None
+        )
         monitor = _StopMonitor(ctx)
         async for _ in ctx.poll_until_timeout(math.inf, pause_last_s=JOIN_POLL_INTERVAL_S):
             members = None
@@ -107,7 +112,7 @@ class ManualOperations(ExternalOperations):
                             f"you: {quote_name(ctx.node.name)} rejoined running {running} "
                             f"instead of {ctx.image.reference}"
                         )
-                        await _prompt_operator(ctx, f"{reason}: {todo}", todo, came_back_as=running)
+                        await _prompt_operator(ctx, f"{reason}: {instructions}", instructions, came_back_as=running)
                 elif member is None and (stray := await diagnose_cluster_uuid_mismatch(ctx.engine, ctx.node)):
                     await _prompt_operator(ctx, f"you: {stray}", "", problem=stray, **{WITHOUT_DATA: "true"})
                 elif gone := await _find_other_down_nodes(ctx, members):
@@ -119,7 +124,7 @@ class ManualOperations(ExternalOperations):
                     await _prompt_for_fix(ctx, cause)
                 else:
                     await _prompt_operator(
-                        ctx, f"{quote_name(ctx.node.name)} to rejoin running {ctx.image.reference}", todo
+                        ctx, f"{quote_name(ctx.node.name)} to rejoin running {ctx.image.reference}", instructions
                     )
             await wait_for_new_member(ctx, members)
         raise AssertionError("this wait never ends")
@@ -219,10 +224,10 @@ async def _fetch_data_paths(ctx: StepContext, member: ObservedNode | None) -> st
     return location[2].get("data", "") if location else ""
 
 
-async def _prompt_operator(ctx: StepContext, reason: str, todo: str, **more: str) -> None:
+async def _prompt_operator(ctx: StepContext, reason: str, instructions: str, **more: str) -> None:
     """Report that the task is waiting for the operator to carry out an instruction."""
-    evidence: dict[str, object] = {"task_id": ctx.task_id, "node": ctx.node.name, "todo": todo, **more}
-    evidence["commands"] = list(get_commands(todo))
+    evidence: dict[str, object] = {"task_id": ctx.task_id, "node": ctx.node.name, "todo": instructions, **more}
+    evidence["commands"] = list(get_commands(instructions))
     await ctx.report(Wait(WaitKind.HOST, reason, evidence).as_progress())
 
 

@@ -124,7 +124,7 @@ def _can_revert(ctx: StepContext, members: Members) -> bool:
     if ctx.plan.lacks_old_version:
         return False
     # A spare node and a repaired node also run the new version.
-    if ctx.restarts or ctx.plan.spare or ctx.upgraded_batches:
+    if ctx.is_restart or ctx.plan.spare or ctx.upgraded_batches:
         return False
     if any(node.image_id == ctx.image.id for node in ctx.cluster.nodes):  # this includes nodes that are down
         return False

@@ -89,6 +89,6 @@ async def require_no_cluster_uuid_mismatch(engine: Engine, nodes: Iterable[Node]
 
 def detect_lost_data(ctx: StepContext, member: ObservedNode) -> dict[str, object]:
     """Return evidence if the node unexpectedly rejoined with an empty data path, otherwise an empty dict."""
-    before = ctx.evidence_of(SubStep.SAFETY_CHECK).get("node_id")
+    before = ctx.get_evidence(SubStep.SAFETY_CHECK).get("node_id")
     keeps_data = not (ctx.plan.fresh_data or ctx.plan.host or ctx.rejected_task_id)
     return {WITHOUT_DATA: True} if keeps_data and before not in {None, member.id} else {}

@@ -11,11 +11,11 @@ from shardlift.model import Node
 
 
 async def make_engine_exit_error(
-    ctx: StepContext, node: Node, what: str, *, remedy: str, **evidence: object
+    ctx: StepContext, node: Node, description: str, *, remedy: str, **evidence: object
 ) -> StepFailedError:
     """Build the error for an unexpected engine exit, with the cause that the host recorded.
 
-    `what` describes which process exited, and at what point.
+    `description` describes which process exited, and at what point.
     """
     cause = ""
     with suppress(DriverError):  # the exit is the failure to report, even if the host cannot explain it
@@ -23,4 +23,4 @@ async def make_engine_exit_error(
         evidence["log"] = list(await ctx.hosts.read_log_tail(node))
     logged = {"cause": cause, "jvm_option": find_rejected_jvm_option(cause)}
     evidence |= {key: value for key, value in logged.items() if value}
-    return StepFailedError(f"{what}: {cause}" if cause else what, evidence=evidence, remedy=remedy)
+    return StepFailedError(f"{description}: {cause}" if cause else description, evidence=evidence, remedy=remedy)

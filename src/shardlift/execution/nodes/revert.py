@@ -25,11 +25,11 @@ _log = structlog.get_logger(__name__)
 class NodeRevertResult:
     """The result of an attempt to revert a node.
 
-    `returned`: the node has rejoined the cluster with its old version.
+    `has_rejoined`: the node has rejoined the cluster with its old version.
     `note`: an explanation for the operator.
     """
 
-    returned: bool
+    has_rejoined: bool
     note: str
 
 
@@ -58,13 +58,13 @@ async def _revert_upgrade(ctx: StepContext, driver: RevertDriver) -> NodeRevertR
         members = await _fetch_member_versions(ctx)
     if members.get(name) not in {None, target}:
         return NodeRevertResult(
-            returned=True, note=f"{name} was reverted to its old version; a retry upgrades it again"
+            has_rejoined=True, note=f"{name} was reverted to its old version; a retry upgrades it again"
         )
     if name in members:
         return None
     if too_late:
         return NodeRevertResult(
-            returned=False,
+            has_rejoined=False,
             note=f"{name} cannot be reverted, because the other nodes run {ctx.image.reference} and do not accept an "
             "older version",
         )
@@ -79,10 +79,10 @@ async def _restart_node(ctx: StepContext) -> NodeRevertResult:
     except HostUnreachableError:
         raise
     except DriverError as error:
-        return NodeRevertResult(returned=False, note=f"{name} failed to restart: {error.message}")
+        return NodeRevertResult(has_rejoined=False, note=f"{name} failed to restart: {error.message}")
     if await _wait_for_join(ctx):
-        return NodeRevertResult(returned=True, note=f"{name} is running again; a retry starts over with this node")
-    return NodeRevertResult(returned=False, note=f"{name} started, but did not join the cluster")
+        return NodeRevertResult(has_rejoined=True, note=f"{name} is running again; a retry starts over with this node")
+    return NodeRevertResult(has_rejoined=False, note=f"{name} started, but did not join the cluster")
 
 
 async def _restart_node_on_old_host(ctx: StepContext, host: NewHost) -> NodeRevertResult | None:
@@ -169,7 +169,7 @@ async def _reinstall_old_version(ctx: StepContext, driver: RevertDriver) -> Node
     try:
         old = await driver.revert(ctx.node, task_id=ctx.task_id)
         if await _wait_for_join(ctx):
-            return NodeRevertResult(returned=True, note=f"{name} was reverted to {old}; a retry upgrades it again")
+            return NodeRevertResult(has_rejoined=True, note=f"{name} was reverted to {old}; a retry upgrades it again")
         has_exited = await ctx.hosts.find_process(ctx.node) is None
         cause = (await ctx.hosts.explain_exit(ctx.node) if has_exited else "") or "it did not join"
     except HostUnreachableError:
@@ -186,7 +186,7 @@ async def _reinstall_old_version(ctx: StepContext, driver: RevertDriver) -> Node
         await start_planned_version(ctx, ctx.node)
     except DriverError as error:
         note = f"{note}; {ctx.image.reference} also failed to start: {error.message}"
-    return NodeRevertResult(returned=False, note=note)
+    return NodeRevertResult(has_rejoined=False, note=note)
 
 
 async def _wait_for_join(ctx: StepContext) -> bool:

@@ -88,7 +88,7 @@ async def fetch_stop_rule_input(ctx: StepContext) -> RuleInput:
         node_plan=ctx.plan,
         downtime=ctx.policy.downtime,
         batch_peers=ctx.also_down,
-        budget=1 + sum(node.name in ctx.also_down for node in ctx.cluster.nodes),
+        max_nodes_down=1 + sum(node.name in ctx.also_down for node in ctx.cluster.nodes),
         holds_replicas=await ctx.undo_log.find_value_change(ALLOCATION_ENABLE) is not None,
     )
 

@@ -55,7 +55,7 @@ async def _find_quorum_problem(ctx: StepContext, leaving: frozenset[str], requir
 
 
 async def _wait_for_enough_voters(
-    ctx: StepContext, what: str, leaving: frozenset[str], *, required: str | None
+    ctx: StepContext, description: str, leaving: frozenset[str], *, required: str | None
 ) -> None:
     reason = ""
     async for _ in ctx.poll_until_timeout(_VOTING_TIMEOUT_S):
@@ -68,4 +68,4 @@ async def _wait_for_enough_voters(
         if not reason:
             return
         await ctx.report({"waiting_for": f"votes: {reason}"})
-    raise StepFailedError(f"{what}: {reason}", evidence={"votes": reason}, remedy=_REMEDY)
+    raise StepFailedError(f"{description}: {reason}", evidence={"votes": reason}, remedy=_REMEDY)

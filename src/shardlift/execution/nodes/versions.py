@@ -28,7 +28,7 @@ async def require_same_version(ctx: StepContext) -> None:
     """
     image = ctx.image
     host = ctx.plan.host
-    if ctx.policy.is_operator_managed or not (ctx.restarts or ctx.node.image_id == image.id):
+    if ctx.policy.is_operator_managed or not (ctx.is_restart or ctx.node.image_id == image.id):
         return
     if host is not None and host.model:  # its old host is lost
         return

@@ -105,7 +105,7 @@ class RollingProcedure(Procedure):
             return (f"{plan.name} was not reverted, because of an internal error in Shardlift: {error}",)
         if result is None:
             return ()
-        if result.returned:
+        if result.has_rejoined:
             await self.run.context.journal.record_node_revert(self.run.task.id, plan.name)
         return (result.note,)
 

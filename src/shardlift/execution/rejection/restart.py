@@ -18,7 +18,7 @@ from shardlift.planning.advice.discovery import BOOTSTRAP_REMOVAL
 async def restart_canary(ctx: StepContext, failed: SubStep) -> NodeRevertResult | None:
     """Restart the canary node on the new version, after `task reject` has failed to reinstall the old one.
 
-    Returns None if there is nothing to do. Otherwise, `NodeRevertResult.returned` tells whether a retry of the task
+    Returns None if there is nothing to do. Otherwise, `NodeRevertResult.has_rejoined` tells whether a retry of the task
     must start from its first sub-step. This function is safe to repeat, because it never stops a node that is in the
     cluster.
     """
@@ -32,7 +32,7 @@ async def restart_canary(ctx: StepContext, failed: SubStep) -> NodeRevertResult 
         member = members.details.get(ctx.node.name)
         restarted = member and has_original_process_exited(ctx, member) and str(member.version) == ctx.plan.from_version
         return (
-            NodeRevertResult(returned=ctx.policy.is_operator_managed, note=_describe_restart_success(ctx))
+            NodeRevertResult(has_rejoined=ctx.policy.is_operator_managed, note=_describe_restart_success(ctx))
             if restarted
             else None
         )
@@ -54,12 +54,12 @@ async def _restart_with_driver(ctx: StepContext) -> NodeRevertResult | None:
         await ctx.driver.start(ctx.node)
         async for _ in ctx.poll_until_timeout(ctx.settings.boot_timeout_s):
             if ctx.node.name in (await fetch_members_if_reachable(ctx) or {}):
-                return NodeRevertResult(returned=False, note=_describe_restart_success(ctx))
+                return NodeRevertResult(has_rejoined=False, note=_describe_restart_success(ctx))
             if await ctx.hosts.find_process(ctx.node) is None:
                 break
     except DriverError as error:
-        return NodeRevertResult(returned=False, note=_describe_restart_failure(ctx, error.message))
-    return NodeRevertResult(returned=False, note=_describe_restart_failure(ctx, "it did not join the cluster"))
+        return NodeRevertResult(has_rejoined=False, note=_describe_restart_failure(ctx, error.message))
+    return NodeRevertResult(has_rejoined=False, note=_describe_restart_failure(ctx, "it did not join the cluster"))
 
 
 async def _restart_with_script(ctx: StepContext, failed: SubStep) -> NodeRevertResult:
@@ -67,12 +67,12 @@ async def _restart_with_script(ctx: StepContext, failed: SubStep) -> NodeRevertR
 
     Every script implements these actions. All three are run, because a script may switch the version in any of them.
     """
-    if failed is SubStep.NODE_REPLACEMENT and not ctx.evidence_of(SubStep.CONFIGURATION_BACKUP).get(CANNOT_BOOTSTRAP):
+    if failed is SubStep.NODE_REPLACEMENT and not ctx.get_evidence(SubStep.CONFIGURATION_BACKUP).get(CANNOT_BOOTSTRAP):
         cause = (
             "your script may have emptied it, so it could bootstrap a new cluster; "
             f"before any start, {BOOTSTRAP_REMOVAL}"
         )
-        return NodeRevertResult(returned=False, note=_describe_restart_failure(ctx, cause))
+        return NodeRevertResult(has_rejoined=False, note=_describe_restart_failure(ctx, cause))
     version = Version.parse(ctx.plan.from_version)
     # Only a migration from Elasticsearch to OpenSearch lowers the version number.
     engine = EngineKind.OPENSEARCH if version < ctx.image.version else ctx.image.engine
@@ -80,8 +80,8 @@ async def _restart_with_script(ctx: StepContext, failed: SubStep) -> NodeRevertR
     try:
         await HostCommandOperations().reinstall(upgrade)
     except StepFailedError as error:
-        return NodeRevertResult(returned=True, note=_describe_restart_failure(ctx, error.message))
-    return NodeRevertResult(returned=True, note=_describe_restart_success(ctx))
+        return NodeRevertResult(has_rejoined=True, note=_describe_restart_failure(ctx, error.message))
+    return NodeRevertResult(has_rejoined=True, note=_describe_restart_success(ctx))
 
 
 def _describe_restart_success(ctx: StepContext) -> str:

@@ -94,7 +94,7 @@ async def report_restored_configuration(ctx: StepContext) -> StepResult:
     """
     if ctx.policy.is_operator_managed:
         return await get_host_operations(ctx.policy).restore(ctx)
-    done = ctx.evidence_of(SubStep.NODE_REPLACEMENT)
+    done = ctx.get_evidence(SubStep.NODE_REPLACEMENT)
     return StepResult(
         "Restored the configuration from before the upgrade, without the list of initial masters.",
         {"translated": done.get("translated", ()), "kept": (), "diffs": done.get("changed", ())},

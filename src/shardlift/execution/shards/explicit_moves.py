@@ -36,22 +36,22 @@ _TRIES_MAX = 3
 class _EvacuationState:
     """Evacuation state carried between polls. If it is lost in a crash, the moves are planned again.
 
-    `everything`: move all copies, not only those without a started copy on a node that stays up.
+    `moves_all_copies`: move all copies, not only those without a started copy on a node that stays up.
     `planned`: moves that have not started, with their sizes in bytes.
     `started`: the sizes in bytes of the copies that the engine has started to move.
     `plan_at_s`: the earliest time to plan again.
     `stuck`: why copies cannot move, according to the latest plan.
-    `snapshot`: whether primaries are waiting for a running snapshot, according to the latest plan.
+    `waits_for_snapshot`: whether primaries are waiting for a running snapshot, according to the latest plan.
     """
 
-    everything: bool
+    moves_all_copies: bool
     planned: list[tuple[Move, int]] = field(default_factory=list)
     sizes_bytes: dict[Group, int] = field(default_factory=dict)
     started: dict[Group, int] = field(default_factory=dict)
-    tries: Counter[Group] = field(default_factory=Counter)
+    attempts: Counter[Group] = field(default_factory=Counter)
     plan_at_s: float = 0.0
     stuck: tuple[Finding, ...] = ()
-    snapshot: bool = False
+    waits_for_snapshot: bool = False
 
 
 async def move_all_copies(ctx: StepContext, deadline: Deadline) -> Mapping[Group, int]:
@@ -60,7 +60,7 @@ async def move_all_copies(ctx: StepContext, deadline: Deadline) -> Mapping[Group
     Some copies are left to the allocation filter: closed indices on old engines, copies that an allocation decider
     blocks, and indices created in the meantime.
     """
-    state = _EvacuationState(everything=True)
+    state = _EvacuationState(moves_all_copies=True)
     poll_s = _SLOT_POLL_S
     before = frozenset[Group]()
     async for _ in ctx.poll_until_timeout(deadline, pause_last_s=_PAUSE_S):
@@ -73,10 +73,14 @@ async def move_all_copies(ctx: StepContext, deadline: Deadline) -> Mapping[Group
         if not waiting and not moving:
             break
         started = await _start_next_moves(ctx, state, waiting, moving)
-        detail = "; the others are waiting for a snapshot to finish" if state.snapshot and not state.planned else ""
+        detail = (
+            "; the others are waiting for a snapshot to finish"
+            if state.waits_for_snapshot and not state.planned
+            else ""
+        )
         bytes_left = sum(state.sizes_bytes.get(group, 0) for group in waiting | moving)
         await report_relocation(ctx, len(waiting | moving), len(moving) + started, detail, bytes_left=bytes_left)
-        if not moving and not started and not state.snapshot and not state.planned:
+        if not moving and not started and not state.waits_for_snapshot and not state.planned:
             break
         # Wait until the in-flight limit has room. If reading the shards takes long, wait longer.
         poll_s, before = _SLOT_POLL_S if started or moving != before else min(1.5 * poll_s, _SLOT_POLL_LAST_S), moving
@@ -90,7 +94,7 @@ async def move_all_copies(ctx: StepContext, deadline: Deadline) -> Mapping[Group
 
 async def move_unreplicated_shards(ctx: StepContext) -> StepResult:
     """Move the copies that have no other started copy, and wait until every shard is started elsewhere."""
-    state = _EvacuationState(everything=False)
+    state = _EvacuationState(moves_all_copies=False)
     moved_s = ctx.clock.elapsed_s()
     async for _ in ctx.poll_until_timeout(ctx.settings.drain_timeout_s):
         await ctx.raise_if_aborted("while shards were being relocated off the node")
@@ -103,12 +107,14 @@ async def move_unreplicated_shards(ctx: StepContext) -> StepResult:
             return build_partial_evacuation_result(ctx, len(state.started))
         started = await _start_next_moves(ctx, state, unreplicated - moving, moving)
         detail = f"; {state.stuck[0].reason} ({state.stuck[0].evidence})" if state.stuck else ""
-        detail += "; primaries are waiting for a snapshot to finish" if state.snapshot else ""
-        await report_relocation(ctx, len(unreplicated), len(moving) + started, detail, what="unreplicated shards")
+        detail += "; primaries are waiting for a snapshot to finish" if state.waits_for_snapshot else ""
+        await report_relocation(
+            ctx, len(unreplicated), len(moving) + started, detail, description="unreplicated shards"
+        )
         if moving or started:
             moved_s = ctx.clock.elapsed_s()
             await ctx.engine.fetch_health(wait_stable=True, timeout_s=_LONG_POLL_S)
-        elif state.snapshot:
+        elif state.waits_for_snapshot:
             moved_s = ctx.clock.elapsed_s()
         elif start_s - moved_s >= ctx.settings.drain_stalled_s:
             raise make_stalled_evacuation_error(unreplicated, state.stuck)
@@ -126,7 +132,7 @@ async def _start_next_moves(
     if waiting and not state.planned and not moving and ctx.clock.elapsed_s() >= state.plan_at_s:
         await _plan_moves(ctx, state, waiting)
     verdicts = await start_relocations(ctx, state.planned, state.sizes_bytes, moving)
-    state.tries.update({verdict.move.group: 1 if verdict.allowed else _TRIES_MAX for verdict in verdicts})
+    state.attempts.update({verdict.move.group: 1 if verdict.allowed else _TRIES_MAX for verdict in verdicts})
     started = {
         verdict.move.group: state.sizes_bytes.get(verdict.move.group, 0) for verdict in verdicts if verdict.allowed
     }
@@ -139,16 +145,16 @@ async def _plan_moves(ctx: StepContext, state: _EvacuationState, groups: frozens
     start_s = ctx.clock.elapsed_s()
     first = frozenset[str]()
     observation = await observe_responding_cluster(ctx)
-    if state.everything:
-        groups = frozenset(group for group in groups if state.tries[group] < _TRIES_MAX)
+    if state.moves_all_copies:
+        groups = frozenset(group for group in groups if state.attempts[group] < _TRIES_MAX)
         first = ctx.upgraded_batches[-1] - ctx.down_nodes if ctx.upgraded_batches else first
     # An explicit move makes a running snapshot of the primary fail, so primaries stay while one runs. If the snapshot
     # state is unknown, they stay only if the allocation filter is applied afterwards, because that does wait.
-    stay = state.everything if observation.running_snapshots is None else observation.running_snapshots > 0
+    stay = state.moves_all_copies if observation.running_snapshots is None else observation.running_snapshots > 0
     primaries = (
         {copy.group for copy in observation.shards if copy.primary and copy.node == ctx.node.name} if stay else set()
     )
-    state.snapshot = observation.running_snapshots is not None and bool(groups & primaries)
+    state.waits_for_snapshot = observation.running_snapshots is not None and bool(groups & primaries)
     groups -= primaries
     plan = plan_evacuation(
         await ctx.build_rule_input(observation),
@@ -162,7 +168,7 @@ async def _plan_moves(ctx: StepContext, state: _EvacuationState, groups: frozens
     state.sizes_bytes |= {move.group: size for move, size in state.planned}
     now_s = ctx.clock.elapsed_s()
     state.plan_at_s = now_s + max(
-        POLL_IDLE_FACTOR * (now_s - start_s), _SLOT_POLL_S if state.everything or state.snapshot else 0
+        POLL_IDLE_FACTOR * (now_s - start_s), _SLOT_POLL_S if state.moves_all_copies or state.waits_for_snapshot else 0
     )
 
 
@@ -200,10 +206,10 @@ def _find_relocating_shards(shards: tuple[ShardCopy, ...], node: str) -> frozens
 
 
 async def report_relocation(
-    ctx: StepContext, left: int, moving: int, detail: str, *, what: str = "shard copies", **more: int
+    ctx: StepContext, left: int, moving: int, detail: str, *, description: str = "shard copies", **more: int
 ) -> None:
     """Report how many shard copies still have to leave the node. `more` holds additional progress fields."""
-    waiting_for = f"{left} {what} to relocate off the node ({moving} in progress){detail}"
+    waiting_for = f"{left} {description} to relocate off the node ({moving} in progress){detail}"
     await ctx.report({"shards_left": left, **more, "waiting_for": waiting_for})
 
 

@@ -47,7 +47,7 @@ async def run_with_raised_recovery_limit(
         return await work(ctx)
     rate = _RecoveryRateController(ctx)
     result = await work(replace(ctx, adjust_rate=rate.adjust_limit, report=rate.report_progress))
-    await ctx.undo_log.set_limit(RECOVERY_LIMIT, None, known=rate.known)
+    await ctx.undo_log.set_limit(RECOVERY_LIMIT, None, known=rate.expected_value)
     return StepResult(result.desc, {**result.evidence, **rate.build_evidence()})
 
 
@@ -57,20 +57,20 @@ class _RecoveryRateController:
 
     After a crash, the adjustment starts again from the original limit.
 
-    `known`: the expected value of the setting, used to detect changes by other clients. If None, the value in the undo
-    log is expected.
+    `expected_value`: the expected value of the setting, used to detect changes by other clients. If None, the value in
+    the undo log is expected.
     `unchanged_reason`: the reason that Shardlift leaves the limit unchanged.
-    `held_back`: the reason that the limit is not raised further.
+    `hold_reason`: the reason that the limit is not raised further.
     """
 
     ctx: StepContext
-    known: tuple[str | None] | None = None
+    expected_value: tuple[str | None] | None = None
     before: str | None = None
     base_bytes: int = 0
-    present_bytes: int = 0
+    current_bytes: int = 0
     highest_bytes: int = 0
     unchanged_reason: str = ""
-    held_back: str = ""
+    hold_reason: str = ""
     has_started: bool = False
     previous_nodes: tuple[ObservedNode, ...] = ()
     next_poll_s: float = 0.0
@@ -86,7 +86,7 @@ class _RecoveryRateController:
         except EngineError as error:
             # It is unknown whether the change was applied, so start again from the original limit.
             self.has_started = False
-            self.known = None
+            self.expected_value = None
             if error.status in _REJECTED_STATUSES:
                 self.unchanged_reason = f"the cluster rejected the change: {error.message}"
             _log.info("the recovery limit is unchanged for now", task=self.ctx.task_id, error=error.message)
@@ -110,8 +110,8 @@ class _RecoveryRateController:
             return {"recovery_limit_left": self.unchanged_reason}
         if not self.has_started:
             return {}
-        evidence: dict[str, object] = {"recovery_limit_bytes_per_s": self.present_bytes}
-        return evidence | ({"recovery_limit_held_back": self.held_back} if self.held_back else {})
+        evidence: dict[str, object] = {"recovery_limit_bytes_per_s": self.current_bytes}
+        return evidence | ({"recovery_limit_held_back": self.hold_reason} if self.hold_reason else {})
 
     async def _read_base_limit(self) -> bool:
         """Read the cluster's current recovery limit. Returns False if Shardlift must not change it."""
@@ -129,23 +129,23 @@ class _RecoveryRateController:
         if base_bytes is None:
             self.unchanged_reason = "there is no limit, or it differs between nodes"
             return False
-        self.known, self.previous_nodes, self.has_started = (self.before,), (), True
-        self.base_bytes = self.present_bytes = base_bytes
+        self.expected_value, self.previous_nodes, self.has_started = (self.before,), (), True
+        self.base_bytes = self.current_bytes = base_bytes
         return True
 
     async def _update_limit(self, *, moving: bool) -> None:
         assessment = await self._measure_load() if moving else _IDLE
         factor = self.ctx.settings.recovery_raise_max
-        wanted_bytes = compute_next_recovery_limit(self.base_bytes, self.present_bytes, assessment.load, factor)
-        self.held_back = assessment.reason
-        if wanted_bytes == self.present_bytes == self.base_bytes:
+        wanted_bytes = compute_next_recovery_limit(self.base_bytes, self.current_bytes, assessment.load, factor)
+        self.hold_reason = assessment.reason
+        if wanted_bytes == self.current_bytes == self.base_bytes:
             return  # we have not changed it
         value = None if wanted_bytes == self.base_bytes else format_recovery_limit(wanted_bytes)
-        if not await self.ctx.undo_log.set_limit(RECOVERY_LIMIT, value, known=self.known):
+        if not await self.ctx.undo_log.set_limit(RECOVERY_LIMIT, value, known=self.expected_value):
             self.unchanged_reason = _CHANGED_EXTERNALLY
             return
-        self.known = (self.before if value is None else value,)
-        self.present_bytes = wanted_bytes
+        self.expected_value = (self.before if value is None else value,)
+        self.current_bytes = wanted_bytes
         self.highest_bytes = max(self.highest_bytes, wanted_bytes)
 
     async def _measure_load(self) -> LoadAssessment:

@@ -106,7 +106,7 @@ async def _join_as_canary(ctx: StepContext, notes: list[str]) -> tuple[ObservedN
 
 async def _wait_for_join(ctx: StepContext, progress: Mapping[str, object]) -> ObservedNode:
     """Wait until the node is in the cluster as a new process, and responds. Raises StepFailedError."""
-    old = ctx.evidence_of(SubStep.SAFETY_CHECK).get("ephemeral_id")
+    old = ctx.get_evidence(SubStep.SAFETY_CHECK).get("ephemeral_id")
     await ctx.report({**progress, "waiting_for": "the node to join the cluster"})
     members = Members()
     async for _ in ctx.poll_until_timeout(ctx.settings.rejoin_timeout_s, pause_last_s=JOIN_POLL_INTERVAL_S):
@@ -161,7 +161,7 @@ async def require_node_matches_plan(ctx: StepContext, member: ObservedNode) -> N
                 ctx.cluster.name,
                 f"{member.engine}:{member.version}",
             )
-            if ctx.restarts
+            if ctx.is_restart
             else f"stop the node, install {ctx.image.engine} {ctx.image.version} on its host, then try again",
         )
     if ctx.plan.canary and member.reported_name:
@@ -210,7 +210,7 @@ async def _wait_until_stable(ctx: StepContext, progress: Mapping[str, object], n
                 reason, remedy = obstacle, "check that node's load and log"
             elif health.is_stable:
                 if health.status is Health.GREEN:
-                    notes += attendance.gaps
+                    notes += attendance.absence_notes
                     return health.status
                 start_s = ctx.clock.elapsed_s()
                 if start_s < read_at_s and not is_last:
@@ -219,7 +219,7 @@ async def _wait_until_stable(ctx: StepContext, progress: Mapping[str, object], n
                 unexplained = find_unexpected_unassigned_copies(observation)
                 read_at_s = start_s + POLL_IDLE_FACTOR * (ctx.clock.elapsed_s() - start_s)
                 if health.status is Health.YELLOW and not unexplained:
-                    notes += attendance.gaps
+                    notes += attendance.absence_notes
                     return health.status
                 reason, remedy = (
                     await explainer.retry_and_explain_allocation(observation, unexplained),
@@ -244,12 +244,15 @@ async def _wait_until_stable(ctx: StepContext, progress: Mapping[str, object], n
 
 
 class _AbsentNodeTracker:
-    """Tracks the nodes that have left the cluster or do not respond. `gaps` describes those that were not awaited."""
+    """Tracks the nodes that have left the cluster or do not respond.
+
+    `absence_notes` describes those that were not awaited.
+    """
 
     def __init__(self, ctx: StepContext) -> None:
         self._ctx = ctx
         self._gone_since_s: float | None = None
-        self.gaps: list[str] = []
+        self.absence_notes: list[str] = []
 
     async def find_obstacle(self, health: ObservedHealth, observed_s: float) -> str:
         """Describe the nodes to wait for, if any. Raises StepFailedError if a node has left and does not return."""
@@ -268,12 +271,14 @@ class _AbsentNodeTracker:
                 evidence={"missing": gone, "health": str(health.status)},
                 remedy="check its log for the cause, start it, then try again" + self._advise_repair(members),
             )
-        self.gaps = [UnresponsiveMemberError(members.unresponsive_names).message] if members.unresponsive else []
+        self.absence_notes = (
+            [UnresponsiveMemberError(members.unresponsive_names).message] if members.unresponsive else []
+        )
         if missing:
             return f"the cluster is missing {format_names(missing)}"
-        if not self.gaps or ctx.plan.repair or ctx.rejected_task_id or (await ctx.control()).aborting:
+        if not self.absence_notes or ctx.plan.repair or ctx.rejected_task_id or (await ctx.control()).aborting:
             return ""
-        return self.gaps[0]
+        return self.absence_notes[0]
 
     def _advise_repair(self, members: Members) -> str:
         """Return the alternative for the last old node, which a cluster of newer nodes may not accept again."""

@@ -27,7 +27,7 @@ async def migrate_node_data(ctx: StepContext) -> StepResult:
         return await evacuate_node(ctx)
     await ctx.undo_log.reapply_settings()
     start_s = ctx.clock.elapsed_s()
-    if "spare" in ctx.evidence_of(SubStep.NODE_REPLACEMENT):
+    if "spare" in ctx.get_evidence(SubStep.NODE_REPLACEMENT):
         # The half-upgraded node was started externally. It already has the spare node's data directory, and keeps it.
         return await run_with_raised_recovery_limit(ctx, move_unreplicated_shards)
     if ctx.plan.has_temporary_master:

@@ -59,13 +59,13 @@ class NodeUser:
                 return part
         return None
 
-    def require_access(self, path: Path, what: str) -> None:
+    def require_access(self, path: Path, description: str) -> None:
         """Raise DriverError if the user cannot access `path`, reporting the first inaccessible component."""
         blocked = self.find_inaccessible_path(path)
         if blocked is not None:
             verb, mode = ("enter", "o+x") if blocked.is_dir() else ("read", "o+rX")
             raise DriverError(
-                f"the user {self.name} cannot access {what} {path}: it has no permission to {verb} {blocked}",
+                f"the user {self.name} cannot access {description} {path}: it has no permission to {verb} {blocked}",
                 remedy=advise(
                     "run `{}`, or move SHARDLIFT_HOME, or set SHARDLIFT_NODE_USER to a different user",
                     command("chmod {} {}", mode, blocked),

@@ -84,7 +84,7 @@ def _parse_duration(time: str) -> int:
 
 def _convert_include(line: str, temp_dir: Path, depth: int) -> str:
     """Rewrite an Include line to list its files in OpenSSH's order, using converted copies where necessary."""
-    places = [Path("~/.ssh").expanduser() / Path(pattern).expanduser() for pattern in shlex.split(line)[1:]]
-    files = [file for pattern in places for file in sorted(glob(str(pattern))) if Path(file).is_file()]  # noqa: PTH207  (the pattern is a whole path)
+    paths = [Path("~/.ssh").expanduser() / Path(pattern).expanduser() for pattern in shlex.split(line)[1:]]
+    files = [file for pattern in paths for file in sorted(glob(str(pattern))) if Path(file).is_file()]  # noqa: PTH207  (the pattern is a whole path)
     readable = [convert_for_asyncssh(file, temp_dir, depth + 1) for file in files]
     return line if readable == files and not files[1:] else f"Include {shlex.join(readable)}"

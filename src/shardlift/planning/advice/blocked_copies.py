@@ -58,10 +58,10 @@ class BlockedCopies:
         self._detailed = {True: 0, False: 0}
         self.unlisted = {True: 0, False: 0}
 
-    def add(self, copy: AllocationCopy, place: AllocationNode, *, held: bool) -> None:
+    def add(self, copy: AllocationCopy, node: AllocationNode, *, held: bool) -> None:
         index = copy.group.index.name
         # One result covers all primaries, or all replicas, of an index on a node.
-        key = (index, place.name, held, copy.is_primary)
+        key = (index, node.name, held, copy.is_primary)
         decider = self._known.get(key)
         if decider is None and self._detailed[held] >= _ENTRIES_MAX:
             self.unlisted[held] += 1
@@ -70,8 +70,8 @@ class BlockedCopies:
             self._detailed[held] += 1
             by_node = self._collect_negative_decisions(copy)
             decider = self._known[key] = _choose_main_decider(by_node)
-            self._entries.setdefault((index, place.name, decider, held), _Entry(_summarize_negative_decisions(by_node)))
-        entry = self._entries[index, place.name, decider, held]
+            self._entries.setdefault((index, node.name, decider, held), _Entry(_summarize_negative_decisions(by_node)))
+        entry = self._entries[index, node.name, decider, held]
         entry.copies += 1
         if len(entry.shards) < _SHARDS_MAX:
             entry.shards.append(copy.group.shard)
@@ -81,8 +81,8 @@ class BlockedCopies:
 
         Only nodes that accept shards are candidates.
         """
-        places = [node for node in self._state.places.values() if node.open and node.holds_data]
-        return [objections for node in places if (objections := list_objections(self._state, copy, node))]
+        nodes = [node for node in self._state.nodes.values() if node.accepts_copies and node.holds_data]
+        return [objections for node in nodes if (objections := list_objections(self._state, copy, node))]
 
     def list_groups(self) -> tuple[StuckCopies, ...]:
         """Return the groups that block the evacuation, followed by the others, each in insertion order."""
@@ -127,12 +127,12 @@ def _summarize_negative_decisions(by_node: list[tuple[Decision, ...]]) -> tuple[
 
 
 def report_blocked_copies(
-    rule_input: RuleInput, state: AllocationState, place: AllocationNode, copies: Iterable[AllocationCopy]
+    rule_input: RuleInput, state: AllocationState, node: AllocationNode, copies: Iterable[AllocationCopy]
 ) -> tuple[Finding, ...]:
     """Return up to 20 findings about copies that cannot leave the node, one per index and decider."""
     obstacles = BlockedCopies(state)
     for copy in copies:
-        obstacles.add(copy, place, held=copy.is_last_copy)
+        obstacles.add(copy, node, held=copy.is_last_copy)
     return tuple(_build_finding(rule_input, group) for group in obstacles.list_groups()[:_FINDINGS_MAX])
 
 

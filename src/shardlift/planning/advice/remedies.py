@@ -69,7 +69,7 @@ def _suggest_in_place_strategy(rule_input: RuleInput) -> str:
 def _suggest_filter_remedy(rule_input: RuleInput, name: str, index: ObservedIndex | None) -> str:
     """Suggest removing the allocation filters that exclude a data node, while keeping the task's own exclusions."""
     settings = rule_input.observation.settings
-    own_tokens = rule_input.own_tokens
+    own_exclusions = rule_input.own_exclusions
     index_filters = _find_excluding_filters(
         rule_input, parse_allocation_filters(index.settings if index else {}, "index")
     )
@@ -78,7 +78,7 @@ def _suggest_filter_remedy(rule_input: RuleInput, name: str, index: ObservedInde
         parse_allocation_filters({**settings.defaults, **settings.persistent, **settings.transient}, "cluster"),
     )
     own_filters = {
-        key: ",".join(token for token in tokens if token in own_tokens) for key, tokens in cluster_filters.items()
+        key: ",".join(token for token in tokens if token in own_exclusions) for key, tokens in cluster_filters.items()
     }
     kept = {key: remaining for key, remaining in own_filters.items() if remaining}
     gone = [key for key, remaining in own_filters.items() if not remaining]
@@ -101,7 +101,7 @@ def _find_excluding_filters(rule_input: RuleInput, filters: tuple[AllocationFilt
     excluding = {}
     for allocation_filter in filters:
         for key, values in allocation_filter.terms:
-            foreign = tuple(token for token in values if token not in rule_input.own_tokens)
+            foreign = tuple(token for token in values if token not in rule_input.own_exclusions)
             # A node needs to match only one `include` term, so those terms are evaluated together.
             tested = (
                 allocation_filter

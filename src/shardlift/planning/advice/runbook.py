@@ -101,7 +101,7 @@ def _iter_plan_actions(rule_input: RuleInput, plan: Plan) -> Iterator[RunbookAct
         yield from _iter_node_actions(rule_input, plan, node, paused=paused)
         paused = not node.canary
     if paused:
-        yield from _iter_upgrade_mode_actions(rule_input, "", on=False)
+        yield from _iter_upgrade_mode_actions(rule_input, "", enabled=False)
     for key in reversed(overrides):
         yield _build_restore_action(rule_input, "", key)
 
@@ -121,7 +121,7 @@ def _iter_full_restart_actions(rule_input: RuleInput, plan: Plan) -> Iterator[Ru
         yield RunbookAction(
             "", "load balancer", "remove all nodes", "their active requests have finished", in_words=True
         )
-    yield from _iter_upgrade_mode_actions(rule_input, "", on=True)
+    yield from _iter_upgrade_mode_actions(rule_input, "", enabled=True)
     yield RunbookAction(
         "", "cluster", format_cluster_setting_request("persistent", ALLOCATION_ENABLE, "primaries")
     )  # survives the restart
@@ -141,14 +141,16 @@ def _iter_full_restart_actions(rule_input: RuleInput, plan: Plan) -> Iterator[Ru
         format_cluster_setting_request("persistent", ALLOCATION_ENABLE, previous),
         "GET _cluster/health is not red",
     )
-    yield from _iter_upgrade_mode_actions(rule_input, "", on=False)
+    yield from _iter_upgrade_mode_actions(rule_input, "", enabled=False)
     if rule_input.cluster.traffic_hook is not None:
         yield RunbookAction("", "load balancer", "add all nodes", in_words=True)
 
 
-def _iter_upgrade_mode_actions(rule_input: RuleInput, name: str, *, on: bool) -> Iterator[RunbookAction]:
-    for feature in sorted(rule_input.observation.jobs, reverse=not on):
-        yield RunbookAction(name, "cluster", request("POST _{}/set_upgrade_mode?enabled={}", feature, str(on).lower()))
+def _iter_upgrade_mode_actions(rule_input: RuleInput, name: str, *, enabled: bool) -> Iterator[RunbookAction]:
+    for feature in sorted(rule_input.observation.jobs, reverse=not enabled):
+        yield RunbookAction(
+            name, "cluster", request("POST _{}/set_upgrade_mode?enabled={}", feature, str(enabled).lower())
+        )
 
 
 def _iter_node_actions(rule_input: RuleInput, plan: Plan, node: NodePlan, *, paused: bool) -> Iterator[RunbookAction]:
@@ -183,7 +185,7 @@ def _iter_node_actions(rule_input: RuleInput, plan: Plan, node: NodePlan, *, pau
             name, "load balancer", f"remove {quote_name(name)}", "its active requests have finished", in_words=True
         )
     if not paused:
-        yield from _iter_upgrade_mode_actions(rule_input, name, on=True)
+        yield from _iter_upgrade_mode_actions(rule_input, name, enabled=True)
     if plan.strategy.keeps_data:
         yield _build_setting_action(rule_input, name, ALLOCATION_ENABLE, "primaries")
         yield RunbookAction(name, "cluster", "POST _flush")
@@ -203,7 +205,7 @@ def _iter_rejoin_actions(rule_input: RuleInput, plan: Plan, node: NodePlan, excl
                 RunbookAction(name, "cluster", update) for update in iter_index_updates(names, {_INDEX_EXCLUDE: before})
             )
     if node.canary:
-        yield from _iter_upgrade_mode_actions(rule_input, name, on=False)
+        yield from _iter_upgrade_mode_actions(rule_input, name, enabled=False)
         yield RunbookAction(
             name, "you", f"check that {quote_name(name)} works; it has no shard copies yet", "an operator approves it"
         )

@@ -29,32 +29,32 @@ _SNAPSHOT_ROLES = frozenset({"search", "warm"})
 # Deciders for a node and a set of index constraints. The result changes only if the node does.
 
 
-def data_role(_state: AllocationState, constraints: Constraints, place: AllocationNode) -> Objection:
+def data_role(_state: AllocationState, constraints: Constraints, node: AllocationNode) -> Objection:
     """Require a data role, or the special role that an index mounted from a snapshot needs.
 
     OpenSearch mounts snapshots on nodes with the `search` role (3.x: `warm`). Elasticsearch mounts partial ones on
     `data_frozen` nodes.
     """
     if constraints.mounted == "remote_snapshot":
-        fits = not place.roles.isdisjoint(_SNAPSHOT_ROLES)
+        fits = not node.roles.isdisjoint(_SNAPSHOT_ROLES)
         needed = "search or warm"
     elif constraints.mounted == "partial":
-        fits, needed = "data_frozen" in place.roles, "data_frozen"
+        fits, needed = "data_frozen" in node.roles, "data_frozen"
     else:
-        fits, needed = place.holds_data, "data"
+        fits, needed = node.holds_data, "data"
     return None if fits else f"the node lacks the role {needed}"
 
 
-def filter(_state: AllocationState, constraints: Constraints, place: AllocationNode) -> Objection:  # noqa: A001 - the engine's name
+def filter(_state: AllocationState, constraints: Constraints, node: AllocationNode) -> Objection:  # noqa: A001 - the engine's name
     """Apply the cluster's `require`, `include` and `exclude` filters, then the index's."""
     for allocation_filter in constraints.filters:
-        objection = allocation_filter.find_mismatch_reason(place)
+        objection = allocation_filter.find_mismatch_reason(node)
         if objection is not None:
             return objection
     return None
 
 
-def data_tier(state: AllocationState, constraints: Constraints, place: AllocationNode) -> Objection:
+def data_tier(state: AllocationState, constraints: Constraints, node: AllocationNode) -> Objection:
     """Reject a node outside the index's Elasticsearch data tier.
 
     The node must be in the first preferred tier that exists in the cluster, and must pass the tier filters. A
@@ -62,16 +62,16 @@ def data_tier(state: AllocationState, constraints: Constraints, place: Allocatio
     """
     for key, tiers in constraints.tiers:
         if key.endswith("._tier_preference"):
-            roles = [other.roles for other in state.places.values() if other.present]
+            roles = [other.roles for other in state.nodes.values() if other.present]
             available_tier = next(
                 (tier for tier in tiers if any(_is_in_tier(tier, node_roles) for node_roles in roles)), None
             )
-            fits = available_tier is not None and _is_in_tier(available_tier, place.roles)
+            fits = available_tier is not None and _is_in_tier(available_tier, node.roles)
         elif ".exclude." in key:
-            fits = not any(_is_in_tier(tier, place.roles) for tier in tiers)
+            fits = not any(_is_in_tier(tier, node.roles) for tier in tiers)
         else:
-            some = all if ".require." in key else any
-            fits = some(_is_in_tier(tier, place.roles) for tier in tiers)
+            quantifier = all if ".require." in key else any
+            fits = quantifier(_is_in_tier(tier, node.roles) for tier in tiers)
         if not fits:
             return f"node {'matches' if '.exclude.' in key else 'does not match'} [{key}] [{','.join(tiers)}]"
     return None
@@ -100,7 +100,7 @@ def closed_index(_state: AllocationState, copy: AllocationCopy) -> Objection:
 def replica_after_primary_active(_state: AllocationState, copy: AllocationCopy) -> Objection:
     """Reject a replica whose primary is unassigned, because a replica recovers from its primary."""
     primary = copy.group.primary
-    if primary is copy or (primary is not None and primary.place is not None):
+    if primary is copy or (primary is not None and primary.node is not None):
         return None
     return "the primary of this replica is not active"
 
@@ -108,15 +108,15 @@ def replica_after_primary_active(_state: AllocationState, copy: AllocationCopy) 
 # Deciders for a copy and a node.
 
 
-def same_shard(_state: AllocationState, copy: AllocationCopy, place: AllocationNode) -> Objection:
+def same_shard(_state: AllocationState, copy: AllocationCopy, node: AllocationNode) -> Objection:
     """Reject a node that already holds a copy of the shard."""
     for other in copy.group.copies:
-        if other.place is place:
+        if other.node is node:
             return "a copy of this shard is already allocated to this node"
     return None
 
 
-def node_version(_state: AllocationState, copy: AllocationCopy, place: AllocationNode) -> Objection:
+def node_version(_state: AllocationState, copy: AllocationCopy, node: AllocationNode) -> Objection:
     """Reject a node that runs an older version than the node that holds the primary.
 
     OpenSearch intends to keep a segment-replicated primary off nodes that are newer than its replicas, but never does:
@@ -124,16 +124,16 @@ def node_version(_state: AllocationState, copy: AllocationCopy, place: Allocatio
     """
     primary = copy.group.primary
     if primary is not copy:
-        holder = None if primary is None else primary.place
-        if holder is not None and place.rank < holder.rank:
+        holder = None if primary is None else primary.node
+        if holder is not None and node.rank < holder.rank:
             return (
-                f"target node [{_format_release(place)}] is older than the node "
+                f"target node [{_format_release(node)}] is older than the node "
                 f"[{_format_release(holder)}] of the primary"
             )
         return None
-    source = copy.place
-    if source is not None and place.rank < source.rank:
-        return f"cannot relocate the primary from [{_format_release(source)}] to the older [{_format_release(place)}]"
+    source = copy.node
+    if source is not None and node.rank < source.rank:
+        return f"cannot relocate the primary from [{_format_release(source)}] to the older [{_format_release(node)}]"
     return None
 
 
@@ -141,55 +141,55 @@ def _format_release(node: AllocationNode) -> str:
     return f"{'OpenSearch' if node.release[0] else 'Elasticsearch'} {node.release[1]}"
 
 
-def awareness(state: AllocationState, copy: AllocationCopy, place: AllocationNode) -> Objection:
+def awareness(state: AllocationState, copy: AllocationCopy, node: AllocationNode) -> Objection:
     """Allow at most ceil(copies / values) copies of a shard per value of an awareness attribute.
 
     The values of all data nodes count, including the evacuated node, as do forced values. Newer releases exempt an
     index that auto-expands to all nodes.
     """
     index = copy.group.index
-    if state.exempts_expanded and index.expands is not None and index.expands[1] is None:
+    if state.exempts_expanded and index.auto_expand_bounds is not None and index.auto_expand_bounds[1] is None:
         return None
     for at, attribute in enumerate(state.attributes):
-        value = place.location[at]
+        value = node.location[at]
         if value is None:
             return f"node does not contain the awareness attribute [{attribute}]"
-        most = -(-index.wanted // max(state.zones[at], 1))
+        most = -(-index.copies_per_shard // max(state.zones[at], 1))
         zone_copies = 1
         for other in copy.group.copies:
-            if other is not copy and other.place is not None and other.place.location[at] == value:
+            if other is not copy and other.node is not None and other.node.location[at] == value:
                 zone_copies += 1
         if zone_copies > most:
             return (
-                f"there are [{index.wanted}] copies of this shard and [{state.zones[at]}] values of [{attribute}]: "
-                f"at most [{most}] of them for [{value}]"
+                f"there are [{index.copies_per_shard}] copies of this shard and [{state.zones[at]}] "
+                f"values of [{attribute}]: at most [{most}] of them for [{value}]"
             )
     return None
 
 
-def shards_limit(state: AllocationState, copy: AllocationCopy, place: AllocationNode) -> Objection:
+def shards_limit(state: AllocationState, copy: AllocationCopy, node: AllocationNode) -> Objection:
     """Enforce the index-level and cluster-level `total_shards_per_node` limits."""
     index = copy.group.index
-    if index.limit and place.of_index.get(index.name, 0) >= index.limit:
+    if index.limit and node.copies_by_index.get(index.name, 0) >= index.limit:
         return (
             f"too many shards of this index on the node [index.routing.allocation.total_shards_per_node={index.limit}]"
         )
-    if state.node_limit and len(place.copies) >= state.node_limit:
+    if state.node_limit and len(node.copies) >= state.node_limit:
         return f"too many shards on the node [cluster.routing.allocation.total_shards_per_node={state.node_limit}]"
     return None
 
 
-def disk_threshold(_state: AllocationState, copy: AllocationCopy, place: AllocationNode) -> Objection:
+def disk_threshold(_state: AllocationState, copy: AllocationCopy, node: AllocationNode) -> Objection:
     """Reject a node whose disk would exceed the low watermark after receiving the copy.
 
     This is stricter than the engine, which checks the low watermark before adding the copy. The engine can therefore
     push a node over the watermark, after which the node accepts no more copies.
     """
-    most = place.max_bytes
-    if most is None or place.used_bytes + copy.size_bytes <= most:
+    most = node.max_bytes
+    if most is None or node.used_bytes + copy.size_bytes <= most:
         return None
     return (
-        f"the disk would be above the low watermark: [{place.used_bytes}] bytes used and [{copy.size_bytes}] more, "
+        f"the disk would be above the low watermark: [{node.used_bytes}] bytes used and [{copy.size_bytes}] more, "
         f"[{most}] allowed"
     )
 
@@ -212,7 +212,7 @@ def select_deciders(state: AllocationState, index: AllocationIndex, *, located: 
     Set `located` to omit the awareness decider if the caller has already checked the node's location (its awareness
     attribute values).
     """
-    bounded = any(node.max_bytes is not None for node in state.places.values())
+    bounded = any(node.max_bytes is not None for node in state.nodes.values())
     return (
         same_shard,
         node_version,

@@ -85,7 +85,7 @@ def _find_preferred_node(
     The node groups in `tiers` are searched in order. In each group, at most `_TIER_MAX` nodes are tried, starting with
     the least loaded.
     """
-    newest = selector.get_max_version_rank(copy) if copy.group.index.segment else None
+    newest = selector.get_max_version_rank(copy) if copy.group.index.has_segment_replication else None
     for tier in tiers:
         for node in tier if len(tier) == 1 else nsmallest(_TIER_MAX, tier, key=_BY_LOAD):
             if (newest is None or node.rank <= newest) and selector.can_allocate(copy, node):
@@ -117,18 +117,18 @@ def _get_move_priority(copy: AllocationCopy) -> tuple[bool, bool, int, str, int]
 
 def _has_surplus_replicas(selector: NodeSelector, copy: AllocationCopy) -> bool:
     """Return whether an auto-expanding index has more copies than it needs without this node (AutoExpandReplicas)."""
-    bounds = copy.group.index.expands
+    bounds = copy.group.index.auto_expand_bounds
     if bounds is None:
         return False
     low, high = bounds
     nodes = selector.count_nodes_accepting_shards(copy.group.index.constraints)
     replicas = max(low, nodes - 1 if high is None else min(high, nodes - 1))
-    return sum(other.place is not None for other in copy.group.copies) > replicas + 1
+    return sum(other.node is not None for other in copy.group.copies) > replicas + 1
 
 
 def _try_swap(state: AllocationState, selector: NodeSelector, result: EvacuationResult, copy: AllocationCopy) -> bool:
     """Try to make room for the copy by redirecting another one that left the same node. Return True on success."""
-    source = copy.place
+    source = copy.node
     assert source is not None, "it is on the node being drained"
     if state.exchanges_left <= 0:
         return False
@@ -168,7 +168,7 @@ def simulate_node_stop(state: AllocationState, node: AllocationNode) -> tuple[in
 
     Return the number of copies on the node, and the number of those that are the last started copy of their shard.
     """
-    node.open = node.present = False
+    node.accepts_copies = node.present = False
     last_copies = 0
     for copy in node.copies:
         if copy.is_last_copy:
@@ -190,13 +190,13 @@ def simulate_node_rejoin(state: AllocationState, selector: NodeSelector, node: A
 
     Rebalancing is disabled, so only unassigned copies are allocated.
     """
-    node.rank, node.release, node.open, node.present = state.target_rank, state.target, True, True
+    node.rank, node.release, node.accepts_copies, node.present = state.target_rank, state.target, True, True
     joined, node.joining = node.joining, False
     if joined:
         state.count_zones()
     selector.reopen(node, joined=joined)
     rebuilt = []
-    for copy in list(islice(state.unplaced, _UNPLACED_MAX)):
+    for copy in list(islice(state.unassigned, _UNPLACED_MAX)):
         # An unassigned primary cannot be rebuilt, because its data is on a node that is down.
         target = None if copy.is_primary else selector.select_node(copy)
         if target is not None:
@@ -204,6 +204,6 @@ def simulate_node_rejoin(state: AllocationState, selector: NodeSelector, node: A
             copy.started = True
             rebuilt.append(copy)
         else:  # move it to the end of the queue
-            del state.unplaced[copy]
-            state.unplaced[copy] = None
+            del state.unassigned[copy]
+            state.unassigned[copy] = None
     return rebuilt

@@ -30,14 +30,15 @@ _NON_CAPACITY_DECIDERS = tuple(decide for decide in PAIR_DECIDERS if decide not 
 
 
 _Entry = tuple[float, int, int, AllocationNode]
-"""A heap entry: the node's `load`, `number` and `turn` when it was pushed, and the node itself.
+"""A heap entry: the node's `load`, `number` and `rejoin_count` when it was pushed, and the node itself.
 
-Open nodes only gain copies, so the load is a lower bound. A node that has restarted since has a different `turn`.
+Open nodes only gain copies, so the load is a lower bound. A node that has restarted since has a different
+`rejoin_count`.
 """
 
 
 def _make_heap_entry(node: AllocationNode) -> _Entry:
-    return node.load, node.number, node.turn, node
+    return node.load, node.number, node.rejoin_count, node
 
 
 class _Pool:
@@ -49,12 +50,12 @@ class _Pool:
 
     __slots__ = ("heap", "parked", "room", "sample")
 
-    def __init__(self, places: list[AllocationNode]) -> None:
-        self.heap = [_make_heap_entry(node) for node in places]
+    def __init__(self, nodes: list[AllocationNode]) -> None:
+        self.heap = [_make_heap_entry(node) for node in nodes]
         heapify(self.heap)
         self.parked: list[_Entry] = []
         self.room = 0
-        self.sample = places[0]
+        self.sample = nodes[0]
 
     def mark_nearly_full(self, entry: _Entry) -> None:
         self.parked.append(entry)
@@ -91,7 +92,7 @@ class NodeSelector:
         self._by_constraints: dict[Constraints, _Candidates] = {}
         self._shared: dict[frozenset[int] | Constraints, _Candidates] = {}
         self._deciders: dict[AllocationIndex, tuple[Decider, ...]] = {}
-        locations = {node.location for node in state.places.values()}
+        locations = {node.location for node in state.nodes.values()}
         self._by_location = bool(state.attributes) and len(locations) <= _LOCATIONS_MAX
         self._misses = 0
 
@@ -122,10 +123,10 @@ class NodeSelector:
         """
         group = copy.group
         target = self._state.target_rank
-        if not group.index.segment or group.primary is not copy:
+        if not group.index.has_segment_replication or group.primary is not copy:
             return target
         return min(
-            (other.place.rank for other in group.copies if other is not copy and other.started and other.place),
+            (other.node.rank for other in group.copies if other is not copy and other.started and other.node),
             default=target,
         )
 
@@ -148,7 +149,7 @@ class NodeSelector:
         """Return the least loaded node in the pool that accepts the copy, if its load is lower than that of `best`."""
         state = self._state
         heap = pool.heap
-        common = copy.size_bytes <= self._state.common_bytes
+        common = copy.size_bytes <= self._state.mean_copy_bytes
         rejected: list[_Entry] = []
         attempts = len(heap) if self._misses < _MISSES_MAX else _ATTEMPTS_MIN
         selected: AllocationNode | None = None
@@ -179,7 +180,7 @@ class NodeSelector:
         """Return the least loaded node, after correcting outdated entries."""
         while heap:
             load, _, turn, node = heap[0]
-            if not node.open or turn != node.turn or self._state.is_node_full(node):
+            if not node.accepts_copies or turn != node.rejoin_count or self._state.is_node_full(node):
                 heappop(heap)  # the node is pushed again when it reopens
             elif load != node.load:
                 heapreplace(heap, _make_heap_entry(node))
@@ -193,7 +194,7 @@ class NodeSelector:
         """Return the first nearly full node that accepts the copy."""
         if self._misses >= _MISSES_MAX:
             return None
-        pool.parked = [entry for entry in pool.parked if entry[3].open and entry[2] == entry[3].turn]
+        pool.parked = [entry for entry in pool.parked if entry[3].accepts_copies and entry[2] == entry[3].rejoin_count]
         for _, _, _, node in pool.parked:
             if all(decide(self._state, copy, node) is None for decide in deciders):
                 return node
@@ -208,13 +209,13 @@ class NodeSelector:
         """
         index = copy.group.index
         primary = copy.group.primary
-        low = 0 if primary is None or primary.place is None else primary.place.rank
+        low = 0 if primary is None or primary.node is None else primary.node.rank
         candidates = self._get_candidates(index.constraints)
         pools = candidates.pools.get((low, high))
         if pools is None:
             parts: dict[_Location, list[AllocationNode]] = {}
             for node in candidates.members:
-                if node.open and low <= node.rank <= high:
+                if node.accepts_copies and low <= node.rank <= high:
                     parts.setdefault(self._get_pool_key(node), []).append(node)
             pools = candidates.pools[low, high] = {part: _Pool(nodes) for part, nodes in parts.items()}
         return pools
@@ -225,7 +226,7 @@ class NodeSelector:
     def _get_candidates(self, constraints: Constraints) -> _Candidates:
         candidates = self._by_constraints.get(constraints)
         if candidates is None:
-            nodes = self._state.places.values()
+            nodes = self._state.nodes.values()
             members = {
                 node: None for node in nodes if node.present and is_eligible_node(self._state, constraints, node)
             }
@@ -236,7 +237,7 @@ class NodeSelector:
 
     def close(self, node: AllocationNode) -> None:
         """Stop allocating copies to the node, which remains in the cluster."""
-        node.open = False
+        node.accepts_copies = False
         for candidates in self._shared.values():
             candidates.open = None
 
@@ -245,7 +246,7 @@ class NodeSelector:
 
         Set `joined` if it is new to the cluster.
         """
-        node.turn += 1
+        node.rejoin_count += 1
         if joined:
             self._by_constraints.clear()
             self._shared.clear()
@@ -281,7 +282,7 @@ class NodeSelector:
     def _is_allowed(self, copy: AllocationCopy, node: AllocationNode, deciders: tuple[Decider, ...]) -> bool:
         # Hot path: `all` with a generator would take longer than the deciders themselves.
         state = self._state
-        if not node.open or node not in self._get_candidates(copy.group.index.constraints).members:
+        if not node.accepts_copies or node not in self._get_candidates(copy.group.index.constraints).members:
             return False
         for anywhere in COPY_DECIDERS:
             if anywhere(state, copy) is not None:
@@ -295,5 +296,5 @@ class NodeSelector:
         """Return the number of nodes that satisfy the index constraints and are open to allocation."""
         candidates = self._get_candidates(constraints)
         if candidates.open is None:
-            candidates.open = sum(node.open for node in candidates.members)
+            candidates.open = sum(node.accepts_copies for node in candidates.members)
         return candidates.open

@@ -111,7 +111,7 @@ def _needs_simulation(
     ):
         return True
     for rejoin in rejoins:
-        node = bare.places[rejoin.name]
+        node = bare.nodes[rejoin.name]
         copies = observation.get_node_copies(rejoin.name)
         _apply_node_changes(bare, node, rejoin)
         counts = Counter(copy.index for copy in copies)
@@ -134,7 +134,7 @@ def _needs_simulation(
 
 def _has_awareness_violation(bare: AllocationState, observation: Observation) -> bool:
     """Return whether a copy is on a node without an awareness attribute, or a zone holds too many copies of a shard."""
-    where = {name: node.location for name, node in bare.places.items()}
+    where = {name: node.location for name, node in bare.nodes.items()}
     spreads = {tuple([where.get(copy.node or "") for copy in group]) for group in observation.groups.values()}
     for spread in spreads:
         for at, zones in enumerate(bare.zones):
@@ -144,13 +144,13 @@ def _has_awareness_violation(bare: AllocationState, observation: Observation) ->
     return False
 
 
-def _apply_node_changes(state: AllocationState, place: AllocationNode, rejoin: PlannedRejoin) -> None:
+def _apply_node_changes(state: AllocationState, node: AllocationNode, rejoin: PlannedRejoin) -> None:
     if rejoin.zone:
-        state.change_zone(place, rejoin.zone)
+        state.change_zone(node, rejoin.zone)
     if rejoin.address:
-        place.address = f"{rejoin.address}:{place.address.rpartition(':')[2]}"
+        node.address = f"{rejoin.address}:{node.address.rpartition(':')[2]}"
     if rejoin.wiped:
-        place.id = ""
+        node.id = ""
 
 
 def _check_allocation_enabled(state: AllocationState, copy: AllocationCopy, _place: AllocationNode) -> str | None:
@@ -165,7 +165,7 @@ class _RestartSimulation:
 
     def restart_node(self, rejoin: PlannedRejoin) -> Iterator[UnassignableCopy]:
         state = self._state
-        node = self._state.places[rejoin.name]
+        node = self._state.nodes[rejoin.name]
         # The copy's files already count as used space, but the engine adds its size again. A node above the low
         # watermark is reported by the disk_watermarks rule.
         above = node.max_bytes is not None and node.used_bytes > node.max_bytes
@@ -194,7 +194,7 @@ class _RestartSimulation:
         The last started copy of a shard is returned separately, because it is either relocated before the node stops or
         forced back onto the node afterward.
         """
-        was_open, node.open = node.open, False
+        was_open, node.accepts_copies = node.accepts_copies, False
         last: list[AllocationCopy] = []
         replicas: list[AllocationCopy] = []
         for copy in [
@@ -205,7 +205,7 @@ class _RestartSimulation:
             if copy.is_primary and not is_last_copy:
                 self._state.promote_replica(copy.group)
             self._state.move_copy(copy, None)
-        node.open = was_open
+        node.accepts_copies = was_open
         return last, replicas
 
     def _find_other_node(self, copy: AllocationCopy, own: AllocationNode) -> AllocationNode | None:
@@ -213,7 +213,9 @@ class _RestartSimulation:
         constraints = copy.group.index.constraints
         if constraints not in self._eligible:
             self._eligible[constraints] = [
-                node for node in state.places.values() if node.open and is_eligible_node(state, constraints, node)
+                node
+                for node in state.nodes.values()
+                if node.accepts_copies and is_eligible_node(state, constraints, node)
             ]
         free = (
             node for node in self._eligible[constraints] if node is not own and same_shard(state, copy, node) is None
@@ -237,8 +239,8 @@ def _check_constraints(state: AllocationState, constraints: Constraints, node: A
 
 def _is_optional_replica(copy: AllocationCopy) -> bool:
     """Return whether `auto_expand_replicas` allows the engine to drop the copy."""
-    bounds = copy.group.index.expands
-    return bounds is not None and copy.group.index.wanted - 1 > bounds[0]
+    bounds = copy.group.index.auto_expand_bounds
+    return bounds is not None and copy.group.index.copies_per_shard - 1 > bounds[0]
 
 
 def _start_copy(state: AllocationState, copy: AllocationCopy, node: AllocationNode) -> None:

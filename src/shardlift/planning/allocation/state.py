@@ -39,9 +39,9 @@ Release = tuple[bool, Version]
 class AllocationNode:
     """A node in the allocation model.
 
-    `open`: whether it currently accepts copies.
+    `accepts_copies`: whether it currently accepts copies.
     `present`: whether it is in the cluster.
-    `turn`: the number of times it has rejoined.
+    `rejoin_count`: the number of times it has rejoined.
     `joining`: whether it was missing from the cluster when observed.
     `rank`: the position of its version among all versions.
     `location`: its values for the awareness attributes.
@@ -62,14 +62,14 @@ class AllocationNode:
     max_bytes: int | None = None
     used_bytes: int = 0
     peak_bytes: int = 0
-    open: bool = True
+    accepts_copies: bool = True
     present: bool = True
     joining: bool = False
-    turn: int = 0
+    rejoin_count: int = 0
     holds_data: bool = field(init=False)
     load: float = 0.0
     copies: dict[AllocationCopy, None] = field(default_factory=dict)
-    of_index: dict[str, int] = field(default_factory=dict)
+    copies_by_index: dict[str, int] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         self.holds_data = any(role == "data" or role.startswith("data_") for role in self.roles)
@@ -97,17 +97,18 @@ class AllocationIndex:
 
     `limit`: the maximum number of copies per node, or 0 for no limit.
     `enable`: which copies may be allocated.
-    `expands`: the bounds of `auto_expand_replicas`, if set. An upper bound of None means a copy on every node.
+    `auto_expand_bounds`: the bounds of `auto_expand_replicas`, if set. An upper bound of None means a copy on every
+    node.
     """
 
     name: str
     constraints: Constraints
-    wanted: int
+    copies_per_shard: int
     limit: int
     enable: str
-    segment: bool
+    has_segment_replication: bool
     fixed: bool
-    expands: tuple[int, int | None] | None
+    auto_expand_bounds: tuple[int, int | None] | None
     groups: list[ReplicationGroup] = field(default_factory=list)
 
 
@@ -125,12 +126,12 @@ class ReplicationGroup:
 class AllocationCopy:
     """A shard copy in the allocation model.
 
-    `place` is None while it is unassigned. `started` means that it has all acknowledged writes.
+    `node` is None while it is unassigned. `started` means that it has all acknowledged writes.
     """
 
     group: ReplicationGroup
     size_bytes: int
-    place: AllocationNode | None
+    node: AllocationNode | None
     started: bool
 
     @property
@@ -140,12 +141,12 @@ class AllocationCopy:
     @property
     def is_last_copy(self) -> bool:
         """Whether the shard would have no started copy if all nodes that are closed to allocation stopped."""
-        started_on = (copy.place for copy in self.group.copies if copy.started and copy.place is not None)
+        started_on = (copy.node for copy in self.group.copies if copy.started and copy.node is not None)
         return is_last_copy_lost(started_on, _is_stopping)
 
 
-def _is_stopping(place: AllocationNode) -> bool:
-    return not place.open
+def _is_stopping(node: AllocationNode) -> bool:
+    return not node.accepts_copies
 
 
 @dataclass(slots=True, eq=False)
@@ -155,14 +156,14 @@ class AllocationState:
     `zones`: the number of values of each awareness attribute.
     `node_limit`: the maximum number of copies per node, or 0 for no limit.
     `target`: the version with which nodes rejoin.
-    `unplaced`: the unassigned copies.
+    `unassigned`: the unassigned copies.
     `exchanges_left`: the remaining budget of attempts to swap two copies.
-    `common_bytes`: the average size of a copy.
+    `mean_copy_bytes`: the average size of a copy.
     `exempts_expanded`: whether awareness ignores indices that auto-expand to all nodes.
     """
 
     settings: ClusterSettings
-    places: dict[str, AllocationNode]
+    nodes: dict[str, AllocationNode]
     indices: dict[str, AllocationIndex]
     groups: dict[tuple[str, int], ReplicationGroup]
     attributes: tuple[str, ...]
@@ -174,39 +175,39 @@ class AllocationState:
     zones: tuple[int, ...] = ()
     per_copy: float = 0.0
     per_byte: float = 0.0
-    common_bytes: int = 0
-    unplaced: dict[AllocationCopy, None] = field(default_factory=dict)
+    mean_copy_bytes: int = 0
+    unassigned: dict[AllocationCopy, None] = field(default_factory=dict)
     exchanges_left: int = 20_000
 
-    def move_copy(self, copy: AllocationCopy, place: AllocationNode | None) -> None:
-        """Move the copy to a node, or unassign it if `place` is None."""
-        source = copy.place
+    def move_copy(self, copy: AllocationCopy, node: AllocationNode | None) -> None:
+        """Move the copy to a node, or unassign it if `node` is None."""
+        source = copy.node
         weight = self.per_copy + self.per_byte * copy.size_bytes
         if source is not None:
             del source.copies[copy]
             source.load -= weight
             source.used_bytes -= copy.size_bytes
             if copy.group.index.limit:
-                source.of_index[copy.group.index.name] -= 1
-        elif place is not None:
-            self.unplaced.pop(copy, None)
-        copy.place = place
-        if place is None:
+                source.copies_by_index[copy.group.index.name] -= 1
+        elif node is not None:
+            self.unassigned.pop(copy, None)
+        copy.node = node
+        if node is None:
             copy.started = False
-            self.unplaced[copy] = None
+            self.unassigned[copy] = None
             return
-        place.copies[copy] = None
-        place.load += weight
-        place.used_bytes += copy.size_bytes
-        if place.used_bytes > place.peak_bytes:  # noqa: PLR1730 - `max` would take a third of this function's time
-            place.peak_bytes = place.used_bytes
+        node.copies[copy] = None
+        node.load += weight
+        node.used_bytes += copy.size_bytes
+        if node.used_bytes > node.peak_bytes:  # noqa: PLR1730 - `max` would take a third of this function's time
+            node.peak_bytes = node.used_bytes
         if copy.group.index.limit:
-            place.of_index[copy.group.index.name] = place.of_index.get(copy.group.index.name, 0) + 1
+            node.copies_by_index[copy.group.index.name] = node.copies_by_index.get(copy.group.index.name, 0) + 1
 
-    def is_node_full(self, place: AllocationNode) -> bool:
+    def is_node_full(self, node: AllocationNode) -> bool:
         """Return whether the node has no room for another copy of any size."""
-        over = place.max_bytes is not None and place.used_bytes > place.max_bytes
-        return over or 0 < self.node_limit <= len(place.copies)
+        over = node.max_bytes is not None and node.used_bytes > node.max_bytes
+        return over or 0 < self.node_limit <= len(node.copies)
 
     def promote_replica(self, group: ReplicationGroup) -> None:
         """Promote a started replica to primary, as the engine does when the primary's node stops.
@@ -217,26 +218,26 @@ class AllocationState:
         others = [
             replica
             for replica in group.copies
-            if replica is not primary and replica.started and replica.place is not None
+            if replica is not primary and replica.started and replica.node is not None
         ]
         living = [
-            (replica.place.rank, -at, replica)
+            (replica.node.rank, -at, replica)
             for at, replica in enumerate(others)
-            if replica.place and replica.place.present
+            if replica.node and replica.node.present
         ]
         if living:
-            chosen = min if group.index.segment else max
+            chosen = min if group.index.has_segment_replication else max
             group.primary = chosen(living, key=lambda item: item[:2])[2]
 
-    def change_zone(self, place: AllocationNode, zone: str) -> None:
+    def change_zone(self, node: AllocationNode, zone: str) -> None:
         """Assign a stopped node to the zone in which it will rejoin."""
-        place.attributes = {**place.attributes, self.zone_attribute: zone}
-        place.location = tuple(place.attributes.get(name) for name in self.attributes)
-        place.joining = True
+        node.attributes = {**node.attributes, self.zone_attribute: zone}
+        node.location = tuple(node.attributes.get(name) for name in self.attributes)
+        node.joining = True
 
     def count_zones(self) -> None:
         """Count the values of each awareness attribute among the cluster's data nodes, including forced values."""
-        data = [node for node in self.places.values() if node.present and node.holds_data]
+        data = [node for node in self.nodes.values() if node.present and node.holds_data]
         self.zones = tuple(
             len(
                 {node.attributes[name] for node in data if name in node.attributes}
@@ -256,16 +257,20 @@ def build_allocation_state(observation: Observation, nodes: Sequence[Node], targ
     ranks = {release: at for at, release in enumerate(sorted({*(node.release for node in observation.nodes), target}))}
     attributes = parse_list_setting(settings.get_effective_value(AWARENESS_ATTRIBUTES))
     zone = detect_zone_attribute(settings, observation.nodes, nodes)
-    places: dict[str, AllocationNode] = {}
+    allocation_nodes: dict[str, AllocationNode] = {}
     for node in observation.nodes:
-        places[node.name] = _build_present_node(len(places), node, ranks[node.release], attributes, settings)
-        places[node.name].open = node.name not in observation.leaving
+        allocation_nodes[node.name] = _build_present_node(
+            len(allocation_nodes), node, ranks[node.release], attributes, settings
+        )
+        allocation_nodes[node.name].accepts_copies = node.name not in observation.shutdown_nodes
     for known in nodes:
-        if known.name not in places:
-            places[known.name] = _build_absent_node(len(places), known, ranks[target], target, attributes, zone=zone)
+        if known.name not in allocation_nodes:
+            allocation_nodes[known.name] = _build_absent_node(
+                len(allocation_nodes), known, ranks[target], target, attributes, zone=zone
+            )
     state = AllocationState(
         settings=settings,
-        places=places,
+        nodes=allocation_nodes,
         indices={},
         groups={},
         attributes=attributes,
@@ -321,7 +326,7 @@ def _build_absent_node(
         rank=rank,
         release=release,
         location=tuple(known.get(name) for name in attributes),
-        open=False,
+        accepts_copies=False,
         present=False,
         joining=True,
     )
@@ -359,12 +364,12 @@ def _build_index(observed: ObservedIndex, constraints: Constraints, enable: str)
     return AllocationIndex(
         name=observed.name,
         constraints=constraints,
-        wanted=observed.replicas + 1,
+        copies_per_shard=observed.replicas + 1,
         limit=parse_limit_setting(observed.settings.get(f"{allocation}total_shards_per_node")),
         enable=(observed.settings.get(f"{allocation}enable") or enable).lower(),
-        segment=observed.has_segment_replication,
+        has_segment_replication=observed.has_segment_replication,
         fixed=observed.closed and observed.settings.get("index.verified_before_close") != "true",
-        expands=_parse_auto_expand(observed),
+        auto_expand_bounds=_parse_auto_expand(observed),
     )
 
 
@@ -396,9 +401,9 @@ def _add_copies(state: AllocationState, shards: tuple[ShardCopy, ...]) -> None:
     known = [copy.size_bytes for copy in shards if copy.size_bytes is not None]
     mean = sum(known) // len(known) if known else 0
     largest = _get_largest_copy_sizes(shards) if len(known) < len(shards) else {}
-    data = sum(node.holds_data for node in state.places.values()) or 1
+    data = sum(node.holds_data for node in state.nodes.values()) or 1
     total = sum(known) + mean * (len(shards) - len(known))
-    state.common_bytes = mean
+    state.mean_copy_bytes = mean
     state.per_copy = data / len(shards) if shards else 0.0
     state.per_byte = data / total if total else 0.0
     for observed in shards:
@@ -429,9 +434,9 @@ def _place_copy(state: AllocationState, copy: AllocationCopy, observed: ShardCop
 
     Only a relocating copy adds to the node's disk usage, because the observed usage already includes all other copies.
     """
-    node = state.places.get(observed.relocating_to or observed.node or "")
+    node = state.nodes.get(observed.relocating_to or observed.node or "")
     if node is None:
-        state.unplaced[copy] = None
+        state.unassigned[copy] = None
         return
     arrived = observed.relocating_to is None
     used = node.used_bytes

@@ -14,15 +14,22 @@ DOWNTIME_SPREAD = 0.6
 _MINUTES_FROM_S = 90
 
 
-def estimate_downtime_s(node_s: float | None) -> float:
-    """Return the expected downtime in seconds. `node_s` is the time per node in the cluster's last task, if any."""
-    return fmean(estimate_duration_range_s(1, 0)) if node_s is None else node_s
+def estimate_downtime_s(node_downtime_s: float | None) -> float:
+    """Return the expected downtime in seconds.
+
+    `node_downtime_s` is the time per node in the cluster's last task, if any.
+    """
+    return fmean(estimate_duration_range_s(1, 0)) if node_downtime_s is None else node_downtime_s
 
 
-def format_downtime_estimate(node_s: float | None) -> str:
+def format_downtime_estimate(node_downtime_s: float | None) -> str:
     """Format the expected downtime for display, such as `about 2 minutes`."""
-    if node_s is None:
+    if node_downtime_s is None:
         low_s, high_s = estimate_duration_range_s(1, 0)
         return f"{low_s / 60:.0f} to {high_s / 60:.0f} minutes"
-    time = f"{node_s / 60:.0f} minutes" if node_s >= _MINUTES_FROM_S else f"{max(round(node_s / 5) * 5, 5)} seconds"
+    time = (
+        f"{node_downtime_s / 60:.0f} minutes"
+        if node_downtime_s >= _MINUTES_FROM_S
+        else f"{max(round(node_downtime_s / 5) * 5, 5)} seconds"
+    )
     return f"about {time}"

@@ -144,19 +144,19 @@ def compute_eta(task: Task, now: datetime) -> Eta | None:
     if balancing is None or batches is None:
         return None
     known = [_RemainingWork.from_items([balancing]), *batches]
-    left_s = sum(some.left_s for some in known)
-    variance = sum(some.variance for some in known)
+    left_s = sum(work.left_s for work in known)
+    variance = sum(work.variance for work in known)
     # An error in the mean repeats on every remaining node.
-    for order, count in Counter(chain.from_iterable(some.orders for some in known)).items():
+    for order, count in Counter(chain.from_iterable(work.orders for work in known)).items():
         if order in stats:
             variance += (count * stats[order].deviation_s) ** 2 / stats[order].count
     margin_s = _CONFIDENCE_FACTOR * math.sqrt(variance)
-    overdue_s = sum(some.overdue_s for some in known)
+    overdue_s = sum(work.overdue_s for work in known)
     held_s = _get_remaining_hold_s(task, now)
     # An overdue sub-step may overrun by the same amount again.
     low_s = max(left_s - margin_s, 0.0)
     high_s = left_s + margin_s + overdue_s
-    return Eta(held_s + left_s, held_s + low_s, held_s + high_s, tuple(some.left_s for some in batches))
+    return Eta(held_s + left_s, held_s + low_s, held_s + high_s, tuple(work.left_s for work in batches))
 
 
 def _get_remaining_hold_s(task: Task, now: datetime) -> float:
@@ -229,7 +229,9 @@ def _estimate_batch(
                 if part is None:
                     return None
                 (parallel[row.order] if row.order in PARALLEL_SUB_STEPS else parts).append(part)
-    return _RemainingWork.from_items([*parts, *(max(some, key=lambda part: part.left_s) for some in parallel.values())])
+    return _RemainingWork.from_items(
+        [*parts, *(max(items, key=lambda part: part.left_s) for items in parallel.values())]
+    )
 
 
 def _exclude_approval_wait(row: StepRow) -> StepRow:
@@ -398,8 +400,8 @@ def _compute_seconds_per_unit(moved: Callable[[StepRow], int], drains: Iterable[
     amount = 0
     spent_s = 0.0
     for row in drains:
-        if (some := moved(row)) > 0:
-            amount += some
+        if (row_amount := moved(row)) > 0:
+            amount += row_amount
             spent_s += _compute_net_duration_s(row)
     return spent_s / amount if amount else None
 

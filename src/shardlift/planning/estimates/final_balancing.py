@@ -42,7 +42,7 @@ def estimate_final_rebalancing(state: AllocationState, settings: ClusterSettings
     """
     if aware:
         state.attributes = (state.zone_attribute,)
-        for node in state.places.values():
+        for node in state.nodes.values():
             node.location = (node.attributes.get(state.zone_attribute),)
         state.count_zones()
     selector = NodeSelector(state)
@@ -77,7 +77,7 @@ def _spread_across_zones(state: AllocationState, selector: NodeSelector) -> Iter
     """Move each copy that violates zone awareness to the least loaded node that accepts it."""
     for group in state.groups.values():
         for copy in group.copies:
-            if copy.place is None or awareness(state, copy, copy.place) is None:
+            if copy.node is None or awareness(state, copy, copy.node) is None:
                 continue
             target = selector.select_node(copy)
             if target is not None:
@@ -86,7 +86,7 @@ def _spread_across_zones(state: AllocationState, selector: NodeSelector) -> Iter
 
 def _balance_copy_counts(state: AllocationState, selector: NodeSelector) -> Iterator[_Transfer]:
     """Move copies from the node with the most copies to the one with the fewest, as long as the deciders allow it."""
-    light = [node for node in state.places.values() if node.present and node.holds_data]
+    light = [node for node in state.nodes.values() if node.present and node.holds_data]
     counts = {node: len(node.copies) for node in light}
     for _ in range(_MOVES_MAX):
         if not light:
@@ -96,8 +96,8 @@ def _balance_copy_counts(state: AllocationState, selector: NodeSelector) -> Iter
         if copy is None:
             light.remove(target)
         else:
-            assert copy.place is not None, "it was found on a node"
-            counts[copy.place] -= 1
+            assert copy.node is not None, "it was found on a node"
+            counts[copy.node] -= 1
             counts[target] += 1
             yield _transfer_copy(state, copy, target)
 
@@ -116,7 +116,7 @@ def _find_movable_copy(
 
 def _transfer_copy(state: AllocationState, copy: AllocationCopy, target: AllocationNode) -> _Transfer:
     primary = copy.group.primary
-    source = (primary.place if primary is not None else None) or copy.place
+    source = (primary.node if primary is not None else None) or copy.node
     assert source is not None, "the copy is assigned to a node"
     state.move_copy(copy, target)
     return _Transfer(source, target, copy.size_bytes)

@@ -31,11 +31,11 @@ def measure_node_restart_s(earlier: Task) -> float | None:
     return median(times) if times else None
 
 
-def estimate_batch_durations_s(plan: Plan, node_s: float | None) -> tuple[float, ...]:
+def estimate_batch_durations_s(plan: Plan, node_downtime_s: float | None) -> tuple[float, ...]:
     """Estimate the seconds that each batch takes.
 
-    `node_s` comes from `measure_node_restart_s`, if there is an earlier task.
+    `node_downtime_s` comes from `measure_node_restart_s`, if there is an earlier task.
     """
-    each_s = (_NODE_LOW_S + _NODE_HIGH_S) / 2 if node_s is None else node_s
+    each_s = (_NODE_LOW_S + _NODE_HIGH_S) / 2 if node_downtime_s is None else node_downtime_s
     sizes = (sum(node.leaving.size_bytes for node in batch if node.leaving) for batch in plan.batches)
     return tuple(each_s + estimate_duration_range_s(0, size)[0] for size in sizes)

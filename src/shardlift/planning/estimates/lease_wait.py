@@ -32,7 +32,7 @@ def estimate_copy_rate(settings: ClusterSettings, recoveries: Iterable[ShardReco
 
 
 def estimate_copy_bytes(copies: Iterable[RetentionLease]) -> int:
-    return sum(max(copy.bytes, (copy.docs or copy.behind) * _DOCUMENT_BYTES) for copy in copies)
+    return sum(max(copy.bytes, (copy.docs or copy.retained_operations) * _DOCUMENT_BYTES) for copy in copies)
 
 
 def estimate_copy_cost_s(copies: Iterable[RetentionLease], bytes_per_s: float) -> float:
@@ -79,9 +79,9 @@ def needs_another_lease_wait(samples: Sequence[tuple[float, Iterable[RetentionLe
     for _, copies in samples:
         for copy in copies:
             group = copy.index, copy.shard
-            # A renewal resets `behind`, so the writes just before it are unknown.
-            grown[group] += max(copy.behind - seen[group].behind, 0) if group in seen else 0
+            # A renewal resets `retained_operations`, so the writes just before it are unknown.
+            grown[group] += max(copy.retained_operations - seen[group].retained_operations, 0) if group in seen else 0
             seen[group] = copy
     share = LEASE_RENEWAL_INTERVAL_S / watched_s if watched_s > 0 else 0.0
-    later = (replace(copy, behind=int(grown[group] * share), age_s=None) for group, copy in seen.items())
+    later = (replace(copy, retained_operations=int(grown[group] * share), age_s=None) for group, copy in seen.items())
     return choose_lease_wait_s(later, bytes_per_s) is not None

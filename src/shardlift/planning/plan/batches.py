@@ -52,10 +52,10 @@ def make_batches(rule_input: RuleInput) -> Batches:
     ordered = move_non_ml_node_first(order_nodes(rule_input.nodes_to_stop, rule_input.observation), rule_input)
     singles = tuple((node,) for node in ordered)
     limit = min(rule_input.batch_size, len(get_expected_data_nodes(rule_input)) // 2)
-    if limit < 2 or not rule_input.strategy.keeps_data or rule_input.unsaved:  # noqa: PLR2004  (two make a batch)
+    if limit < 2 or not rule_input.strategy.keeps_data or rule_input.discards_data:  # noqa: PLR2004  (two make a batch)
         return singles
     batches = _group_into_batches(rule_input, limit)
-    findings = check_batches(replace(rule_input, budget=limit), batches)
+    findings = check_batches(replace(rule_input, max_nodes_down=limit), batches)
     return singles if any(finding.severity is Severity.BLOCK for finding in findings) else batches
 
 
@@ -65,7 +65,7 @@ def explain_single_node_batches(rule_input: RuleInput) -> str:
     limit = min(rule_input.batch_size, data // 2)
     if limit < 2:  # noqa: PLR2004  (as above)
         return f"at most half of the {data} data nodes may be down"
-    findings = check_batches(replace(rule_input, budget=limit), _group_into_batches(rule_input, limit))
+    findings = check_batches(replace(rule_input, max_nodes_down=limit), _group_into_batches(rule_input, limit))
     return next(
         (finding.reason for finding in findings if finding.severity is Severity.BLOCK),
         "they must be in the same zone and tier, share no shards, and not both be needed for the master quorum",

@@ -191,11 +191,11 @@ class _PlanSimulation:
             unlisted_kept=self._blocked.unlisted[False],
             peaks=tuple(
                 DiskPeak(allocation_node.name, allocation_node.peak_bytes, allocation_node.total_bytes)
-                for allocation_node in self._state.places.values()
+                for allocation_node in self._state.nodes.values()
                 if allocation_node.peak_bytes
             ),
             first_moves=tuple(self._first_moves),
-            waiting=len(self._state.unplaced),
+            waiting=len(self._state.unassigned),
             exhaustive=self._selector.is_exhaustive,
             leaving=self._leaving,
             # This comes last, since it changes the state.
@@ -208,87 +208,93 @@ class _PlanSimulation:
         state = self._state
         selector = self._selector
         self._start_spares(batch)
-        stopping = [(node, state.places[node.name], _NodeCounters()) for node in batch]
+        stopping = [(node, state.nodes[node.name], _NodeCounters()) for node in batch]
         for _, allocation_node, _ in stopping:
             selector.close(allocation_node)
-        for node, allocation_node, tally in stopping:
-            self._evacuate_node(node, allocation_node, tally)
-            self._leaving[node.name] = OutgoingCopies(tally.copies, tally.size_bytes)
-        for node, allocation_node, tally in stopping:
-            self._stop_node(node, allocation_node, tally)
+        for node, allocation_node, counters in stopping:
+            self._evacuate_node(node, allocation_node, counters)
+            self._leaving[node.name] = OutgoingCopies(counters.copies, counters.size_bytes)
+        for node, allocation_node, counters in stopping:
+            self._stop_node(node, allocation_node, counters)
         for node, allocation_node, _ in stopping:
             self._take_over_spare_data(node, allocation_node)
-        for _, allocation_node, tally in stopping:
+        for _, allocation_node, counters in stopping:
             for copy in simulate_node_rejoin(state, selector, allocation_node):
-                tally.rebuilt += 1
-                tally.rebuilt_bytes += copy.size_bytes
-        self._last_emptied = tuple(place for node, place, _ in stopping if node.drained)
-        for node, allocation_node, tally in stopping:
-            self._evacuate_spare(node, allocation_node, tally)
-        return [tally.to_forecast(node, number) for node, _, tally in stopping]
+                counters.rebuilt += 1
+                counters.rebuilt_bytes += copy.size_bytes
+        self._last_emptied = tuple(allocation_node for node, allocation_node, _ in stopping if node.drained)
+        for node, allocation_node, counters in stopping:
+            self._evacuate_spare(node, allocation_node, counters)
+        return [counters.to_forecast(node, number) for node, _, counters in stopping]
 
-    def _evacuate_node(self, node: NodePlan, place: AllocationNode, tally: _NodeCounters) -> None:
+    def _evacuate_node(self, node: NodePlan, allocation_node: AllocationNode, counters: _NodeCounters) -> None:
         state = self._state
         selector = self._selector
         if node.drained:
-            freshest = (state.places[node.fills],) if node.fills else self._last_emptied
-            self._record_evacuation(place, tally, simulate_evacuation(state, selector, place, tiers=[freshest]))
+            freshest = (state.nodes[node.fills],) if node.fills else self._last_emptied
+            self._record_evacuation(
+                allocation_node, counters, simulate_evacuation(state, selector, allocation_node, tiers=[freshest])
+            )
         elif node.moves_last_copies:
-            self._record_evacuation(place, tally, simulate_evacuation(state, selector, place, self._leaves))
+            self._record_evacuation(
+                allocation_node, counters, simulate_evacuation(state, selector, allocation_node, self._leaves)
+            )
 
     def _start_spares(self, batch: tuple[NodePlan, ...]) -> None:
         for name in dict.fromkeys(
             node.spare for node in batch if node.spare is not None and not node.has_temporary_master
         ):
-            if not self._state.places[name].present:
-                simulate_node_rejoin(self._state, self._selector, self._state.places[name])
+            if not self._state.nodes[name].present:
+                simulate_node_rejoin(self._state, self._selector, self._state.nodes[name])
 
-    def _take_over_spare_data(self, node: NodePlan, place: AllocationNode) -> None:
+    def _take_over_spare_data(self, node: NodePlan, allocation_node: AllocationNode) -> None:
         """Give the node the spare node's data directory and its shard copies, if the plan calls for that."""
         if node.spare is None or not node.takes_over:
             return
-        spare = self._state.places[node.spare]
+        spare = self._state.nodes[node.spare]
         self._selector.close(spare)
         simulate_node_stop(self._state, spare)
         for copy in list(spare.copies):
-            self._state.move_copy(copy, place)
+            self._state.move_copy(copy, allocation_node)
         spare.joining = True
 
-    def _evacuate_spare(self, node: NodePlan, place: AllocationNode, tally: _NodeCounters) -> None:
+    def _evacuate_spare(self, node: NodePlan, allocation_node: AllocationNode, counters: _NodeCounters) -> None:
         """Move the spare node's copies to this node or to others, and remove the spare node."""
         if node.spare is None or not node.empties_spare or node.has_temporary_master:
             return
-        spare = self._state.places[node.spare]
+        spare = self._state.nodes[node.spare]
         self._selector.close(spare)
-        self._record_evacuation(spare, tally, simulate_evacuation(self._state, self._selector, spare, tiers=[(place,)]))
+        self._record_evacuation(
+            spare, counters, simulate_evacuation(self._state, self._selector, spare, tiers=[(allocation_node,)])
+        )
         simulate_node_stop(self._state, spare)
         simulate_disk_wipe(self._state, spare)
         spare.joining = True
 
-    def _stop_node(self, node: NodePlan, place: AllocationNode, tally: _NodeCounters) -> None:
-        if place.present:
-            waiting, last_copies = simulate_node_stop(self._state, place)
+    def _stop_node(self, node: NodePlan, allocation_node: AllocationNode, counters: _NodeCounters) -> None:
+        if allocation_node.present:
+            waiting, last_copies = simulate_node_stop(self._state, allocation_node)
             if not node.drained:
-                tally.waiting, tally.alone = 0 if node.fresh_data else waiting, last_copies
+                counters.waiting, counters.alone = 0 if node.fresh_data else waiting, last_copies
         if node.fresh_data:
-            simulate_disk_wipe(self._state, place)
+            simulate_disk_wipe(self._state, allocation_node)
         if node.to_zone is not None:
-            self._state.change_zone(place, node.to_zone)
+            self._state.change_zone(allocation_node, node.to_zone)
 
-    def _record_evacuation(self, place: AllocationNode, tally: _NodeCounters, drained: EvacuationResult) -> None:
+    def _record_evacuation(self, node: AllocationNode, counters: _NodeCounters, drained: EvacuationResult) -> None:
         first = not self._first_moves
         for copy, target in drained.moved.items():
-            tally.record_move(target.name, copy.size_bytes)
+            counters.record_move(target.name, copy.size_bytes)
             if first or self._on_move is not None:
-                move = Move(copy.group.index.name, copy.group.shard, place.name, target.name)
+                move = Move(copy.group.index.name, copy.group.shard, node.name, target.name)
                 if self._on_move is not None:
                     self._on_move(move)
                 # The engine would refuse a move to a spare node that has not joined yet.
                 if first and target.id and len(self._first_moves) < _FIRST_MOVES_MAX:
                     self._first_moves.append(move)
-        tally.dropped += len(drained.dropped)
+        counters.dropped += len(drained.dropped)
         for copy in drained.stuck:
             held = copy.is_last_copy
-            tally.held += held
-            tally.kept += not held
-            self._blocked.add(copy, place, held=held)
+            counters.held += held
+            counters.kept += not held
+            self._blocked.add(copy, node, held=held)

@@ -49,16 +49,16 @@ def plan_evacuation(
     """
     release = rule_input.image.engine is EngineKind.OPENSEARCH, rule_input.image.version
     state = build_allocation_state(rule_input.observation, rule_input.cluster.nodes, release)
-    source_node = state.places.get(source)
+    source_node = state.nodes.get(source)
     if source_node is None:
         return EvacuationPlan((), (), ())
-    source_node.open = False
+    source_node.accepts_copies = False
     for name in closed:
-        if name in state.places:
-            state.places[name].open = False
+        if name in state.nodes:
+            state.nodes[name].accepts_copies = False
     wanted = frozenset(groups)
     selector = NodeSelector(state)
-    tiers = [[state.places[name] for name in names if name in state.places] for names in (first, preferred)]
+    tiers = [[state.nodes[name] for name in names if name in state.nodes] for names in (first, preferred)]
     moved = simulate_evacuation(
         state, selector, source_node, lambda copy: _get_shard_key(copy) in wanted and copy.started, tiers=tiers
     ).moved
@@ -73,7 +73,7 @@ def plan_evacuation(
 
 def _rank_move(copy: AllocationCopy) -> tuple[bool, int, str, int]:
     index = copy.group.index
-    return index.segment and copy.is_primary, -copy.size_bytes, index.name, copy.group.shard
+    return index.has_segment_replication and copy.is_primary, -copy.size_bytes, index.name, copy.group.shard
 
 
 def _get_shard_key(copy: AllocationCopy) -> Group:

@@ -26,11 +26,11 @@ def plan_full_restart(rule_input: RuleInput) -> Plan:
         batches=(nodes,),
         zone_attribute=rule_input.zone_attribute,
         downtime=True,
-        downtime_s=estimate_downtime_s(rule_input.node_s),
+        downtime_s=estimate_downtime_s(rule_input.node_downtime_s),
         keeps=rule_input.cluster.nodes[0].image_id if rule_input.can_save_rollback_data else None,
         warnings=tuple(
             f"This upgrade cannot be rolled back, because {quote_name(name)} cannot store rollback data: {problem}."
-            for name, problem in (rule_input.keep_problems or {}).items()
+            for name, problem in (rule_input.rollback_data_problems or {}).items()
         ),
     )
 

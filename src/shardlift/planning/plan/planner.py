@@ -26,16 +26,16 @@ def plan_upgrade(rule_input: RuleInput) -> tuple[Plan | None, tuple[Finding, ...
     plan = build_draft_plan(rule_input)
     nodes = {node.name: node for node in rule_input.cluster.nodes}
     batches = tuple(tuple(nodes[node.name] for node in batch) for batch in plan.batches)
-    findings += check_batches(replace(rule_input, budget=max(map(len, batches), default=1)), batches)
+    findings += check_batches(replace(rule_input, max_nodes_down=max(map(len, batches), default=1)), batches)
     if any(finding.severity is Severity.BLOCK for finding in findings):
         return None, findings
     return _mark_nodes_without_old_package(plan, findings), findings
 
 
 def _mark_nodes_without_old_package(plan: Plan, findings: tuple[Finding, ...]) -> Plan:
-    lacking = {finding.subject for finding in findings if finding.tag is FindingTag.NO_OLD_PACKAGE}
-    marked = (tuple(replace(node, lacks_old_version=node.name in lacking) for node in batch) for batch in plan.batches)
-    return replace(plan, batches=tuple(marked)) if lacking else plan
+    missing = {finding.subject for finding in findings if finding.tag is FindingTag.NO_OLD_PACKAGE}
+    marked = (tuple(replace(node, lacks_old_version=node.name in missing) for node in batch) for batch in plan.batches)
+    return replace(plan, batches=tuple(marked)) if missing else plan
 
 
 def build_draft_plan(rule_input: RuleInput) -> Plan:

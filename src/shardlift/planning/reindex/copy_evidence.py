@@ -44,8 +44,8 @@ def find_filter_obstacle(index: IndexBody, filters: ReadFilters) -> CopyObstacle
     ]
     if applying:
         return CopyObstacle("the account's filters would leave data out of the copy", format_names(applying))
-    if filters.unknown:
-        return CopyObstacle("it is unknown whether the account has filters that hide data", filters.unknown)
+    if filters.unknown_reason:
+        return CopyObstacle("it is unknown whether the account has filters that hide data", filters.unknown_reason)
     return None
 
 

@@ -34,7 +34,9 @@ class RebuildInput:
     system_indices: bool = False
 
 
-def predict_rebuild_findings(observation: Observation, hop: PlannedHop, known: RebuildInput) -> tuple[Finding, ...]:
+def predict_rebuild_findings(
+    observation: Observation, hop: PlannedHop, rebuild_input: RebuildInput
+) -> tuple[Finding, ...]:
     """Return the findings that `reindex` would report before this hop.
 
     All are warnings, because the path can wait before the hop, and some remedies only work at that point.
@@ -45,12 +47,16 @@ def predict_rebuild_findings(observation: Observation, hop: PlannedHop, known: R
         return ()
     nodes = tuple(replace(node, engine=hop.engine, version=hop.version) for node in observation.nodes)
     bodies = {
-        name: IndexBody(name, {"index.uuid": ""}, known.mappings.get(name, {}), data_stream=_infer_data_stream(name))
+        name: IndexBody(
+            name, {"index.uuid": ""}, rebuild_input.mappings.get(name, {}), data_stream=_infer_data_stream(name)
+        )
         for name in names
     }
     is_opensearch = hop.engine is EngineKind.OPENSEARCH
-    in_place = {index.name for index in indices if is_opensearch and known.system_indices and is_plugin_index(index)}
-    roles = IndexRoles() if is_opensearch else known.roles
+    in_place = {
+        index.name for index in indices if is_opensearch and rebuild_input.system_indices and is_plugin_index(index)
+    }
+    roles = IndexRoles() if is_opensearch else rebuild_input.roles
     then = replace(observation, nodes=nodes, indices=indices)
     plan = plan_rebuilds(then, hop.image, bodies, in_place, secured=roles.may_be_secured)
     findings = [
@@ -62,12 +68,12 @@ def predict_rebuild_findings(observation: Observation, hop: PlannedHop, known: R
         )
         for finding in plan.findings
     ]
-    if known.read_error:
+    if rebuild_input.read_error:
         findings.append(
             warns(
                 format_names(hop.rebuild),
                 reason="Shardlift cannot predict whether it can rebuild these indices",
-                evidence=known.read_error,
+                evidence=rebuild_input.read_error,
                 remedy="check again",
                 rule="index_compatible",
             )

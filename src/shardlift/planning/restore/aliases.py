@@ -32,14 +32,14 @@ def plan_aliases(
     Yield an `AliasChange` for each alias that can be added safely, and a `MissingDependency` with the reason for each
     other alias.
     """
-    lacking: dict[str, dict[str, Body | None]] = {}
+    missing: dict[str, dict[str, Body | None]] = {}
     for owner in restored:
         for alias, definition in saved.aliases.get(owner, {}).items():
             if alias not in target.aliases.get(owner, {}):
-                lacking.setdefault(alias, {})[owner] = definition
+                missing.setdefault(alias, {})[owner] = definition
     current_members = target.group_by_alias()
     saved_members = saved.group_by_alias()
-    for alias, owners in sorted(lacking.items()):
+    for alias, owners in sorted(missing.items()):
         current = current_members.get(alias, {})
         change = AliasChange(alias, tuple(_iter_alias_actions(alias, owners, current)))
         add = change.as_request()

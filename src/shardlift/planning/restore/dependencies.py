@@ -27,12 +27,13 @@ Key = tuple[ObjectKind, str]
 class Dependency:
     """A reference to a stored object.
 
-    `user` is the index, data stream or object that refers to it. `optional` means that `user` also works without it.
+    `referrer` is the index, data stream or object that refers to it. `optional` means that `referrer` also works
+    without it.
     """
 
     kind: ObjectKind
     name: str
-    user: str
+    referrer: str
     optional: bool = False
 
     @property

@@ -46,13 +46,13 @@ class IncompleteSnapshotError(RefusedError):
 class RestoreContext:
     """The options and cluster information that affect a restore.
 
-    `saved`: the objects that Shardlift saved with the snapshot, if any.
+    `saved_objects`: the objects that Shardlift saved with the snapshot, if any.
     `streams`: the target's data streams.
     `features_only`: whether the target restores system indices only as feature states, as Elasticsearch 8 does.
     """
 
     options: RestoreOptions = field(default_factory=RestoreOptions)
-    saved: ClusterObjects | None = None
+    saved_objects: ClusterObjects | None = None
     streams: Mapping[str, Sequence[str]] = field(default_factory=dict)
     features_only: bool = False
 
@@ -91,38 +91,38 @@ def plan_restore(
     contents: SnapshotContents,
     wanted: str,
     renaming: RenamePattern,
-    taken: Mapping[str, NameKind],
+    existing_names: Mapping[str, NameKind],
     context: RestoreContext | None = None,
 ) -> RestorePlan:
     """Plan the restore of the indices that match `wanted`, a comma-separated list of names and patterns.
 
-    `taken` holds the names that exist in the target. Raise UsageError if nothing is selected, and RefusedError if a
-    name is in use or an index lacks shards.
+    `existing_names` holds the names that exist in the target. Raise UsageError if nothing is selected, and RefusedError
+    if a name is in use or an index lacks shards.
     """
     context = context or RestoreContext()
     options = context.options
     features = select_features(contents, context.options)
     only_state = not wanted and bool(features or options.global_state) and _has_no_user_data(contents)
     selection = select_snapshot_indices(
-        contents, NO_INDICES if only_state else wanted or "*", (context.saved or ClusterObjects()).data_streams
+        contents, NO_INDICES if only_state else wanted or "*", (context.saved_objects or ClusterObjects()).data_streams
     )
-    names = _exclude_live_system_indices(selection.names, wanted, renaming, {} if options.replace else taken)
+    names = _exclude_live_system_indices(selection.names, wanted, renaming, {} if options.replace else existing_names)
     left_out = {*selection.left_out, *selection.names} - {*names}
     if context.features_only:
-        features |= _find_feature_states(names, contents, renaming, {} if options.replace else taken)
+        features |= _find_feature_states(names, contents, renaming, {} if options.replace else existing_names)
     feature_indices = {index: index for feature in sorted(features) for index in contents.feature_states[feature]}
     names = [name for name in names if name not in feature_indices]
     indices, streams = _compute_new_names(names, selection, renaming, context)
-    if lacking := sorted({*indices, *feature_indices} & contents.incomplete):
-        raise IncompleteSnapshotError(lacking)
+    if missing := sorted({*indices, *feature_indices} & contents.incomplete):
+        raise IncompleteSnapshotError(missing)
     in_new_streams = {index for stream in streams for index in selection.streams[stream]}
     replaceable = (new for old, new in indices.items() if options.replace and old not in in_new_streams)
-    replaced = dict.fromkeys(new for new in replaceable if taken.get(new) in _REPLACEABLE)
+    replaced = dict.fromkeys(new for new in replaceable if existing_names.get(new) in _REPLACEABLE)
     # No response lists a data stream's backing indices, so one with an unusual name could collide with a closed index.
     unsure = [_rename_backing_index(name, renaming) for name in contents.indices if streams and name.startswith(".")]
-    closed = [name for name in unsure if taken.get(name) is NameKind.CLOSED]
+    closed = [name for name in unsure if existing_names.get(name) is NameKind.CLOSED]
     _require_unused_names(
-        [name for name in (*streams.values(), *indices.values(), *closed) if name not in replaced], taken
+        [name for name in (*streams.values(), *indices.values(), *closed) if name not in replaced], existing_names
     )
     attached = {stream: {*members} for stream, members in context.streams.items()}
     detached = {
@@ -136,7 +136,7 @@ def plan_restore(
     return RestorePlan(
         names=(*indices, *streams),  # OpenSearch's security plugin does not resolve data streams to indices
         indices=indices | feature_indices,
-        aliases=not replaced and _can_engine_restore_aliases(indices | streams, taken, context.saved),
+        aliases=not replaced and _can_engine_restore_aliases(indices | streams, existing_names, context.saved_objects),
         bytes=None if contents.sizes is None else sum(sizes.get(name, 0) for name in (*indices, *feature_indices)),
         left_out=tuple(sorted(left_out - {*feature_indices})),
         streams=streams,
@@ -183,7 +183,7 @@ def _exclude_live_system_indices(
 
 
 def _find_feature_states(
-    names: Collection[str], contents: SnapshotContents, renaming: RenamePattern, taken: Mapping[str, NameKind]
+    names: Collection[str], contents: SnapshotContents, renaming: RenamePattern, existing_names: Mapping[str, NameKind]
 ) -> set[str]:
     """Return the feature states that contain these system indices. The engine replaces all indices of a feature."""
     features = {feature for feature, indices in contents.feature_states.items() if not {*indices}.isdisjoint(names)}
@@ -196,7 +196,9 @@ def _find_feature_states(
                 remedy="restore them without renaming, perhaps into a different cluster",
             )
         families = {_get_system_index_prefix(index) for index in contents.feature_states[feature]}
-        _require_unused_names([name for name in taken if _get_system_index_prefix(name) in families], taken)
+        _require_unused_names(
+            [name for name in existing_names if _get_system_index_prefix(name) in families], existing_names
+        )
     return features
 
 
@@ -238,7 +240,7 @@ def _require_same_streams(detached: Mapping[str, str], streams: Mapping[str, Seq
 
 
 def _can_engine_restore_aliases(
-    restored: Mapping[str, str], taken: Mapping[str, NameKind], saved: ClusterObjects | None
+    restored: Mapping[str, str], existing_names: Mapping[str, NameKind], saved: ClusterObjects | None
 ) -> bool:
     """Return whether it is safe to let the engine restore the aliases.
 
@@ -247,11 +249,11 @@ def _can_engine_restore_aliases(
     if any(old != new for old, new in restored.items()):
         return False
     if saved is not None:
-        return all(alias not in taken for owner in restored for alias in saved.aliases.get(owner, ()))
+        return all(alias not in existing_names for owner in restored for alias in saved.aliases.get(owner, ()))
     families = {_get_system_index_prefix(name) for name in restored}
     return not any(
         kind is NameKind.ALIAS and (not name.startswith(SYSTEM_PREFIXES) or _get_system_index_prefix(name) in families)
-        for name, kind in taken.items()
+        for name, kind in existing_names.items()
     )
 
 
@@ -311,11 +313,14 @@ def _require_valid_names(names: Collection[str], *, dots: bool = False) -> None:
         raise UsageError(problem, field="rename", value=name, remedy=remedy)
 
 
-def _require_unused_names(names: Sequence[str], taken: Mapping[str, NameKind]) -> None:
-    if conflicts := [name for name in dict.fromkeys(names) if name in taken]:
+def _require_unused_names(names: Sequence[str], existing_names: Mapping[str, NameKind]) -> None:
+    if conflicts := [name for name in dict.fromkeys(names) if name in existing_names]:
         suffix = f"; also in use: {format_names([*map(quote_name, conflicts[1:])])}" if conflicts[1:] else ""
         raise RefusedError(
-            f"{quote_name(conflicts[0])} is {taken[conflicts[0]]}, and a restore overwrites nothing by default{suffix}",
+            f"{quote_name(conflicts[0])} is {existing_names[conflicts[0]]}, "
+            f"and a restore overwrites nothing by default{suffix}",
             remedy="restore under new names with --rename 'restored-*'; or choose different indices; or "
-            + ("delete it first" if taken[conflicts[0]] is NameKind.ALIAS else "overwrite them with --replace"),
+            + (
+                "delete it first" if existing_names[conflicts[0]] is NameKind.ALIAS else "overwrite them with --replace"
+            ),
         )

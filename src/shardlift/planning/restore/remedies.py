@@ -14,7 +14,7 @@ from shardlift.planning.restore.plan import RestorePlan
 
 
 def report_unknown_object(needed: Dependency) -> MissingDependency:
-    reason = f"{quote_name(needed.user)} refers to it, and Shardlift has no saved definition"
+    reason = f"{quote_name(needed.referrer)} refers to it, and Shardlift has no saved definition"
     create = request("PUT " + needed.kind.path, needed.name)
     return MissingDependency(needed.kind, needed.name, reason, "send your definition with " + create)
 

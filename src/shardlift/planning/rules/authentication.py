@@ -37,7 +37,7 @@ def logins_tested(rule_input: RuleInput) -> Iterator[Finding]:
             evidence=UNTESTED + ", ".join(f"{quote_name(method.name)} ({method.type})" for method in external),
             remedy=_advise_login_test(rule_input),
         )
-    for problem in (problem for path, problem in readiness.unread.items() if path.endswith(_SECURITY_CONFIG)):
+    for problem in (problem for path, problem in readiness.read_errors.items() if path.endswith(_SECURITY_CONFIG)):
         issues = [
             f"{rule_input.image.reference} has a known issue: {fault.what} ({fault.source})"
             for fault in find_known_issues(rule_input, assume_authentication=True)

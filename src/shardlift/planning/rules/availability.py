@@ -133,7 +133,7 @@ def not_leaving(rule_input: RuleInput) -> Iterator[Finding]:
     Two operations on one node would wait for each other, or one would start what the other has stopped.
     """
     for node in rule_input.nodes_to_stop:
-        if node.name in rule_input.observation.leaving and node.name in rule_input.observation.members:
+        if node.name in rule_input.observation.shutdown_nodes and node.name in rule_input.observation.members:
             ended = request("DELETE _nodes/{}/shutdown", rule_input.observation.members[node.name].id)
             yield blocks(
                 node.name,
@@ -145,11 +145,11 @@ def not_leaving(rule_input: RuleInput) -> Iterator[Finding]:
     if member is None:
         return
     for exclude in iter_external_allocation_exclusions(rule_input):
-        if member.name in exclude.hit:
+        if member.name in exclude.matched_nodes:
             yield blocks(
                 member.name,
                 reason="another operation is evacuating the node",
-                evidence=f"{exclude.key} contains {format_names(exclude.words)}",
+                evidence=f"{exclude.key} contains {format_names(exclude.values)}",
                 remedy=advise("wait for the operation that set it, or {}", exclude.removal),
             )
 
@@ -263,7 +263,7 @@ def last_started_copy(rule_input: RuleInput) -> Iterator[Finding]:
     """
     if not rule_input.skips_evacuation and rule_input.node is None:
         return
-    other = ", or omit --no-migrate-data" if rule_input.unsaved else rule_input.suggest_strategy(Strategy.AUTO)
+    other = ", or omit --no-migrate-data" if rule_input.discards_data else rule_input.suggest_strategy(Strategy.AUTO)
     for node in rule_input.nodes_to_stop:
         if single_copies := find_single_copy_shards(rule_input, node.name):
             yield report_last_started_copies(

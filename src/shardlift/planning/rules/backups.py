@@ -140,7 +140,7 @@ def suggest_snapshot_option(rule_input: RuleInput) -> str:
     return "add --snapshot to take one first" if _can_take_snapshot(rule_input) else ""
 
 
-@rule(RuleStage.PLAN, verified_if=lambda rule_input: rule_input.observation.lacking is not None)
+@rule(RuleStage.PLAN, verified_if=lambda rule_input: rule_input.observation.missing_privileges is not None)
 def way_back_permitted(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if the account of an adopted cluster with a repository lacks the permissions for restores and rollbacks.
 
@@ -148,10 +148,10 @@ def way_back_permitted(rule_input: RuleInput) -> Iterator[Finding]:
     tests only one of them: it tries to unregister a name that no repository can have. That request appears in the audit
     log.
     """
-    if lacking := rule_input.observation.lacking:
+    if missing := rule_input.observation.missing_privileges:
         yield warns(
             reason="the account lacks the permissions for restores and rollbacks",
-            evidence=f"missing: {format_names(lacking)}",
+            evidence=f"missing: {format_names(missing)}",
             remedy=advise(
                 "grant it the roles that `shardlift cluster role {} --upgrade` prints", rule_input.cluster.engine
             ),
@@ -165,7 +165,7 @@ def _explain_missing_backups(observation: Observation, missing: list[str]) -> st
         else "no index is in a snapshot"
     ]
     if uncounted := list(
-        dict.fromkeys(observation.uncounted[name] for name in missing if name in observation.uncounted)
+        dict.fromkeys(observation.unusable_backups[name] for name in missing if name in observation.unusable_backups)
     ):
         parts.append(format_names(uncounted))
     failures = (

@@ -142,7 +142,7 @@ def no_running_work(rule_input: RuleInput) -> Iterator[Finding]:
     Stopping its node would leave it incomplete. A running task waits up to `SHARDLIFT_SAFETY_TIMEOUT_S`. The rule
     ignores the update by query with which Kibana polls for its own tasks.
     """
-    work = rule_input.observation.running_work
+    work = rule_input.observation.running_operations
     if work is None:
         yield blocks(
             reason="Shardlift cannot determine whether a restart would interrupt a running operation",

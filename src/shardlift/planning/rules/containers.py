@@ -28,7 +28,12 @@ def data_outlives_container(rule_input: RuleInput) -> Iterator[Finding]:
     always blocks.
     """
     readiness = rule_input.observation.readiness
-    if readiness is None or not rule_input.has_operator_installation or rule_input.hosts or rule_input.hosts_later:
+    if (
+        readiness is None
+        or not rule_input.has_operator_installation
+        or rule_input.hosts
+        or rule_input.defers_host_checks
+    ):
         return  # Shardlift inspects these hosts itself
     for node in rule_input.nodes_to_stop:
         member = rule_input.observation.find_node(node.name)

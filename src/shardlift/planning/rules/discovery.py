@@ -31,7 +31,7 @@ _RUNNING = "these are the running node's settings, and its files may have change
 
 def _is_checked(rule_input: RuleInput) -> bool:
     """Shardlift writes the settings of its own nodes. If the hosts will be queried, the rules wait for that."""
-    return rule_input.has_operator_installation and not rule_input.hosts_later
+    return rule_input.has_operator_installation and not rule_input.defers_host_checks
 
 
 @rule(

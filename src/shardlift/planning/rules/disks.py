@@ -64,7 +64,7 @@ class _DiskPool:
 @rule(
     RuleStage.PLAN,
     mode=RestartMode.ROLLING,
-    verified_if=lambda rule_input: rule_input.unsaved or bool(rule_input.new_hosts),
+    verified_if=lambda rule_input: rule_input.discards_data or bool(rule_input.new_hosts),
 )
 def empty_disk_room(rule_input: RuleInput) -> Iterator[Finding]:
     """A node that rejoins with an empty data directory has enough disk space for its shard copies.
@@ -72,7 +72,7 @@ def empty_disk_room(rule_input: RuleInput) -> Iterator[Finding]:
     With `--no-migrate-data`, its old data is kept until all shards have recovered, so both must fit. The rule does not
     apply if the disk size is unknown.
     """
-    if not (rule_input.unsaved or rule_input.new_hosts):
+    if not (rule_input.discards_data or rule_input.new_hosts):
         return
     members = rule_input.observation.members
     for node in rule_input.nodes_to_stop:
@@ -94,13 +94,13 @@ def empty_disk_room(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
-@rule(RuleStage.PLAN, mode=RestartMode.ROLLING, verified_if=lambda rule_input: rule_input.unsaved)
+@rule(RuleStage.PLAN, mode=RestartMode.ROLLING, verified_if=lambda rule_input: rule_input.discards_data)
 def dead_node_is_down(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if a node that is replaced with `--no-migrate-data` is still in the cluster.
 
     The node rejoins empty, and its shards have one copy fewer until the engine has rebuilt them.
     """
-    for node in rule_input.nodes_to_stop if rule_input.unsaved else ():
+    for node in rule_input.nodes_to_stop if rule_input.discards_data else ():
         if copies := sum(copy.is_serving for copy in rule_input.observation.get_node_copies(node.name)):
             yield warns(
                 node.name,

@@ -35,10 +35,10 @@ def needs_full_restart(rule_input: RuleInput) -> bool:
 
 def _suggest_full_restart(rule_input: RuleInput) -> str:
     """Return a remedy that suggests `--downtime`, with the estimated duration."""
-    some_only = rule_input.chosen is not None and len(rule_input.chosen) < len(rule_input.cluster.nodes)
+    some_only = rule_input.selected_nodes is not None and len(rule_input.selected_nodes) < len(rule_input.cluster.nodes)
     how = "restart all nodes with --downtime" if some_only else "use --downtime"
-    source = "estimated" if rule_input.node_s is None else "based on the cluster's last task"
-    return f"{how}, which stops all nodes for {format_downtime_estimate(rule_input.node_s)} ({source})"
+    source = "estimated" if rule_input.node_downtime_s is None else "based on the cluster's last task"
+    return f"{how}, which stops all nodes for {format_downtime_estimate(rule_input.node_downtime_s)} ({source})"
 
 
 def add_full_restart_remedy(rule_input: RuleInput, findings: tuple[Finding, ...]) -> tuple[Finding, ...]:

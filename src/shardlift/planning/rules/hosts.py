@@ -101,7 +101,7 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
             yield from check_release_order(rule_input, engine, version)
 
     yield from _check_release_known(rule_input)
-    candidates = [node.name for node in rule_input.observation.nodes if node.unfinished]
+    candidates = [node.name for node in rule_input.observation.nodes if node.is_prerelease]
     if candidates:
         yield blocks(
             format_names(candidates),

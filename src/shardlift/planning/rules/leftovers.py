@@ -38,8 +38,8 @@ class ForeignExclusion:
     """An allocation exclusion set by another client, with its values, matching nodes and removal request."""
 
     key: str
-    words: list[str]
-    hit: frozenset[str]
+    values: list[str]
+    matched_nodes: frozenset[str]
     removal: str
 
 
@@ -54,7 +54,7 @@ def iter_external_allocation_exclusions(rule_input: RuleInput) -> Iterator[Forei
         foreign = {
             token: hit
             for token in excluded
-            if token not in rule_input.own_tokens
+            if token not in rule_input.own_exclusions
             and (
                 hit := {
                     node.name
@@ -82,7 +82,7 @@ def no_leftover_excludes(rule_input: RuleInput) -> Iterator[Finding]:
     for exclude in iter_external_allocation_exclusions(rule_input):
         yield blocks(
             reason="another operation has excluded nodes from shard allocation",
-            evidence=f"{exclude.key} contains {format_names(exclude.words)}",
+            evidence=f"{exclude.key} contains {format_names(exclude.values)}",
             remedy=advise("when the operation that set it has finished, {}", exclude.removal),
         )
 
@@ -94,10 +94,10 @@ def voting_exclusions_clean(rule_input: RuleInput) -> Iterator[Finding]:
     An exclusion reduces the number of votes, so the next stop could leave the cluster without a master.
     """
     voting = rule_input.observation.voting
-    if voting is not None and voting.excluded_names - rule_input.own_tokens:
+    if voting is not None and voting.excluded_names - rule_input.own_exclusions:
         yield blocks(
             reason="another operation has excluded nodes from voting",
-            evidence=f"excluded: {format_names(sorted(voting.excluded_names - rule_input.own_tokens))}",
+            evidence=f"excluded: {format_names(sorted(voting.excluded_names - rule_input.own_exclusions))}",
             remedy=advise(
                 "when that operation has finished, {}",
                 request("DELETE _cluster/voting_config_exclusions?wait_for_removal=false"),

@@ -61,7 +61,7 @@ def unavailable_budget(rule_input: RuleInput) -> Iterator[Finding]:
     stopping = {node.name for node in rule_input.nodes_to_stop}
     ignored = {*rule_input.observation.unresponsive} - stopping  # `nodes_present` reports these
     out = [node.name for node in rule_input.missing_nodes if node.name not in ignored]
-    if not rule_input.batches and rule_input.node is None and len(out) > rule_input.budget:
+    if not rule_input.batches and rule_input.node is None and len(out) > rule_input.max_nodes_down:
         state = "down or not responding" if rule_input.observation.unresponsive else "not in the cluster"
         yield _report_too_many_nodes_down(
             rule_input,
@@ -70,16 +70,16 @@ def unavailable_budget(rule_input: RuleInput) -> Iterator[Finding]:
         )
     for batch in _iter_batches(rule_input):
         others = sorted(batch.down - batch.names)
-        if batch.healthy_nodes and len(others) + len(batch.nodes) > rule_input.budget:
+        if batch.healthy_nodes and len(others) + len(batch.nodes) > rule_input.max_nodes_down:
             evidence = f"{len(batch.nodes)} would stop together; not in the cluster: {format_names(others) or 'none'}"
             yield _report_too_many_nodes_down(rule_input, str(batch), evidence)
 
 
 def _report_too_many_nodes_down(rule_input: RuleInput, subject: str, evidence: str) -> Finding:
-    smaller = ", or use smaller batches" if rule_input.budget > 1 else ""
+    smaller = ", or use smaller batches" if rule_input.max_nodes_down > 1 else ""
     return blocks(
         subject,
-        reason=f"more than {pluralize(rule_input.budget, 'node')} would be down at the same time",
+        reason=f"more than {pluralize(rule_input.max_nodes_down, 'node')} would be down at the same time",
         evidence=evidence,
         remedy=f"start the missing nodes and wait until GET _cat/nodes lists them{smaller}; then try again",
     )

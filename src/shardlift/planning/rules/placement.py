@@ -143,7 +143,7 @@ def closed_indices_replicated(rule_input: RuleInput) -> Iterator[Finding]:
     emptied. Open the index during the task, or upgrade with `in_place`.
     """
     closed = [index for index in rule_input.observation.indices if index.closed and index.primaries]
-    if not (rule_input.strategy.needs_evacuation or rule_input.unsaved) or not closed:
+    if not (rule_input.strategy.needs_evacuation or rule_input.discards_data) or not closed:
         return
     routed = {copy.index for copy in rule_input.observation.shards}
     for index in closed:

@@ -154,7 +154,7 @@ def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
     if readiness.deprecations is None:
         yield warns(
             reason="Shardlift cannot determine whether the cluster uses features that the target version has removed",
-            evidence=readiness.unread.get(_DEPRECATIONS, f"GET {_DEPRECATIONS} failed"),
+            evidence=readiness.read_errors.get(_DEPRECATIONS, f"GET {_DEPRECATIONS} failed"),
             remedy=advise(
                 "read the breaking changes in Elasticsearch {}; if the account lacks a privilege, `shardlift "
                 "cluster role elasticsearch` prints a role that has it",
@@ -236,7 +236,7 @@ def security_documents_current(rule_input: RuleInput) -> Iterator[Finding]:
         return
     if all(node.version.major >= _OPENSEARCH_3 for node in rule_input.observation.nodes):
         return
-    if readiness.old_security:
+    if readiness.has_legacy_security:
         yield blocks(
             reason="the security configuration is in an old format that the target version cannot read",
             evidence=f"GET {_SECURITY} reports that it can be migrated",
@@ -247,10 +247,10 @@ def security_documents_current(rule_input: RuleInput) -> Iterator[Finding]:
                 request("POST _plugins/_security/api/migrate"),
             ),
         )
-    elif _SECURITY in readiness.unread and not _has_recent_security_index(rule_input):
+    elif _SECURITY in readiness.read_errors and not _has_recent_security_index(rule_input):
         yield warns(
             reason="Shardlift cannot determine whether the target version can read the security configuration",
-            evidence=readiness.unread[_SECURITY],
+            evidence=readiness.read_errors[_SECURITY],
             remedy=f'as an administrator, send GET {_SECURITY}: the response must be "already migrated"',
         )
 
@@ -309,7 +309,7 @@ def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
         return
     old = sorted(
         agent
-        for agent in readiness.agents
+        for agent in readiness.user_agents
         if (match := _ELASTIC_PROGRAM.search(agent)) and int(match[2]) < target.version.major - 1
     )
     if old:
@@ -352,7 +352,7 @@ def own_java_fits(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _has_incompatible_java(host: ObservedHost, target: Image) -> bool:
-    return host.own_java and host.java is not None and not target.java_min <= host.java <= target.java_max
+    return host.has_custom_java and host.java is not None and not target.java_min <= host.java <= target.java_max
 
 
 @rule(
@@ -408,7 +408,7 @@ def certificates_valid(rule_input: RuleInput) -> Iterator[Finding]:
     at = rule_input.observation.at
     if readiness is None:
         return
-    for path, end in sorted(readiness.expiry.items()):
+    for path, end in sorted(readiness.certificate_expiry.items()):
         if end - at < _EXPIRES_SOON:
             report = blocks if end - at < _EXPIRES_NOW and rule_input.kind is TaskKind.UPGRADING else warns
             yield report(
@@ -416,9 +416,9 @@ def certificates_valid(rule_input: RuleInput) -> Iterator[Finding]:
                 evidence=f"{path} is valid until {end:%Y-%m-%d %H:%M} UTC",
                 remedy="renew the certificates on all nodes; GET _ssl/certificates shows those of one node",
             )
-    listed = set(readiness.expiry.values())
-    for end in sorted({end for end in readiness.served.values() if end - at < _EXPIRES_SOON} - listed):
-        urls = sorted(url for url, its_end in readiness.served.items() if its_end == end)
+    listed = set(readiness.certificate_expiry.values())
+    for end in sorted({end for end in readiness.endpoint_expiry.values() if end - at < _EXPIRES_SOON} - listed):
+        urls = sorted(url for url, its_end in readiness.endpoint_expiry.items() if its_end == end)
         yield warns(
             reason="a certificate is about to expire; clients and Shardlift will then reject it, and a node that "
             "uses it cannot rejoin",

@@ -112,7 +112,7 @@ def _predict_settings_after_stop(rule_input: RuleInput) -> ClusterSettings:
     Before a task starts, the exclusions that `no_leftover_excludes` reports are removed too.
     """
     leftovers = (
-        {exclusion.key: exclusion.words for exclusion in iter_external_allocation_exclusions(rule_input)}
+        {exclusion.key: exclusion.values for exclusion in iter_external_allocation_exclusions(rule_input)}
         if rule_input.node is None
         else {}
     )
@@ -121,7 +121,7 @@ def _predict_settings_after_stop(rule_input: RuleInput) -> ClusterSettings:
     for layer in (settings.persistent, settings.transient, settings.defaults):
         kept = dict(layer)
         for key in [key for key in layer if key.startswith(_EXCLUDE)]:
-            gone = {*rule_input.own_tokens, *leftovers.get(key, ())}
+            gone = {*rule_input.own_exclusions, *leftovers.get(key, ())}
             kept[key] = ",".join(token for token in parse_list_setting(layer[key]) if token not in gone)
         if rule_input.holds_replicas:
             kept.pop(ALLOCATION_ENABLE, None)

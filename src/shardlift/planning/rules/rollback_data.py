@@ -74,7 +74,7 @@ def way_back_exists(rule_input: RuleInput) -> Iterator[Finding]:
     if not (rule_input.snapshot_first or rule_input.backup_check):  # `indices_backed_up` reports the same
         for finding in check_snapshot_coverage(rule_input, suggest_snapshot_option(rule_input)):
             # A rejected request shows no warnings, and fixing the cause is often easier than taking a snapshot.
-            causes = [f"{name}: {problem}" for name, problem in (rule_input.keep_problems or {}).items()][:1]
+            causes = [f"{name}: {problem}" for name, problem in (rule_input.rollback_data_problems or {}).items()][:1]
             evidence = "; ".join(filter(None, (finding.evidence, *causes)))
             yield replace(
                 finding, reason=f"this upgrade cannot be rolled back, and {finding.reason}", evidence=evidence
@@ -95,16 +95,16 @@ def find_storage_problems(observation: Observation) -> dict[str, str]:
 def _iter_rollback_obstacles(rule_input: RuleInput) -> Iterator[tuple[str, str, str]]:
     """Yield the nodes, cause and remedy for each reason why rollback data cannot be saved."""
     accept = "accept that this upgrade can only be undone by restoring a snapshot into a new cluster"
-    if rule_input.keep_problems is None:
+    if rule_input.rollback_data_problems is None:
         yield (
             "",
             "Shardlift can only save it when it does the work on the hosts itself",
             f"adopt the cluster with --ssh, --here or --compose, or {accept}",
         )
-    elif not rule_input.keep_problems:
+    elif not rule_input.rollback_data_problems:
         yield "", "the nodes run different images, so there is no single version to roll back to", accept
     nodes: dict[str, list[str]] = {}
-    for name, problem in (rule_input.keep_problems or {}).items():
+    for name, problem in (rule_input.rollback_data_problems or {}).items():
         nodes.setdefault(problem, []).append(name)
     for problem, names in nodes.items():
         yield format_names(names), problem, f"fix the cause, or {accept}"

@@ -42,15 +42,15 @@ class RuleInput(RuleOptions):
     The request determines the `RuleOptions` and `canary`.
 
     `canary`: whether the first node rejoins without shard copies and waits for approval.
-    `budget`: the number of nodes that may be down at the same time.
+    `max_nodes_down`: the number of nodes that may be down at the same time.
     `image_plugins`: the plugins that the image includes.
     `java_problem`: why the host has no JVM for the image, or None.
-    `own_tokens`: the exclusions that the running task has set.
+    `own_exclusions`: the exclusions that the running task has set.
 
-    `chosen`: the selected nodes, for tasks whose `kind` is not an upgrade.
+    `selected_nodes`: the selected nodes, for tasks whose `kind` is not an upgrade.
     `to_zones`: the new zone of each node that changes zones.
-    `spreads`: whether the task spreads the nodes over several zones.
-    `unsaved`: whether nodes rejoin with an empty disk without being evacuated first.
+    `spreads_over_zones`: whether the task spreads the nodes over several zones.
+    `discards_data`: whether nodes rejoin with an empty disk without being evacuated first.
     `has_operator_installation`: whether the engine's installation, configuration and JVM belong to the operator. This
     includes clusters that Shardlift upgrades over SSH or with Compose. It is false only if Shardlift created the nodes
     and also performs the host steps. For whether Shardlift edits the files, see `can_translate_config`.
@@ -59,12 +59,12 @@ class RuleInput(RuleOptions):
     `deprecation_logs`: the logs by node name, if they were read.
     `new_hosts`: the host to which each node moves.
     `reboots`: whether each host reboots while its node is stopped.
-    `hosts_later`: whether Shardlift queries the hosts after these rules have run.
+    `defers_host_checks`: whether Shardlift queries the hosts after these rules have run.
 
     `downtime`: whether all nodes stop together, regardless of `node`.
-    `keep_problems`: why a node's host cannot save rollback data; None if no host saves any.
+    `rollback_data_problems`: why a node's host cannot save rollback data; None if no host saves any.
     `snapshot_first`: whether Shardlift takes a snapshot before the task.
-    `node_s`: the seconds that a node was down in the cluster's last task, or None if unknown.
+    `node_downtime_s`: the seconds that a node was down in the cluster's last task, or None if unknown.
     """
 
     observation: Observation
@@ -74,15 +74,15 @@ class RuleInput(RuleOptions):
     node: Node | None = None
     image_plugins: tuple[ObservedPlugin, ...] | None = None
     java_problem: str | None = None
-    own_tokens: frozenset[str] = frozenset()
+    own_exclusions: frozenset[str] = frozenset()
     canary: bool = False
     batches: tuple[tuple[Node, ...], ...] = ()
-    budget: int = 1
+    max_nodes_down: int = 1
     kind: TaskKind = TaskKind.UPGRADING
-    chosen: frozenset[str] | None = None
+    selected_nodes: frozenset[str] | None = None
     to_zones: Mapping[str, str] = field(default_factory=dict)
-    unsaved: bool = False
-    spreads: bool = False
+    discards_data: bool = False
+    spreads_over_zones: bool = False
     batch_peers: frozenset[str] = frozenset()
     has_operator_installation: bool = False
     hosts: Mapping[str, HostReport] = field(default_factory=dict)
@@ -92,22 +92,22 @@ class RuleInput(RuleOptions):
     reboots: bool = False
     node_plan: NodePlan | None = None
     holds_replicas: bool = False
-    hosts_later: bool = False
+    defers_host_checks: bool = False
     downtime: bool = False
-    keep_problems: Mapping[str, str] | None = None
+    rollback_data_problems: Mapping[str, str] | None = None
     snapshot_first: bool = False
-    node_s: float | None = None
+    node_downtime_s: float | None = None
 
     @property
     def can_save_rollback_data(self) -> bool:
         """Whether the hosts will save everything needed to roll back the upgrade."""
-        able = self.downtime and self.kind is TaskKind.UPGRADING and self.keep_problems == {}
+        able = self.downtime and self.kind is TaskKind.UPGRADING and self.rollback_data_problems == {}
         return able and len({node.image_id for node in self.cluster.nodes}) == 1
 
     @property
     def can_translate_config(self) -> bool:
         """Whether Shardlift adapts the configuration files to the target version itself."""
-        return not self.has_operator_installation or bool(self.hosts) or self.hosts_later
+        return not self.has_operator_installation or bool(self.hosts) or self.defers_host_checks
 
     @property
     def zone_attribute(self) -> str:
@@ -138,8 +138,8 @@ class RuleInput(RuleOptions):
 
         These are the explicitly selected nodes, or by default all nodes that do not run the target image yet.
         """
-        if self.chosen is not None:
-            return tuple(node for node in self.cluster.nodes if node.name in self.chosen)
+        if self.selected_nodes is not None:
+            return tuple(node for node in self.cluster.nodes if node.name in self.selected_nodes)
         return tuple(node for node in self.cluster.nodes if node.image_id != self.image.id)
 
     @property
@@ -150,13 +150,13 @@ class RuleInput(RuleOptions):
     @property
     def skips_evacuation(self) -> bool:
         """Whether a node stops without any of its shard copies being relocated."""
-        return (self.strategy is Strategy.IN_PLACE and not self.moves_last_copies) or self.unsaved
+        return (self.strategy is Strategy.IN_PLACE and not self.moves_last_copies) or self.discards_data
 
     @property
     def wipes_data(self) -> bool:
         """Whether data nodes rejoin with an empty disk."""
         keeps_disk = self.has_operator_installation and self.kind is TaskKind.UPGRADING
-        return not keeps_disk and (self.strategy.needs_evacuation or self.unsaved)
+        return not keeps_disk and (self.strategy.needs_evacuation or self.discards_data)
 
     def suggest_strategy(self, other: Strategy) -> str:
         """Return remedy text that suggests another strategy, or an empty string.

@@ -39,10 +39,10 @@ def _is_waiting_for_upgrade(state: AllocationState, group: ReplicationGroup) -> 
     An upgraded node in the wrong zone or tier is not suitable. A node that only lacks capacity still counts as
     suitable, because an operator can fix that.
     """
-    replica = next((copy for copy in group.copies if copy.place is None and copy is not group.primary), None)
+    replica = next((copy for copy in group.copies if copy.node is None and copy is not group.primary), None)
     if replica is None:
         return False
-    free = [node for node in state.places.values() if node.holds_data and same_shard(state, replica, node) is None]
+    free = [node for node in state.nodes.values() if node.holds_data and same_shard(state, replica, node) is None]
     new_enough = [node for node in free if node_version(state, replica, node) is None]
     return len(new_enough) < len(free) and not any(
         is_eligible_node(state, group.index.constraints, node) and awareness(state, replica, node) is None
@@ -55,10 +55,10 @@ def _is_auto_expanded_beyond_awareness(state: AllocationState, group: Replicatio
 
     Auto-expansion counts nodes rather than zones, so OpenSearch's security index is yellow while zones differ in size.
     """
-    replica = next((copy for copy in group.copies if copy.place is None), None)
-    if replica is None or group.index.expands is None:
+    replica = next((copy for copy in group.copies if copy.node is None), None)
+    if replica is None or group.index.auto_expand_bounds is None:
         return False
-    free = [node for node in state.places.values() if same_shard(state, replica, node) is None]
+    free = [node for node in state.nodes.values() if same_shard(state, replica, node) is None]
     suited = [node for node in free if is_eligible_node(state, group.index.constraints, node)]
     return bool(suited) and all(awareness(state, replica, node) is not None for node in suited)
 

@@ -93,7 +93,7 @@ def find_zone_spread_problem(
 
 
 def _can_enable_awareness(rule_input: RuleInput) -> bool:
-    return rule_input.spreads and not parse_list_setting(
+    return rule_input.spreads_over_zones and not parse_list_setting(
         rule_input.observation.settings.get_effective_value(AWARENESS_ATTRIBUTES)
     )
 

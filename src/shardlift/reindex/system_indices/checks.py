@@ -104,7 +104,7 @@ class SystemIndexChecker:
             try:
                 return node.name, await self._hosts.read_startup_settings(node)
             except DriverError as error:
-                return node.name, StartupSettings(unknown=error.explanation)
+                return node.name, StartupSettings(unknown_reason=error.explanation)
 
         self._settings = self._settings or dict(await map_concurrently(self._cluster.nodes, read_node_settings))
 

@@ -100,33 +100,33 @@ class SystemIndexRebuilder:
         self._journal.lease.check()
         return self._system_api
 
-    async def rebuild_index(self, plan: Rebuild) -> None:
+    async def rebuild_index(self, rebuild: Rebuild) -> None:
         """Rebuild an index, or resume its rebuild. Does nothing if it is already done."""
         try:
-            await self._retry_while_unavailable(lambda: self._advance(plan))
+            await self._retry_while_unavailable(lambda: self._advance(rebuild))
         except (FencedError, StoreError):
             raise
         except (ShardliftError, asyncio.CancelledError) as error:
             try:
-                await asyncio.shield(self._complete_or_undo_rebuild(plan.index))
+                await asyncio.shield(self._complete_or_undo_rebuild(rebuild.index))
             except ShardliftError as failure:  # the job's cleanup tries again
-                _log.warning("system index needs attention", index=plan.index, error=failure.message)
-            if isinstance(error, asyncio.CancelledError) or await self._journal.load_state(plan.index) is None:
+                _log.warning("system index needs attention", index=rebuild.index, error=failure.message)
+            if isinstance(error, asyncio.CancelledError) or await self._journal.load_state(rebuild.index) is None:
                 raise
             raise ShardliftError(
-                f"the rebuild of {plan.index} is unfinished, but its documents are safe: {error.message}",
+                f"the rebuild of {rebuild.index} is unfinished, but its documents are safe: {error.message}",
                 remedy=(error.remedy or "fix the cause") + "; then repeat the rebuild with --system-indices",
             ) from error
 
-    async def cancel_rebuild(self, plan: Rebuild) -> None:
+    async def cancel_rebuild(self, rebuild: Rebuild) -> None:
         """Make the index complete and writable if its rebuild is unfinished. Raises if that fails."""
-        await self._retry_while_unavailable(lambda: self._complete_or_undo_rebuild(plan.index))
+        await self._retry_while_unavailable(lambda: self._complete_or_undo_rebuild(rebuild.index))
 
-    async def _advance(self, plan: Rebuild) -> None:
-        await self._require_unrestricted_access(plan.index)
-        saved = await self._journal.load_state(plan.index)
-        current = await self._find_index(plan.index)
-        if saved is None and current is not None and current.uuid == plan.uuid:
+    async def _advance(self, rebuild: Rebuild) -> None:
+        await self._require_unrestricted_access(rebuild.index)
+        saved = await self._journal.load_state(rebuild.index)
+        current = await self._find_index(rebuild.index)
+        if saved is None and current is not None and current.uuid == rebuild.uuid:
             saved = SavedIndex(current, blocked=current.is_write_blocked)
             await self._journal.save_state(saved)
         if saved is None:
@@ -135,7 +135,7 @@ class SystemIndexRebuilder:
             saved = await self._save_original_documents(saved, current)
             await self._replace_index(current, saved)
         if saved.documents is None:  # another client has deleted the index
-            await self._complete_or_undo_rebuild(plan.index)
+            await self._complete_or_undo_rebuild(rebuild.index)
         else:
             await self._complete_rebuild(saved)
 

@@ -109,7 +109,7 @@ def _check_index(facts: RebuildFacts, name: str) -> _Unmet:
 
 
 def _check_security(facts: RebuildFacts) -> _Unmet:
-    unread = StartupSettings(unknown="it joined after the cluster was adopted")
+    unread = StartupSettings(unknown_reason="it joined after the cluster was adopted")
     causes = [
         f"{node.name}: {cause}"
         for node in facts.observation.nodes
@@ -121,7 +121,7 @@ def _check_security(facts: RebuildFacts) -> _Unmet:
             Requirement.NO_DEFAULT_INIT,
             CopyObstacle(reason, format_names(causes), _advise_disabling_security_auto_init(facts)),
         )
-    if facts.observation.readiness is not None and facts.observation.readiness.old_security:
+    if facts.observation.readiness is not None and facts.observation.readiness.has_legacy_security:
         remedy = "follow the remedy of the rule security_documents_current, which also recreates the index"
         obstacle = CopyObstacle("its documents are in an old format", "the plugin can migrate them", remedy)
         yield Requirement.CURRENT_FORMAT, obstacle

@@ -19,7 +19,7 @@ def find_security_auto_init_evidence(settings: StartupSettings) -> str | None:
     for source, value in _iter_values(settings, DEFAULT_INIT.rpartition(".")[2]):
         if value != "false":
             return f"it {'depends on a variable' if '$' in value else 'is enabled'} in {source}"
-    return settings.unknown or (None if DEFAULT_INIT in settings.options else settings.edited or None)
+    return settings.unknown_reason or (None if DEFAULT_INIT in settings.options else settings.edit_warning or None)
 
 
 def is_protected_index(name: str, nodes: Iterable[StartupSettings]) -> bool:

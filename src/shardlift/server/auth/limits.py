@@ -22,9 +22,9 @@ _LARGE_BODIES_MAX = 32
 class ThrottledError(ApiError):
     """A 429 error with a Retry-After header of at least one whole second."""
 
-    def __init__(self, wait_s: float, what: str) -> None:
+    def __init__(self, wait_s: float, description: str) -> None:
         self.retry_after_s = max(math.ceil(wait_s), 1)
-        super().__init__(THROTTLED, f"{what} Retry after {self.retry_after_s} s.")
+        super().__init__(THROTTLED, f"{description} Retry after {self.retry_after_s} s.")
 
     def to_response(self) -> JSONResponse:
         response = super().to_response()

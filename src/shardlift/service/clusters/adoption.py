@@ -81,32 +81,32 @@ class AdoptionResult:
 class ClusterNameConflictError(UsageError):
     """Raised when a different cluster is already registered under the requested name.
 
-    The `free` attribute holds an unused name to suggest instead.
+    The `suggested_name` attribute holds an unused name to suggest instead.
     """
 
-    def __init__(self, name: str, free: str, evidence: str) -> None:
+    def __init__(self, name: str, suggested_name: str, evidence: str) -> None:
         super().__init__(
             f"a different cluster is already registered as {name}: {evidence}",
             field="name",
             value=name,
-            remedy=f"choose a different name, such as {free}; or add --replace to forget the registered cluster, "
-            "with its tasks, load balancer and snapshot policy",
+            remedy=f"choose a different name, such as {suggested_name}; or add --replace to forget the "
+            "registered cluster, with its tasks, load balancer and snapshot policy",
         )
-        self.free = free
+        self.suggested_name = suggested_name
 
 
 @deny_by_default
 class Adoption:
     """The service that adopts and unregisters clusters.
 
-    `held` is a function that acquires a cluster's lease.
+    `hold_lease` is a function that acquires a cluster's lease.
     """
 
     def __init__(
         self, store: Store, backend: ClusterBackend, encryption: Encryption, clock: Clock, settings: Settings, *,
-        held: LeaseAcquirer,
+        hold_lease: LeaseAcquirer,
     ) -> None:  # fmt: skip
-        self._held = held
+        self._hold_lease = hold_lease
         self._store = store
         self._backend = backend
         self._encryption = encryption
@@ -156,14 +156,14 @@ class Adoption:
             discovered = await discover_compose_cluster(access, self._settings)
         members = discovered.members
         urls = discovered.urls
-        known = replace(discovered.access, node_ids={member.name: member.id for member in members})
+        existing = replace(discovered.access, node_ids={member.name: member.id for member in members})
         other = None
-        if before is not None and (evidence := self._describe_mismatch(before, known.cluster_uuid, urls)):
+        if before is not None and (evidence := self._describe_mismatch(before, existing.cluster_uuid, urls)):
             if not replaces:
                 raise ClusterNameConflictError(name, await self.suggest_unused_name(project_id, name), evidence)
             other, before = before, None
         attribute = detect_zone_attribute(discovered.settings, members, before.nodes if before else ())
-        driver = select_driver(known)
+        driver = select_driver(existing)
         site = self._settings.site
         if get_cluster_type(driver).bound:  # Bound to this state directory, like a cluster created here.
             site = load_state_dir_id(self._settings.home) if self._store.database.shared else ""
@@ -172,11 +172,13 @@ class Adoption:
         )
         cluster = _assign_ids(replace(cluster, project_id=project_id, site=site), urls, before)
         if before is not None:
-            cluster, known = await self._retain_down_nodes(cluster, known, before)
-            known = replace(known, spare_hosts=self._get_unused_spare_hosts(before, cluster))
+            cluster, existing = await self._retain_down_nodes(cluster, existing, before)
+            existing = replace(existing, spare_hosts=self._get_unused_spare_hosts(before, cluster))
         async with self._store.database.read() as connection:
             self._encryption.prepare(await connection.run_sync(load_used_key_ids))
-        cluster = replace(cluster, access=encrypt_connection_settings(self._encryption, cluster, known), driver=driver)
+        cluster = replace(
+            cluster, access=encrypt_connection_settings(self._encryption, cluster, existing), driver=driver
+        )
         if other is not None:
             await require_idle(self._store.database, other)  # Fail early instead of waiting for a task's lease.
             await retry_on_late_renewal(lambda: self._replace_cluster(other, cluster))
@@ -210,30 +212,30 @@ class Adoption:
         async with engine:
             access = replace(access, cluster_uuid=await engine.fetch_cluster_uuid())
             members = await engine.fetch_all_nodes()
-            places = await engine.fetch_node_locations()
+            locations = await engine.fetch_node_locations()
             settings = await engine.fetch_settings(defaults=True)
-        if late := [member.name for member in members if member.name not in places]:
+        if late := [member.name for member in members if member.name not in locations]:
             raise UnresponsiveMemberError(late)
         scheme = "https" if access.urls[0].startswith("https:") else "http"
-        if without_http := [member.name for member in members if not places[member.name][0]]:
+        if without_http := [member.name for member in members if not locations[member.name][0]]:
             raise UsageError(
                 f"Shardlift cannot query each node directly: no HTTP address for {format_names(without_http)}",
                 remedy="remove `http.enabled: false` from their settings, restart them, then try again",
             )
-        urls = {member.name: f"{scheme}://{places[member.name][0]}" for member in members}
+        urls = {member.name: f"{scheme}://{locations[member.name][0]}" for member in members}
         responding, reachable_via_access = await find_reachable_nodes(access, urls)
         direct = tuple(urls[name] for name in sorted(responding))
         access = replace(access, urls=(*direct, *(url for url in access.urls if url not in direct)))
         kinds = {member.name: member.installed_as for member in members}
         if access.ssh is not None:
-            pids = {member.name: places[member.name][1] for member in members}
+            pids = {member.name: locations[member.name][1] for member in members}
             engines = await self._discover_engine_installations(access.ssh, urls, pids)
             kinds = {node: engine.kind for node, engine in engines.items()}
             access = replace(
                 access,
                 ssh=replace(access.ssh, units={node: installation.unit for node, installation in engines.items()}),
             )
-        directories = {name: location[2] for name, location in places.items()}
+        directories = {name: location[2] for name, location in locations.items()}
         unreachable = tuple(name for name in sorted(urls) if name not in responding)
         return DiscoveredCluster(
             access, members, settings, urls, directories, kinds, unreachable, len(responding | reachable_via_access)
@@ -265,9 +267,9 @@ class Adoption:
         except ShardliftError:
             return None
 
-    def _describe_mismatch(self, known: Cluster, cluster_uuid: str | None, urls: Mapping[str, str]) -> str:
+    def _describe_mismatch(self, existing: Cluster, cluster_uuid: str | None, urls: Mapping[str, str]) -> str:
         """Explain why the discovered cluster is not the registered one. Return an empty string if they match."""
-        known_uuid = self._find_cluster_uuid(known)
+        known_uuid = self._find_cluster_uuid(existing)
         if known_uuid is not None and cluster_uuid is not None:
             same = known_uuid == cluster_uuid
             return (
@@ -278,16 +280,16 @@ class Adoption:
                     f"but this one is {quote_name(cluster_uuid)}"
                 )
             )
-        nodes = {(node.name, (node.address, node.http_port)) for node in known.nodes}
+        nodes = {(node.name, (node.address, node.http_port)) for node in existing.nodes}
         shared = any((name, _parse_host_and_port(url)) in nodes for name, url in urls.items())
         return "" if shared else "no node matches the name and address of a registered node"
 
     async def _replace_cluster(self, other: Cluster, cluster: Cluster) -> None:
-        async with self._held(other.id) as lease:
+        async with self._hold_lease(other.id) as lease:
             await self._require_changes_restored(
                 other, lease, advise("run `shardlift cluster forget {} --force`", other.name)
             )
-            lease.over = True  # The lease is deleted with the cluster's row.
+            lease.is_released = True  # The lease is deleted with the cluster's row.
             await self._store.add_cluster(cluster, instead_of=other)
 
     @needs_permission(Permission.SEE)
@@ -310,10 +312,10 @@ class Adoption:
 
         Raises EngineError if the cluster is not adopted.
         """
-        known = decrypt_connection_settings(self._encryption, cluster)
-        ssh = None if known.ssh is None else SshAccess(known.ssh.user, machine=known.ssh.machine)
-        compose = ComposeProject(known.compose.directory, known.compose.host) if known.compose else None
-        return Access(known.urls, ca_pem=known.ca_pem, fingerprint=known.fingerprint, ssh=ssh, compose=compose)
+        existing = decrypt_connection_settings(self._encryption, cluster)
+        ssh = None if existing.ssh is None else SshAccess(existing.ssh.user, machine=existing.ssh.machine)
+        compose = ComposeProject(existing.compose.directory, existing.compose.host) if existing.compose else None
+        return Access(existing.urls, ca_pem=existing.ca_pem, fingerprint=existing.fingerprint, ssh=ssh, compose=compose)
 
     @needs_permission(Permission.ADOPT)
     async def merge_stored_variables(self, project_id: str, name: str, access: Access) -> Access:
@@ -381,7 +383,7 @@ class Adoption:
         """
         if not force:
             await self._require_changes_restored(cluster, lease, "use --force")
-        lease.over = True  # The lease is deleted with the cluster's row.
+        lease.is_released = True  # The lease is deleted with the cluster's row.
         await self._store.remove_cluster(cluster.id)
 
     async def _require_changes_restored(self, cluster: Cluster, lease: Lease, force_hint: str) -> None:
@@ -430,17 +432,17 @@ class Adoption:
 
     async def _find_adopted_cluster(self, project_id: str, name: str) -> Cluster | None:
         try:
-            known = await self._store.load_cluster(name, project_id)
+            existing = await self._store.load_cluster(name, project_id)
         except NotFoundError:
             return None
-        if get_cluster_type(known.driver).created:
+        if get_cluster_type(existing.driver).created:
             raise UsageError(
                 f"the cluster {name} was created by Shardlift",
                 field="name",
                 value=name,
                 remedy="choose a different name for the adopted cluster",
             )
-        return known
+        return existing
 
 
 def _assign_ids(cluster: Cluster, urls: Mapping[str, str], before: Cluster | None) -> Cluster:
@@ -448,15 +450,15 @@ def _assign_ids(cluster: Cluster, urls: Mapping[str, str], before: Cluster | Non
 
     `before` is the cluster's previous record, if any. Its cluster and node IDs are reused where possible.
     """
-    known = before or replace(cluster, id=str(uuid.uuid4()), nodes=())
-    ids = {node.name: node.id for node in known.nodes}
+    existing = before or replace(cluster, id=str(uuid.uuid4()), nodes=())
+    ids = {node.name: node.id for node in existing.nodes}
     nodes = []
     for node in cluster.nodes:
         url = urls[node.name]
         node_id = ids.get(node.name) or str(uuid.uuid4())
         address, port = _parse_host_and_port(url)
-        nodes.append(replace(node, id=node_id, cluster_id=known.id, address=address, http_port=port, rest_url=url))
-    return replace(cluster, id=known.id, created_at=known.created_at, nodes=tuple(nodes))
+        nodes.append(replace(node, id=node_id, cluster_id=existing.id, address=address, http_port=port, rest_url=url))
+    return replace(cluster, id=existing.id, created_at=existing.created_at, nodes=tuple(nodes))
 
 
 def _parse_host_and_port(url: str) -> tuple[str, int]:

@@ -56,7 +56,7 @@ async def discover_compose_cluster(access: Access, settings: Settings) -> Discov
         async with engine:
             access = replace(access, cluster_uuid=await engine.fetch_cluster_uuid())
             members = await engine.fetch_all_nodes()
-            places = await engine.fetch_node_locations()
+            locations = await engine.fetch_node_locations()
             cluster_settings = await engine.fetch_settings(defaults=True)
         services = await identify_nodes(access, urls, docker.connect)
     finally:
@@ -71,7 +71,7 @@ async def discover_compose_cluster(access: Access, settings: Settings) -> Discov
         tuple(replace(member, name=names[member.id]) for member in members),
         cluster_settings,
         node_urls,
-        {names[member.id]: places[member.name][2] for member in members},
+        {names[member.id]: locations[member.name][2] for member in members},
         dict.fromkeys(nodes, "compose"),
         unreachable=(),
         reached=len(nodes),

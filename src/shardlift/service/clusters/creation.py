@@ -157,7 +157,7 @@ class ClusterLifecycle:
             results = await asyncio.gather(*(driver.delete_node(node) for node in nodes), return_exceptions=True)
             for failure in filter(None, results):  # Raise only now, so that the lease covers all deletions.
                 raise failure
-            lease.over = True  # The lease is deleted with the cluster's row.
+            lease.is_released = True  # The lease is deleted with the cluster's row.
             await self._store.remove_cluster(cluster.id)
 
     async def _undo_creation(self, cluster: Cluster, driver: Provisioner, lease: Lease) -> None:
@@ -175,7 +175,7 @@ class ClusterLifecycle:
                 remedy = advise("run `shardlift cluster delete {}`", cluster.name)
                 _log.warning("node_not_removed", node=node.name, error=error.message, remedy=remedy)
         if not has_leftovers:
-            lease.over = True  # The lease is deleted with the cluster's row.
+            lease.is_released = True  # The lease is deleted with the cluster's row.
             await self._store.remove_cluster(cluster.id)
 
     async def _find_incomplete_cluster(self, request: CreateClusterRequest, image: Image) -> Cluster | None:
@@ -184,27 +184,27 @@ class ClusterLifecycle:
         Raises UsageError if its options differ.
         """
         try:
-            known = await self._store.load_cluster(request.name, request.project_id)
+            existing = await self._store.load_cluster(request.name, request.project_id)
         except NotFoundError:
             return None
-        if known.status is not ClusterStatus.CREATING:
+        if existing.status is not ClusterStatus.CREATING:
             return None
         same = (
-            [(node.instance_type, node.zone) for node in known.nodes]
+            [(node.instance_type, node.zone) for node in existing.nodes]
             == [planned[1:] for planned in _plan_nodes(request)]
-            and (known.image_id, known.driver, known.strategy) == (image.id, request.driver, request.strategy)
-            and request.heap_mib in {None, known.heap_mib}
+            and (existing.image_id, existing.driver, existing.strategy) == (image.id, request.driver, request.strategy)
+            and request.heap_mib in {None, existing.heap_mib}
         )
         if not same:
             raise UsageError(
-                f"an earlier `cluster create` for {known.name} did not finish, and used different options",
+                f"an earlier `cluster create` for {existing.name} did not finish, and used different options",
                 field="name",
-                value=known.name,
+                value=existing.name,
                 remedy=advise(
-                    "repeat it with the same options, or first run `shardlift cluster delete {}`", known.name
+                    "repeat it with the same options, or first run `shardlift cluster delete {}`", existing.name
                 ),
             )
-        return known
+        return existing
 
     async def _build_cluster_record(self, request: CreateClusterRequest, image: Image, driver: Provisioner) -> Cluster:
         planned = _plan_nodes(request)

@@ -23,14 +23,14 @@ async def replace_credentials(
     from shardlift.engine.access import resolve_pinned_certificate  # noqa: PLC0415  (slow to import)
     from shardlift.engine.clients import connect_to_cluster  # noqa: PLC0415
 
-    known = decrypt_connection_settings(encryption, cluster)
-    merged = _merge_credentials(known, await asyncio.to_thread(resolve_pinned_certificate, requested))
-    if merged == known or known.cluster_uuid is None or (requested.compose is None) != (known.compose is None):
+    existing = decrypt_connection_settings(encryption, cluster)
+    merged = _merge_credentials(existing, await asyncio.to_thread(resolve_pinned_certificate, requested))
+    if merged == existing or existing.cluster_uuid is None or (requested.compose is None) != (existing.compose is None):
         return False
     if requested.compose is None:
         client, _ = await connect_to_cluster(replace(merged, urls=requested.urls))
         async with client:
-            if await client.fetch_cluster_uuid() != known.cluster_uuid:
+            if await client.fetch_cluster_uuid() != existing.cluster_uuid:
                 return False
     access = encrypt_connection_settings(encryption, cluster, merged)
     async with backend.open_engine(replace(cluster, access=access)) as engine:
@@ -39,12 +39,12 @@ async def replace_credentials(
     return True
 
 
-def _merge_credentials(known: Access, requested: Access) -> Access:
+def _merge_credentials(existing: Access, requested: Access) -> Access:
     """Return the known settings with the secrets and the trust that the request specifies."""
     merged = replace(
-        known,
-        authorization=requested.authorization or (None if requested.client_pem else known.authorization),
-        client_pem=requested.client_pem or known.client_pem,
+        existing,
+        authorization=requested.authorization or (None if requested.client_pem else existing.authorization),
+        client_pem=requested.client_pem or existing.client_pem,
     )
     if requested.ca_pem or requested.fingerprint or requested.unverified:
         merged = replace(
@@ -54,6 +54,6 @@ def _merge_credentials(known: Access, requested: Access) -> Access:
             pinned_pem=requested.pinned_pem,
             unverified=requested.unverified,
         )
-    if known.ssh and requested.ssh and requested.ssh.sudo_password:
-        merged = replace(merged, ssh=replace(known.ssh, sudo_password=requested.ssh.sudo_password))
+    if existing.ssh and requested.ssh and requested.ssh.sudo_password:
+        merged = replace(merged, ssh=replace(existing.ssh, sudo_password=requested.ssh.sudo_password))
     return merged

@@ -30,20 +30,20 @@ def get_interrupted_nodes(task: Task | None) -> tuple[str, ...]:
 class Repairs:
     """The service that repairs idle clusters.
 
-    `held` is a function that acquires the cluster lease, which prevents concurrent changes during a repair.
+    `hold_lease` is a function that acquires the cluster lease, which prevents concurrent changes during a repair.
     """
 
     def __init__(
         self,
         store: Store,
         backend: ClusterBackend,
-        held: LeaseAcquirer,
+        hold_lease: LeaseAcquirer,
         create_claim: Callable[[Cluster], ClusterClaim],
     ) -> None:
         self._create_claim = create_claim
         self._store = store
         self._backend = backend
-        self._held = held
+        self._hold_lease = hold_lease
 
     @needs_permission(Permission.REPAIR)
     async def start_nodes(self, cluster: Cluster, names: Sequence[str]) -> None:
@@ -58,7 +58,7 @@ class Repairs:
         await retry_on_late_renewal(lambda: self._start_nodes(cluster, names))
 
     async def _start_nodes(self, cluster: Cluster, names: Sequence[str]) -> None:
-        async with self._held(cluster.id):
+        async with self._hold_lease(cluster.id):
             require_not_busy(await self._store.load_cluster(cluster.id))
             newest = (await self._store.load_latest_tasks([cluster.id])).get(cluster.id)
             if interrupted := [name for name in get_interrupted_nodes(newest) if name in names]:
@@ -78,7 +78,7 @@ class Repairs:
         await retry_on_late_renewal(lambda: self._enable_allocation(cluster))
 
     async def _enable_allocation(self, cluster: Cluster) -> None:
-        async with self._held(cluster.id), self._backend.open_engine(cluster) as engine:
+        async with self._hold_lease(cluster.id), self._backend.open_engine(cluster) as engine:
             require_not_busy(await self._store.load_cluster(cluster.id))
             settings = await engine.fetch_settings(defaults=True)
             if (settings.get_effective_value(ALLOCATION_ENABLE) or "all").lower() == "all":

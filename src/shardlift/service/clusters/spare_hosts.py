@@ -31,7 +31,7 @@ class SpareHosts:
     _store: Store
     _backend: ClusterBackend
     _encryption: Encryption
-    _held: LeaseAcquirer
+    _hold_lease: LeaseAcquirer
 
     @needs_permission(Permission.READ)
     def get_host_zones(self, cluster: Cluster) -> Mapping[str, str]:
@@ -93,7 +93,7 @@ class SpareHosts:
     async def _update_hosts(
         self, cluster: Cluster, change: Callable[[Mapping[str, str]], Mapping[str, str]]
     ) -> Mapping[str, str]:
-        async with self._held(cluster.id):
+        async with self._hold_lease(cluster.id):
             current = await self._store.load_cluster(cluster.id)
             hosts = change(self.get_host_zones(current))
             access = replace(decrypt_connection_settings(self._encryption, current), spare_hosts=dict(hosts))

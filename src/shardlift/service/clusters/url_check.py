@@ -151,8 +151,8 @@ def detect_ongoing_restart(observation: Observation) -> str | None:
     The evidence is a missing node while shard allocation is restricted or, on Elasticsearch, a node that is registered
     for shutdown.
     """
-    if observation.leaving:
-        return f"registered for shutdown: {', '.join(sorted(observation.leaving))}"
+    if observation.shutdown_nodes:
+        return f"registered for shutdown: {', '.join(sorted(observation.shutdown_nodes))}"
     enable = observation.settings.get_effective_value(ALLOCATION_ENABLE) or "all"
     waiting = sum(copy.unassigned_reason in _NODE_DOWN_REASONS for copy in observation.shards)
     if enable == "all" or not waiting:

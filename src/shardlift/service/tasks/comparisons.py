@@ -79,7 +79,7 @@ class Comparisons:
     _clock: Clock
     _node_versions: NodeVersionTracker
     _worker: str
-    private: SensitiveValueCache = field(default_factory=SensitiveValueCache)
+    sensitive_values: SensitiveValueCache = field(default_factory=SensitiveValueCache)
 
     @needs_permission(Permission.COMPARE)  # The sandbox has no authentication.
     async def start(self, cluster: Cluster, request: CompareRequest) -> Job:
@@ -122,10 +122,12 @@ class Comparisons:
         if job is None:
             cluster = await self._node_versions.refresh_versions(cluster)
             job = self._build_job(cluster, image, await self._assign_host(cluster, image, comparison, request))
-            self.private.register_job(job.id, file.queries, wanted=request.values)  # Before a runner sees the job.
+            self.sensitive_values.register_job(
+                job.id, file.queries, wanted=request.values
+            )  # Before a runner sees the job.
             await JobStore(self._store.database).add(job)
         else:
-            self.private.register_job(job.id, file.queries, wanted=request.values)
+            self.sensitive_values.register_job(job.id, file.queries, wanted=request.values)
         return job
 
     async def _find_identical_job(self, cluster: Cluster, comparison: Comparison, on: str) -> Job | None:
@@ -232,7 +234,7 @@ class Comparisons:
 
         Examples are kept only on request, and only briefly.
         """
-        return self.private.of_job.get(job.id, SensitiveValues()).examples
+        return self.sensitive_values.of_job.get(job.id, SensitiveValues()).examples
 
 
 def _parse_queries(request: CompareRequest) -> tuple[QueryFile, tuple[Omission, ...]]:

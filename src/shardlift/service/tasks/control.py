@@ -28,8 +28,8 @@ _NO_RETRY_REMEDIES = {TaskStatus.RUNNING: "wait for it to finish", TaskStatus.SU
 class TaskControl:
     """A controller for operator requests on a task, such as pause and abort.
 
-    Each request is written to the task's database row, which the process running the task reads. `image` is a function
-    that looks up an image by ID.
+    Each request is written to the task's database row, which the process running the task reads. `get_image` is a
+    function that looks up an image by ID.
     """
 
     def __init__(
@@ -37,14 +37,14 @@ class TaskControl:
         store: Store,
         clock: Clock,
         project_max: int,
-        image: Callable[[str], Image],
+        get_image: Callable[[str], Image],
         create_claim: Callable[[Cluster], ClusterClaim],
     ) -> None:
         self._create_claim = create_claim
         self._store = store
         self._clock = clock
         self._project_max = project_max
-        self._image = image
+        self._get_image = get_image
 
     async def pause(self, task: Task) -> None:
         """Pause a RUNNING task before its next node, or immediately if its canary is waiting for approval."""
@@ -130,7 +130,7 @@ class TaskControl:
         image: Image | None = None
         status = TaskStatus.PARTIAL_FAILED if task.completed else TaskStatus.FAILED
         with suppress(NotFoundError):
-            image = self._image(task.image_id)
+            image = self._get_image(task.image_id)
         account = describe_partial_progress(task, task.completed, image)
         await self._store.request_abort(task.id, status, f"aborted on request: {account} or as the failure left them")
 

@@ -135,7 +135,7 @@ def _build_migration_intent(cluster: Cluster, request: MigrateRequest) -> Intent
     return Intent(
         kind=TaskKind.AZ_MIGRATION,
         strategy=Strategy.DRAIN,
-        chosen=frozenset(moves),
+        selected_nodes=frozenset(moves),
         to_zones=moves,
         zones=ZoneChange(
             request.inst_type, migrate_type, request.source, request.target, _group_by_final_zone(nodes, moves)
@@ -181,8 +181,8 @@ def _build_replacement_intent(cluster: Cluster, request: ReplaceRequest, spare_h
     return Intent(
         kind=TaskKind.REPLACING,
         strategy=Strategy.DRAIN if request.migrate_data else Strategy.IN_PLACE,
-        chosen=frozenset({node.name}),
-        unsaved=not request.migrate_data,
+        selected_nodes=frozenset({node.name}),
+        discards_data=not request.migrate_data,
         hosts={node.name: request.host} if request.host else {},
         agency=request.agency,
         policy=request.policy,
@@ -223,7 +223,7 @@ def _build_restart_intent(cluster: Cluster, request: RestartRequest) -> Intent:
         )
         for error in errors
     )
-    return Intent(TaskKind.REBOOTING, Strategy.IN_PLACE, chosen=names, skipped=skipped, policy=request.policy)
+    return Intent(TaskKind.REBOOTING, Strategy.IN_PLACE, selected_nodes=names, skipped=skipped, policy=request.policy)
 
 
 def require_common_image(cluster: Cluster, chosen: Iterable[str]) -> str:

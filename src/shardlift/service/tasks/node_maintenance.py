@@ -41,7 +41,7 @@ class NodeMaintenance:
     _settings: Settings
     _clock: Clock
     _node_versions: NodeVersionTracker
-    _spare: SpareHosts
+    _spare_hosts: SpareHosts
     _admission: Admission
 
     async def start(self, cluster: Cluster, request: Move, deadline: RequestDeadline | None) -> Task:
@@ -81,7 +81,7 @@ class NodeMaintenance:
         return (
             None
             if isinstance(self._backend.get_cluster_driver(cluster), Provisioner)
-            else self._spare.get_host_zones(cluster)
+            else self._spare_hosts.get_host_zones(cluster)
         )
 
     async def _validate_host_options(self, cluster: Cluster, intent: Intent) -> None:
@@ -93,7 +93,7 @@ class NodeMaintenance:
             load_script(policy.script)
         if not policy.reboot or policy.is_operator_managed:
             return
-        nodes = [node for node in cluster.nodes if node.name in (intent.chosen or ())]
+        nodes = [node for node in cluster.nodes if node.name in (intent.selected_nodes or ())]
         shared = "Shardlift and all nodes of this cluster run on this machine"
         shared = "all containers share one host" if get_cluster_type(cluster.driver).compose else shared
         if problem := await hosts.find_reboot_problem(nodes) if isinstance(hosts, MachineDriver) else shared:
@@ -110,8 +110,8 @@ class NodeMaintenance:
         New zones are accepted only if no zones are configured.
         """
         known = self._settings.zone_names | await self._store.list_zones(cluster.project_id)
-        known |= frozenset(self._spare.get_host_zones(cluster).values())
+        known |= frozenset(self._spare_hosts.get_host_zones(cluster).values())
         return moves.check_migration(cluster, request, known, closed=bool(self._settings.zone_names))
 
     def _get_current_image(self, cluster: Cluster, intent: Intent) -> Image:
-        return self._backend.get_target_image(cluster, moves.require_common_image(cluster, intent.chosen or ()))
+        return self._backend.get_target_image(cluster, moves.require_common_image(cluster, intent.selected_nodes or ()))

@@ -57,14 +57,14 @@ class FinalizeResult:
 class RollbackService:
     """The service that rolls back and finalizes upgrades.
 
-    The `task` argument of each method can be the upgrade task or any later task of the same cluster. `_held` is a
+    The `task` argument of each method can be the upgrade task or any later task of the same cluster. `_hold_lease` is a
     function that acquires a cluster's lease.
     """
 
     _store: Store
     _backend: ClusterBackend
     _clock: Clock
-    _held: LeaseAcquirer
+    _hold_lease: LeaseAcquirer
     _activities: Activities
     _create_claim: Callable[[Cluster], ClusterClaim]
 
@@ -92,7 +92,7 @@ class RollbackService:
 
             The rehearsal takes minutes, and no other request may finalize or clean up the hosts in that time.
             """
-            async with self._held(cluster.id):
+            async with self._hold_lease(cluster.id):
                 return await self._start_rollback(driver, *await self._require_rollback_data(task), deadline_s)
 
         with self._activities.record(cluster.id):
@@ -156,7 +156,7 @@ class RollbackService:
             )
 
         async def finalize_upgrade_with_lease() -> tuple[str, ...]:
-            async with self._held(cluster.id) as lease:
+            async with self._hold_lease(cluster.id) as lease:
                 await self._authorize_finalize(cluster, rollback_data)  # A rollback may have just released the lease.
                 journal = RollbackJournal(self._store.database, lease)
                 await journal.release_rollback_data(idle=True)

@@ -91,10 +91,10 @@ class EndedTaskSummarizer(TaskSummarizer):
         summary = self._build_summary(
             headline, detail, phase_fact, required_action="Yes", reason="The task does not continue automatically"
         )
-        todo = (*self._build_remedy_steps(row), Step("Then retry the task", actions=(retry,)))
+        steps = (*self._build_remedy_steps(row), Step("Then retry the task", actions=(retry,)))
         return replace(
             summary,
-            steps=todo,
+            steps=steps,
             log=get_log_excerpt(row),
             cause=get_full_failure_cause(row),
             error="\n".join((f"{self._cluster_name}: {row.node}: {row.name}: {row.desc}", *log)),
@@ -109,10 +109,10 @@ class EndedTaskSummarizer(TaskSummarizer):
             return (Step(text("Find the option on {}, and remove it", as_node_name(row.node)), command=find),)
         raw_findings = row.evidence.get("findings")
         findings = raw_findings[:3] if isinstance(raw_findings, list) else []
-        todo = [create_finding_step(entry) for entry in findings]
+        steps = [create_finding_step(entry) for entry in findings]
         for at, finding in enumerate(findings):
             if finding.get("rule") in GATES:
-                todo[at] = replace(todo[at], title=describe_closed_gate(finding).removesuffix("."))
+                steps[at] = replace(steps[at], title=describe_closed_gate(finding).removesuffix("."))
         error = str(row.evidence.get("error", ""))
         remedy = str(row.evidence.get("remedy", "fix the cause"))
         if self.cluster_state.undone_by and "commands" not in row.evidence:  # stored by an earlier release
@@ -122,7 +122,7 @@ class EndedTaskSummarizer(TaskSummarizer):
         )  # a short cause is already in the headline
         advice = as_message(" ".join(map(to_sentence, filter(None, (error, remedy)))))
         title = "Review the failure" if "fix the cause" in advice.lower() else "Fix the cause"
-        return tuple(todo) or (Step(title, advice, commands=read_remedy(row.evidence).commands),)
+        return tuple(steps) or (Step(title, advice, commands=read_remedy(row.evidence).commands),)
 
     def summarize_undone_task(self) -> Summary:
         row = self.cluster_state.failure

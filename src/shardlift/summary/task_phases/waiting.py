@@ -152,17 +152,17 @@ class WaitingTaskSummarizer(TaskSummarizer):
         wait = self.task.waits
         assert wait is not None, "a task in this phase has a wait reason"
         node = str(wait.evidence.get("node", ""))
-        todo = read_remedy(wait.evidence, "todo")
+        instructions = read_remedy(wait.evidence, "todo")
         name = as_node_name(node)
-        commands = todo.commands
+        commands = instructions.commands
         phase_fact = Fact("Next", "Shardlift continues automatically", text("when {} has rejoined", name))
         prefix = f"{self._cluster_name} is waiting for {self._audience}"
-        if not todo:  # there is a problem on the hosts
+        if not instructions:  # there is a problem on the hosts
             problem = str(wait.evidence.get("problem", ""))
             headline = text("{}: {}", prefix, as_message(truncate_cause(problem))) if problem else prefix
             detail = as_message(to_sentence(problem or f"Waiting for {wait.reason}"))
             return self._build_summary(headline, detail, phase_fact, required_action="Yes", reason="Immediately")
-        instruction = _refer_to_commands(todo)
+        instruction = _refer_to_commands(instructions)
         came_back = "came_back_as" in wait.evidence
         if get_absent_nodes(self.task).get(node) is not Absence.DUE and not came_back:
             headline = text("{} is waiting for {} to rejoin", self._cluster_name, name)
@@ -216,11 +216,11 @@ class WaitingTaskSummarizer(TaskSummarizer):
         )
 
 
-def _refer_to_commands(todo: Remedy) -> str:
+def _refer_to_commands(instructions: Remedy) -> str:
     """Replace the commands in an instruction with references to the list below it, unless several are all short."""
-    if len(todo.commands) == 1:
-        return todo.replace(f"`{todo.commands[0]}`", "the command below")
-    instruction: str = todo
-    for number, line in enumerate(todo.commands if any(map(is_script, todo.commands)) else (), 1):
+    if len(instructions.commands) == 1:
+        return instructions.replace(f"`{instructions.commands[0]}`", "the command below")
+    instruction: str = instructions
+    for number, line in enumerate(instructions.commands if any(map(is_script, instructions.commands)) else (), 1):
         instruction = instruction.replace(f"`{line}`", f"command {number} below")
     return instruction

@@ -33,7 +33,7 @@ class NodeDocument(Document):
         document = cls.model_validate(node)
         state = (states or {}).get(node.name)
         if state is not None:
-            document.version, document.pid, document.answers = state.version, state.pid, state.answers
+            document.version, document.pid, document.answers = state.version, state.pid, state.is_responding
         return document
 
 

@@ -207,7 +207,7 @@ async def adopt(visit: VisitorDep) -> Response:
         adopted = await service.adopt(project_id, form["name"], access, replaces=confirmed)
     except ShardliftError as error:
         if isinstance(error, ClusterNameConflictError):
-            error.remedy = f"choose a different name, such as {error.free}"
+            error.remedy = f"choose a different name, such as {error.suggested_name}"
             form.values = {**form.values, "known": form["name"], "replace": ""}
         form.add_error(visit, error, *_FIELDS)
         return render_add_cluster_page(visit, form)

@@ -34,8 +34,8 @@ async def show_activity(
     clusters = sorted((await service.list_clusters(project_id)).items, key=lambda entry: entry.name)
     chosen = await visit.load_cluster(cluster) if cluster else None
     query = {"cluster": chosen.id if chosen else "", "who": to_printable(who), "refused": refused}
-    only = AuditFilter((chosen.id, chosen.name) if chosen else (), query["who"], bool(refused))
-    records = await service.audit.list(project_id, start=start, limit=_PAGE_SIZE, only=only)
+    audit_filter = AuditFilter((chosen.id, chosen.name) if chosen else (), query["who"], bool(refused))
+    records = await service.audit.list(project_id, start=start, limit=_PAGE_SIZE, audit_filter=audit_filter)
     keys = {key.ak: key.name or key.project for key in await service.keys.list(project_id)}
 
     def build_link(**changed: object) -> str:
