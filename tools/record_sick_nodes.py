@@ -38,7 +38,7 @@ def fetch_responses(cluster: secured.SecuredCluster, node: secured.SecuredNode) 
     """Send all requests at once, because the master removes a paused node after half a minute."""
 
     def send(call: calls.Call) -> tuple[int, str]:
-        params = {**call.params, **({"master_timeout": "4s"} if call.master else {})}
+        params = {**call.params, **({"master_timeout": "4s"} if call.accepts_master_timeout else {})}
         tls = make_client_ssl_context(cluster.ca.file)
         response = httpx.get(node.url + call.path, params=params, auth=_LOGIN, verify=tls, timeout=90)
         print(f"{response.status_code} after {response.elapsed.total_seconds():.1f} s: {call.path}")

@@ -97,7 +97,7 @@ class SlowStagingDriver(SimDriver):
     async def _run_rehearsal(self, image: Image) -> Rehearsal:
         staging = self._staging
         if image.id in staging.rehearsed:
-            return Rehearsal(starts=True, earlier=True)
+            return Rehearsal(starts=True, is_cached=True)
         if missing := staging.find_nodes_missing_image(image.id):
             raise DriverError(f"{missing[0]} does not have {image.reference}", remedy="try again")
         await self._interceptor.before_call(REHEARSE, image.reference, effect=True)

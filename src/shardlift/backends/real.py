@@ -60,7 +60,7 @@ class RealBackend(ClusterBackend):
         return LocalDriver(self._settings, self._images)
 
     def open_engine(self, cluster: Cluster) -> RestEngine:
-        if get_cluster_type(cluster.driver).created:
+        if get_cluster_type(cluster.driver).is_provisioned:
             return open_engine(cluster.nodes)
         access = self._decrypt_connection_settings(cluster)
         relay = None if access.compose is None else self._get_compose_connection(access).services.docker.connect
@@ -73,7 +73,7 @@ class RealBackend(ClusterBackend):
 
         Raises DriverError if the hosts are in a different network than this server, according to `SHARDLIFT_SITE`.
         """
-        if get_cluster_type(cluster.driver).created:
+        if get_cluster_type(cluster.driver).is_provisioned:
             return self.local
         if (
             self._settings.database_url
@@ -131,7 +131,7 @@ class RealBackend(ClusterBackend):
 
         Also updates the node's URL in the encrypted connection settings, and removes its new host from the spare hosts.
         """
-        if get_cluster_type(cluster.driver).compose:  # Compose nodes are addressed by service name
+        if get_cluster_type(cluster.driver).is_compose:  # Compose nodes are addressed by service name
             return cluster
         access = decrypt_connection_settings(self._encryption, cluster)
         old = cluster.get_node(name)
@@ -162,7 +162,7 @@ class RealBackend(ClusterBackend):
     def get_target_image(self, cluster: Cluster, ref: str) -> Image:
         """Resolve a target image. Adopted clusters can also use releases that are not in the catalog."""
         named = self.catalog.normalize_reference(ref, cluster.engine)
-        if get_cluster_type(cluster.driver).created:
+        if get_cluster_type(cluster.driver).is_provisioned:
             return self.get_image(named)
         running = (node.image_id for node in cluster.nodes)
         return resolve_release_reference(named, self.list_images(), running) or self.get_image(named)

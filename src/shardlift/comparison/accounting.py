@@ -36,7 +36,7 @@ class ComparisonTracker:
         for case in cases:
             if not has_baseline(case.old):
                 self._add_case_without_baseline(case, _describe_failure(case.query, case.old, "current version", names))
-            elif not any(run.known for run in case.new.runs):
+            elif not any(run.has_response for run in case.new.runs):
                 self.add_not_compared(case.query, _describe_failure(case.query, case.new, "target", names))
             elif case.differences or not case.query.is_validation_only:
                 self._add_compared_case(case)
@@ -83,7 +83,7 @@ class ComparisonTracker:
         query, it is ignored instead of being counted as skipped.
         """
         query = case.query
-        rejected = any(run.known and run.error for run in case.old.runs)
+        rejected = any(run.has_response and run.error for run in case.old.runs)
         guessed = query.origin is Origin.MADE and (not query.objects or query.objects[0] in self.if_unused)
         if not (rejected and guessed):
             self.add_not_compared(query, reason)

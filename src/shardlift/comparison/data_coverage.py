@@ -69,7 +69,7 @@ class ComparisonScope:
     def _select_after_snapshot(self, patterns: Sequence[str]) -> set[str]:
         """Return the indices that a comparison would restore if all of them were in a snapshot."""
         observation = replace(self.observation, backups=dict.fromkeys(self.catalog.shapes, ObservedBackup("", None)))
-        return set(replace(self, observation=observation, patterns=patterns).select_indices().whole)
+        return set(replace(self, observation=observation, patterns=patterns).select_indices().fully_restorable)
 
     def _explain_unrestorable_indices(self, wanted: set[str]) -> str:
         if unknown := wanted & {

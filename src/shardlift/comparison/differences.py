@@ -87,7 +87,7 @@ def compare_results(query: Query, old: VersionResults, new: VersionResults) -> l
     The old results must satisfy `has_baseline`.
     """
     first = old.runs[0]
-    known = [run for run in new.runs if run.known]
+    known = [run for run in new.runs if run.has_response]
     noise = {difference.change for rerun in old.runs[1:] for difference in _compare_runs(query, first, rerun)}
     if query.volatile or noise & {Change.TOTAL, Change.MATCHES}:
         noise |= _CONTENT
@@ -145,7 +145,7 @@ def detect_slowdown(old: VersionResults, new: VersionResults, usual_factor: floa
     """
     before = old.fastest_ms
     after = new.fastest_ms
-    if before is not None and new.runs and not any(run.known or run.error or run.too_large for run in new.runs):
+    if before is not None and new.runs and not any(run.has_response or run.error or run.too_large for run in new.runs):
         return QueryDifference(Change.SLOWER, f"{before:,} ms", "timed out in the sandbox")
     if before is None or after is None or after - before < _SLOWER_MS * max(usual_factor, 1):
         return None

@@ -356,9 +356,9 @@ _GENERATORS_BY_TYPE: Mapping[str, Callable[[str, Sequence[Any]], _LabeledBodies]
 def _generate_analyze_requests(
     index: str, fields: Sequence[Field], analyzers: Sequence[str], sources: Sequence[Mapping[str, Any]]
 ) -> Iterator[Query]:
-    def sample_texts(of: Sequence[Field]) -> list[str]:
+    def sample_texts(fields: Sequence[Field]) -> list[str]:
         texts = dict.fromkeys(
-            value[:_TEXT_MAX] for field in of for value in field.extract_values(sources) if isinstance(value, str)
+            value[:_TEXT_MAX] for field in fields for value in field.extract_values(sources) if isinstance(value, str)
         )
         return list(texts)[:_TEXTS_MAX] or [_FALLBACK_TEXT]
 

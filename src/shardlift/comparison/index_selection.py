@@ -63,32 +63,38 @@ NOT_RESTORED = (
 )  # fmt: skip
 
 
-def choose_heap_mib(room: SandboxCapacity) -> int:
+def choose_heap_mib(capacity: SandboxCapacity) -> int:
     """Return the sandbox's heap size in MiB. If possible, the sandbox uses at most half of the host's free memory."""
-    return max(_HEAP_MIN_MIB, min(_HEAP_MAX_MIB, room.memory_bytes // MIB // (2 * _MEMORY_PER_HEAP)))
+    return max(_HEAP_MIN_MIB, min(_HEAP_MAX_MIB, capacity.memory_bytes // MIB // (2 * _MEMORY_PER_HEAP)))
 
 
-def compute_reserved_bytes(room: SandboxCapacity, settings: ClusterSettings) -> int:
+def compute_reserved_bytes(capacity: SandboxCapacity, settings: ClusterSettings) -> int:
     """Return the bytes that a sandbox must leave free, so that the node's disk stays below its low watermark."""
-    low = (get_low_watermark_headroom(settings, room.disk_bytes) or room.disk_bytes // 5) if room.beside_data else 0
-    return low + int(room.disk_bytes * _RESERVED_DISK_FRACTION)
+    low = (
+        (get_low_watermark_headroom(settings, capacity.disk_bytes) or capacity.disk_bytes // 5)
+        if capacity.shares_data_disk
+        else 0
+    )
+    return low + int(capacity.disk_bytes * _RESERVED_DISK_FRACTION)
 
 
-def compute_disk_budget(room: SandboxCapacity, settings: ClusterSettings) -> int:
+def compute_disk_budget(capacity: SandboxCapacity, settings: ClusterSettings) -> int:
     """Return the disk space available for index copies, in bytes."""
-    return room.free_bytes - compute_reserved_bytes(room, settings) - _PACKAGE_BYTES
+    return capacity.free_bytes - compute_reserved_bytes(capacity, settings) - _PACKAGE_BYTES
 
 
-def describe_capacity_problem(room: SandboxCapacity, settings: ClusterSettings) -> str:
+def describe_capacity_problem(capacity: SandboxCapacity, settings: ClusterSettings) -> str:
     """Describe the host's lack of capacity for a sandbox. Return an empty string if it has enough."""
-    if room.problem:
-        return room.problem
-    if room.memory_bytes < (needed := _HEAP_MIN_MIB * _MEMORY_PER_HEAP * MIB):
-        return f"it has {format_size(room.memory_bytes)} of free memory, and the sandbox needs {format_size(needed)}"
-    if (missing := 4 * SAMPLE_BYTES - compute_disk_budget(room, settings)) > 0:
-        mark = ", to stay below the node's low watermark" * room.beside_data
+    if capacity.problem:
+        return capacity.problem
+    if capacity.memory_bytes < (needed := _HEAP_MIN_MIB * _MEMORY_PER_HEAP * MIB):
         return (
-            f"its disk at /var/lib has {format_size(room.free_bytes)} free, "
+            f"it has {format_size(capacity.memory_bytes)} of free memory, and the sandbox needs {format_size(needed)}"
+        )
+    if (missing := 4 * SAMPLE_BYTES - compute_disk_budget(capacity, settings)) > 0:
+        mark = ", to stay below the node's low watermark" * capacity.shares_data_disk
+        return (
+            f"its disk at /var/lib has {format_size(capacity.free_bytes)} free, "
             f"and the sandbox needs {format_size(missing)} more{mark}"
         )
     return ""
@@ -164,13 +170,13 @@ class IndexCatalog:
 class IndexSelection:
     """The indices selected for a comparison.
 
-    `whole` contains the indices that are small enough to restore in full from a snapshot. `left_out` maps each omitted
-    index to the reason for omitting it.
+    `fully_restorable` contains the indices that are small enough to restore in full from a snapshot. `omitted` maps
+    each omitted index to the reason for omitting it.
     """
 
     indices: tuple[str, ...]
-    whole: frozenset[str]
-    left_out: Mapping[str, str]
+    fully_restorable: frozenset[str]
+    omitted: Mapping[str, str]
 
 
 def select_indices(

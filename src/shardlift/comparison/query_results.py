@@ -52,14 +52,14 @@ class SearchHit:
 class QueryResult:
     """The comparable parts of a response.
 
-    `known`: False if the sandbox itself failed or timed out.
+    `has_response`: False if the sandbox itself failed or timed out.
     `error`: the engine's error message.
     `total`: the hit count, which is a lower bound unless `exact` is set.
     `parts`: aggregations, suggestions and tokens.
     `documents`: for each input of an ingest pipeline, the flattened output fields or the error.
     """
 
-    known: bool = True
+    has_response: bool = True
     status: int = 0
     error: str = ""
     total: int | None = None
@@ -73,7 +73,7 @@ class QueryResult:
 
     @property
     def is_successful(self) -> bool:
-        return self.known and not self.error
+        return self.has_response and not self.error
 
     @property
     def has_all_hits(self) -> bool:
@@ -141,7 +141,7 @@ def parse_query_result(query: Query, reply: Reply) -> QueryResult:
     body = reply.body
     warnings = frozenset(reply.warnings)
     if not reply.status or not isinstance(body, dict) or body.get("timed_out"):
-        return QueryResult(known=False, too_large=reply.too_large)
+        return QueryResult(has_response=False, too_large=reply.too_large)
     accepted = reply.status < HTTPStatus.MULTIPLE_CHOICES or (query.is_write and reply.status == HTTPStatus.CONFLICT)
     failures = body.get("_shards", {}).get("failures", ())
     if not accepted or failures:

@@ -31,7 +31,7 @@ class Examination:
     use.
     """
 
-    login: SshAccess
+    ssh_access: SshAccess
     scope: DiagnosisScope
     stamp: str
     images: Sequence[Image]
@@ -43,12 +43,12 @@ class Examination:
         A unit of None selects all engine units on the host. An inaccessible host is reported as unknown. Raises
         DriverError if all hosts are inaccessible.
         """
-        agents = HostAgents(self.login, self.settings)
+        agents = HostAgents(self.ssh_access, self.settings)
         errors = []
 
         async def examine(pair: tuple[str, str | None]) -> list[UnitEvidence]:
             address, unit = pair
-            host = "" if self.login.machine else address
+            host = "" if self.ssh_access.machine else address
             try:
                 agent = agents.get_agent(address)
                 return [await examine_unit(agent, host, unit)] if unit else await examine_host(agent, host)
@@ -71,7 +71,7 @@ class Examination:
         return build_diagnosis(self.scope, list(map(NodeDiagnosis, nodes, decisions)), steps, self.images)
 
     async def diagnose_project(self, project: ComposeProject) -> Diagnosis:
-        connection = ComposeConnection(self.login, project, self.settings)
+        connection = ComposeConnection(self.ssh_access, project, self.settings)
         try:
             docker, containers = await find_node_containers(connection.host, project)
             services = Services(docker, connection.state_directory, self.settings.helper_image)

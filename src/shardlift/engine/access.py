@@ -125,15 +125,15 @@ def fetch_certificate_chain(url: str) -> list[bytes]:
 class NotListeningError(UsageError):
     """Raised when a host refuses the connection.
 
-    The remedy suggests a `shardlift diagnose` command, which uses the SSH access in `login` if it is given.
+    The remedy suggests a `shardlift diagnose` command, which uses the SSH access in `ssh_access` if it is given.
     """
 
-    def __init__(self, url: str, login: SshAccess | None = None) -> None:
-        host = "localhost" if login and login.machine else urlsplit(url).hostname or ""
+    def __init__(self, url: str, ssh_access: SshAccess | None = None) -> None:
+        host = "localhost" if ssh_access and ssh_access.machine else urlsplit(url).hostname or ""
         remedy = advise(
             "check the port (usually 9200), and `network.host` in the node's configuration. "
             "If the node is down, run `{}` (for a container, with --compose DIRECTORY)",
-            build_host_diagnose_command([host], login.user if login else None),
+            build_host_diagnose_command([host], ssh_access.user if ssh_access else None),
         )
         super().__init__(f"nothing is listening at {format_host_port(url)}", field="URL", value=url, remedy=remedy)
         self.url = url

@@ -27,8 +27,8 @@ class Call:
     `accepted_statuses`: non-2xx status codes whose body is returned as a result instead of raising an error.
     `wait_s`: how long the engine may delay its response (its `timeout` parameter), added to the transport's timeout.
     `extra_timeout_s`: additional timeout for a slow operation.
-    `master`: the endpoint accepts `master_timeout`.
-    `empty`: a successful response has no body.
+    `accepts_master_timeout`: the endpoint accepts `master_timeout`.
+    `has_empty_response`: a successful response has no body.
     `anonymous`: send no Authorization header.
     """
 
@@ -39,8 +39,8 @@ class Call:
     accepted_statuses: frozenset[int] = frozenset()
     wait_s: float | None = None
     extra_timeout_s: float = 0
-    master: bool = False
-    empty: bool = False
+    accepts_master_timeout: bool = False
+    has_empty_response: bool = False
     anonymous: bool = False
 
 
@@ -128,12 +128,14 @@ def split_names(names: Iterable[str], count_max: int) -> Iterator[list[str]]:
 
 ROOT = Call("GET", "/")
 ALIVE = Call("GET", "/_cluster/health", {"local": "true", "timeout": "0s"})
-ELECTED = Call("GET", "/_cluster/state/master_node,nodes", {"filter_path": "master_node,nodes.*.name"}, master=True)
+ELECTED = Call(
+    "GET", "/_cluster/state/master_node,nodes", {"filter_path": "master_node,nodes.*.name"}, accepts_master_timeout=True
+)
 MEMBERS = Call(
     "GET",
     "/_cluster/state/master_node,nodes",
     {"filter_path": "master_node,cluster_manager_node," + join_fields("nodes.*.", _MEMBER_FIELDS)},
-    master=True,
+    accepts_master_timeout=True,
 )
 NODES = Call(
     "GET", "/_nodes/jvm,os,plugins,settings", {"filter_path": join_fields("nodes.*.", _NODE_FIELDS), "timeout": "3s"}
@@ -172,7 +174,7 @@ ROUTING = Call(
     "GET",
     "/_cluster/state/nodes,routing_table",
     {"filter_path": "nodes.*.name," + join_fields(_COPY, _COPY_FIELDS)},
-    master=True,
+    accepts_master_timeout=True,
 )
 # Running machine learning jobs and transforms, and whether upgrade mode has paused them.
 _JOB_FIELDS = ("persistent_tasks.tasks.task", "ml.upgrade_mode", "transform.upgrade_mode")
@@ -196,11 +198,15 @@ JOBS = Call(
     "/_cluster/state/metadata",
     {"filter_path": join_fields("metadata.", _JOB_FIELDS)},
     extra_timeout_s=STATE_TIMEOUT_S,
-    master=True,
+    accepts_master_timeout=True,
 )
-VOTING = Call("GET", "/_cluster/state/metadata", {"filter_path": "metadata.cluster_coordination"}, master=True)
-CLEAR_VOTING = Call("DELETE", "/_cluster/voting_config_exclusions", {"wait_for_removal": "false"}, empty=True)
-SETTINGS = Call("GET", "/_cluster/settings", {"flat_settings": "true"}, master=True)
+VOTING = Call(
+    "GET", "/_cluster/state/metadata", {"filter_path": "metadata.cluster_coordination"}, accepts_master_timeout=True
+)
+CLEAR_VOTING = Call(
+    "DELETE", "/_cluster/voting_config_exclusions", {"wait_for_removal": "false"}, has_empty_response=True
+)
+SETTINGS = Call("GET", "/_cluster/settings", {"flat_settings": "true"}, accepts_master_timeout=True)
 # Flat setting keys contain dots, which `filter_path` treats as separators, so only wildcards can match them.
 ALL_SETTINGS = Call(
     "GET",
@@ -210,7 +216,7 @@ ALL_SETTINGS = Call(
         "include_defaults": "true",
         "filter_path": "persistent,transient,defaults.cluster*,defaults.indices*,defaults.discovery*",
     },
-    master=True,
+    accepts_master_timeout=True,
 )
 # The defaults above include the responding node's configuration file. However, the master allocates shards, and
 # Elastic's manual configures awareness only on master-eligible nodes.
@@ -245,7 +251,9 @@ RUNNING_WORK_DETAILS = Call(
     },
 )
 DANGLING = Call("GET", "/_dangling", {"filter_path": "dangling_indices.index_name,_nodes.failed"})
-RUNNING_SNAPSHOTS = Call("GET", "/_snapshot/_status", {"filter_path": "snapshots.snapshot"}, master=True)
+RUNNING_SNAPSHOTS = Call(
+    "GET", "/_snapshot/_status", {"filter_path": "snapshots.snapshot"}, accepts_master_timeout=True
+)
 _RETAINED = "nodes.*.indices.shards.*.*."
 _RETAINED_FIELDS = ("docs.count", "store.size_in_bytes", "seq_no.global_checkpoint", "retention_leases.leases")
 CLIENT_REQUESTS = Call("GET", "/_tasks", {"nodes": "_local", "actions": "indices:data/*", "group_by": "none"})
@@ -260,7 +268,7 @@ def build_metadata_call(*, templates: bool) -> Call:
     # Beats puts about a thousand field names in this setting of each index, and no rule needs it.
     wanted = f"{join_fields('metadata.', fields)},-metadata.indices.*.settings.*default_field"
     params = {"flat_settings": "true", "filter_path": wanted}
-    return Call("GET", "/_cluster/state/metadata", params, extra_timeout_s=STATE_TIMEOUT_S, master=True)
+    return Call("GET", "/_cluster/state/metadata", params, extra_timeout_s=STATE_TIMEOUT_S, accepts_master_timeout=True)
 
 
 def build_node_ping_call(node: str) -> Call:
@@ -292,18 +300,25 @@ def build_health_call(*, wait_stable: bool, wait_status: Health | None, timeout_
         params["wait_for_status"] = str(wait_status)
     if wait_nodes:
         params["wait_for_nodes"] = f">={wait_nodes}"
-    return Call("GET", "/_cluster/health", params, accepted_statuses=frozenset({408}), wait_s=timeout_s, master=True)
+    return Call(
+        "GET",
+        "/_cluster/health",
+        params,
+        accepted_statuses=frozenset({408}),
+        wait_s=timeout_s,
+        accepts_master_timeout=True,
+    )
 
 
 def build_put_setting_call(layer: str, key: str, value: str | None) -> Call:
-    return Call("PUT", "/_cluster/settings", body={layer: {key: value}}, master=True)
+    return Call("PUT", "/_cluster/settings", body={layer: {key: value}}, accepts_master_timeout=True)
 
 
 REMOVE_ARCHIVED = Call(
     "PUT",
     "/_cluster/settings",
     body={layer: {"archived.*": None} for layer in ("persistent", "transient")},
-    master=True,
+    accepts_master_timeout=True,
 )
 
 
@@ -319,13 +334,15 @@ def build_voting_exclusion_call(by: str, node: str) -> Call:
 
     `by` is `node_names` or `node_ids`.
     """
-    return Call("POST", "/_cluster/voting_config_exclusions", {by: node, "timeout": _VOTING_TIMEOUT}, empty=True)
+    return Call(
+        "POST", "/_cluster/voting_config_exclusions", {by: node, "timeout": _VOTING_TIMEOUT}, has_empty_response=True
+    )
 
 
 def build_legacy_voting_exclusion_call(node: str) -> Call:
     """Build a voting exclusion request for Elasticsearch 7.0 to 7.7."""
     path = f"/_cluster/voting_config_exclusions/{quote(node, safe='')}"
-    return Call("POST", path, {"timeout": _VOTING_TIMEOUT}, empty=True)
+    return Call("POST", path, {"timeout": _VOTING_TIMEOUT}, has_empty_response=True)
 
 
 def build_allocation_explain_call(copy: ShardCopy, node: str | None) -> Call:
@@ -346,28 +363,37 @@ def build_flush_call(*, synced: bool) -> Call:
 
 
 def build_get_index_call(name: str) -> Call:
-    return Call("GET", _format_index_path(name), {"flat_settings": "true"}, accepted_statuses=_MISSING, master=True)
+    return Call(
+        "GET",
+        _format_index_path(name),
+        {"flat_settings": "true"},
+        accepted_statuses=_MISSING,
+        accepts_master_timeout=True,
+    )
 
 
 def build_index_markers_call(pattern: str) -> Call:
     """Build the request for the `_meta` marker in the mappings of indices created by Shardlift."""
     fields = {"expand_wildcards": "all", "filter_path": "*.mappings._meta.shardlift"}
-    return Call("GET", f"/{quote(pattern, safe=',*')}/_mapping", fields, master=True)
+    return Call("GET", f"/{quote(pattern, safe=',*')}/_mapping", fields, accepts_master_timeout=True)
 
 
 def build_create_index_call(body: IndexBody) -> Call:
     """Build a create index request. A duplicate request fails with 400."""
     return Call(
-        "PUT", _format_index_path(body.name), body={"settings": body.settings, "mappings": body.mappings}, master=True
+        "PUT",
+        _format_index_path(body.name),
+        body={"settings": body.settings, "mappings": body.mappings},
+        accepts_master_timeout=True,
     )
 
 
 def build_delete_index_call(name: str) -> Call:
-    return Call("DELETE", _format_index_path(name), accepted_statuses=_MISSING, master=True)
+    return Call("DELETE", _format_index_path(name), accepted_statuses=_MISSING, accepts_master_timeout=True)
 
 
 def build_put_index_settings_call(name: str, settings: Mapping[str, object]) -> Call:
-    return Call("PUT", f"{_format_index_path(name)}/_settings", body=settings, master=True)
+    return Call("PUT", f"{_format_index_path(name)}/_settings", body=settings, accepts_master_timeout=True)
 
 
 def build_write_block_call(name: str) -> Call:
@@ -375,7 +401,9 @@ def build_write_block_call(name: str) -> Call:
 
     The engine waits up to about 30 s for in-flight writes, and reports whether they have finished.
     """
-    return Call("PUT", f"{_format_index_path(name)}/_block/write", extra_timeout_s=_FLUSH_TIMEOUT_S, master=True)
+    return Call(
+        "PUT", f"{_format_index_path(name)}/_block/write", extra_timeout_s=_FLUSH_TIMEOUT_S, accepts_master_timeout=True
+    )
 
 
 def build_refresh_call(name: str) -> Call:
@@ -446,7 +474,7 @@ def build_cancel_task_call(task: str) -> Call:
 
 
 def build_update_aliases_call(actions: list[dict[str, object]]) -> Call:
-    return Call("POST", "/_aliases", body={"actions": actions}, master=True)
+    return Call("POST", "/_aliases", body={"actions": actions}, accepts_master_timeout=True)
 
 
 def build_get_data_stream_call(name: str) -> Call:
@@ -454,12 +482,12 @@ def build_get_data_stream_call(name: str) -> Call:
 
 
 def build_rollover_call(name: str) -> Call:
-    return Call("POST", f"{_format_index_path(name)}/_rollover", master=True)
+    return Call("POST", f"{_format_index_path(name)}/_rollover", accepts_master_timeout=True)
 
 
 def build_rollover_info_call(name: str) -> Call:
     fields = {"filter_path": "metadata.indices.*.rollover_info.*.time"}
-    return Call("GET", f"/_cluster/state/metadata{_format_index_path(name)}", fields, master=True)
+    return Call("GET", f"/_cluster/state/metadata{_format_index_path(name)}", fields, accepts_master_timeout=True)
 
 
 def build_modify_data_stream_call(actions: list[dict[str, object]]) -> Call:
@@ -506,7 +534,7 @@ def _build_metric_params(*, metric: bool) -> dict[str, str]:
 
 def build_retry_failed_call(*, metric: bool) -> Call:
     params = {"retry_failed": "true", **_build_metric_params(metric=metric), "filter_path": "acknowledged"}
-    return Call("POST", "/_cluster/reroute", params, master=True)
+    return Call("POST", "/_cluster/reroute", params, accepts_master_timeout=True)
 
 
 def build_reroute_call(moves: tuple[Move, ...], *, dry_run: bool, metric: bool) -> Call:
@@ -521,4 +549,4 @@ def build_reroute_call(moves: tuple[Move, ...], *, dry_run: bool, metric: bool) 
     params = {"explain": "true", **_build_metric_params(metric=metric), "filter_path": "explanations"}
     if dry_run:
         params["dry_run"] = "true"
-    return Call("POST", "/_cluster/reroute", params, body={"commands": commands}, master=True)
+    return Call("POST", "/_cluster/reroute", params, body={"commands": commands}, accepts_master_timeout=True)

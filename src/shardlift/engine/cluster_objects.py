@@ -40,7 +40,7 @@ STATE = Call(
     "/_cluster/state/metadata",
     {"flat_settings": "true", "filter_path": ",".join(f"metadata.{name}" for name in _STATE_FIELDS)},
     extra_timeout_s=_EXTRA_TIMEOUT_S,
-    master=True,
+    accepts_master_timeout=True,
 )
 # Without the plugin, OpenSearch responds with 400.
 ISM_POLICIES = Call(

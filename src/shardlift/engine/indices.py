@@ -213,7 +213,9 @@ class RestIndices:
 
 def build_mapping_parts_call(paths: Sequence[str]) -> calls.Call:
     params = {"filter_path": calls.join_fields("metadata.indices.*.mappings.*.", tuple(paths))}
-    return calls.Call("GET", "/_cluster/state/metadata", params, extra_timeout_s=calls.STATE_TIMEOUT_S, master=True)
+    return calls.Call(
+        "GET", "/_cluster/state/metadata", params, extra_timeout_s=calls.STATE_TIMEOUT_S, accepts_master_timeout=True
+    )
 
 
 def parse_state_mappings(state: Json) -> dict[str, Mapping[str, Any]]:

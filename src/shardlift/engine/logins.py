@@ -46,7 +46,7 @@ class LoginThrottle:
     """Decides which nodes may receive one set of credentials. All clients of a cluster in this process share it.
 
     After two conclusive refusals, or one from the only node, one request is allowed every five minutes. Before that,
-    only the nodes that refused are retried with a backoff. While there are refusals, a request must hold `turn`.
+    only the nodes that refused are retried with a backoff. While there are refusals, a request must hold `lock`.
     """
 
     def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
@@ -54,7 +54,7 @@ class LoginThrottle:
         self._refusals: dict[str, _Refusal] = {}
         self._down_s: dict[str, float] = {}
         self._last_request: object = None
-        self.turn = asyncio.Lock()
+        self.lock = asyncio.Lock()
 
     @property
     def has_refusals(self) -> bool:

@@ -67,8 +67,8 @@ _CLOSED_SHARDS = Version(7, 2, 0)  # in earlier versions, closed indices have no
 class RestEngine(RestSnapshots, Engine):
     """REST implementation of `engine.protocol.Engine`.
 
-    Long polls and flushes get more time than the transport's request timeout. `refused` collects the errors of optional
-    requests in `observe` that were denied because the account lacks a privilege.
+    Long polls and flushes get more time than the transport's request timeout. `denied_requests` collects the errors of
+    optional requests in `observe` that were denied because the account lacks a privilege.
     """
 
     def __init__(self, transport: Transport) -> None:
@@ -79,7 +79,7 @@ class RestEngine(RestSnapshots, Engine):
         self.objects: RestObjects = RestObjects(self._fetch, self._supports_closed_indices)
         self.samples: RestSamples = RestSamples(transport)
         self.system_indices: RestSystemIndices = RestSystemIndices(transport)
-        self.refused: list[str] = []
+        self.denied_requests: list[str] = []
         self._with_state: bool | None = None
         self._has_read_names = False
         self._closed_have_shards = False  # never reset, because nodes are only upgraded
@@ -445,7 +445,7 @@ class RestEngine(RestSnapshots, Engine):
             return await reading
         except EngineError as error:
             if error.status == _STATUS_FORBIDDEN:
-                self.refused.append(error.message)
+                self.denied_requests.append(error.message)
             return None
 
 

@@ -46,13 +46,13 @@ NAMES = Call(
     "/_cluster/state/metadata",
     {"filter_path": ",".join(f"metadata.{name}" for name in _NAME_FIELDS)},
     extra_timeout_s=STATE_TIMEOUT_S,
-    master=True,
+    accepts_master_timeout=True,
 )
 WAITING = Call(
     "GET",
     "/_cluster/state/routing_table",
     {"filter_path": ",".join(f"routing_table.indices.*.shards.*.{name}" for name in _COPY_FIELDS)},
-    master=True,
+    accepts_master_timeout=True,
 )
 # Without security, Elasticsearch responds with one of these errors.
 PRIVILEGES = Call(
@@ -62,7 +62,10 @@ PRIVILEGES = Call(
     accepted_statuses=_NON_RETRYABLE_STATUSES | {405},
 )
 MAY_DELETE = Call(
-    "DELETE", f"/_snapshot/{quote(_PROBE_NAME)}", accepted_statuses=_NON_RETRYABLE_STATUSES | {403}, master=True
+    "DELETE",
+    f"/_snapshot/{quote(_PROBE_NAME)}",
+    accepted_statuses=_NON_RETRYABLE_STATUSES | {403},
+    accepts_master_timeout=True,
 )
 
 
@@ -158,7 +161,11 @@ class RestRestores:
 def build_snapshot_contents_call(repository: str, snapshot: str) -> Call:
     params = {"filter_path": ",".join(f"snapshots.{name}" for name in _CONTENT_FIELDS)}
     return Call(
-        "GET", _format_snapshot_path(repository, snapshot), params, extra_timeout_s=_EXTRA_TIMEOUT_S, master=True
+        "GET",
+        _format_snapshot_path(repository, snapshot),
+        params,
+        extra_timeout_s=_EXTRA_TIMEOUT_S,
+        accepts_master_timeout=True,
     )
 
 
@@ -166,7 +173,12 @@ def build_index_sizes_call(repository: str, snapshot: str) -> Call:
     params = {"filter_path": "snapshots.indices.*.stats.total.size_in_bytes"}
     path = f"{_format_snapshot_path(repository, snapshot)}/_status"
     return Call(
-        "GET", path, params, accepted_statuses=_NON_RETRYABLE_STATUSES, extra_timeout_s=_EXTRA_TIMEOUT_S, master=True
+        "GET",
+        path,
+        params,
+        accepted_statuses=_NON_RETRYABLE_STATUSES,
+        extra_timeout_s=_EXTRA_TIMEOUT_S,
+        accepts_master_timeout=True,
     )
 
 
@@ -184,7 +196,12 @@ def build_restore_call(order: RestoreSpec) -> Call:
         body |= {"rename_pattern": order.pattern, "rename_replacement": order.replacement}
     path = f"{_format_snapshot_path(order.repository, order.snapshot)}/_restore"
     return Call(
-        "POST", path, body=body, accepted_statuses=_NON_RETRYABLE_STATUSES, extra_timeout_s=STATE_TIMEOUT_S, master=True
+        "POST",
+        path,
+        body=body,
+        accepted_statuses=_NON_RETRYABLE_STATUSES,
+        extra_timeout_s=STATE_TIMEOUT_S,
+        accepts_master_timeout=True,
     )
 
 
@@ -200,7 +217,7 @@ def build_open_or_close_call(index: str, *, closed: bool, waits_for_shards: bool
         path,
         {"wait_for_active_shards": "0"} if waits_for_shards else {},
         extra_timeout_s=STATE_TIMEOUT_S,
-        master=True,
+        accepts_master_timeout=True,
     )
 
 

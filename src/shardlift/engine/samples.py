@@ -74,7 +74,13 @@ class RestSamples:
 def build_index_metadata_call(names: str) -> Call:
     """Build a request for index metadata. It uses the cluster state, which requires no index privileges."""
     params = {"flat_settings": "true", "ignore_unavailable": "true", "filter_path": "metadata.indices"}
-    return Call("GET", f"/_cluster/state/metadata/{names}", params, extra_timeout_s=_EXTRA_TIMEOUT_S, master=True)
+    return Call(
+        "GET",
+        f"/_cluster/state/metadata/{names}",
+        params,
+        extra_timeout_s=_EXTRA_TIMEOUT_S,
+        accepts_master_timeout=True,
+    )
 
 
 def build_search_call(index: str, size: int, *, scroll: bool) -> Call:

@@ -71,14 +71,16 @@ _RESTORE_FIELDS = ("start_time_in_millis", "source.repository", "source.snapshot
 # Details of finished snapshots never change. They are cached by cluster and snapshot UUID, without the indices.
 _DETAILS_CACHE: Cache[tuple[str, str], ObservedSnapshot] = Cache(50_000)
 
-REPOSITORIES = Call("GET", "/_snapshot/_all", {"filter_path": "*.type,*.settings.readonly"}, master=True)
-DEFINITIONS = Call("GET", "/_snapshot/_all", master=True)
+REPOSITORIES = Call(
+    "GET", "/_snapshot/_all", {"filter_path": "*.type,*.settings.readonly"}, accepts_master_timeout=True
+)
+DEFINITIONS = Call("GET", "/_snapshot/_all", accepts_master_timeout=True)
 MOUNTS = Call(
     "GET",
     "/_cluster/state/metadata",
     {"flat_settings": "true", "filter_path": "metadata.indices.*.settings.*snapshot*"},
     extra_timeout_s=STATE_TIMEOUT_S,
-    master=True,
+    accepts_master_timeout=True,
 )
 
 
@@ -148,7 +150,7 @@ class RestSnapshots(ABC):
     """
 
     _transport: Transport
-    refused: list[str]
+    denied_requests: list[str]
     repository_s = _EXTRA_TIMEOUT_S
 
     @abstractmethod
@@ -308,7 +310,7 @@ class RestSnapshots(ABC):
         except EngineError as error:
             listing.problem = error.message
             if error.status == HTTPStatus.FORBIDDEN:
-                self.refused.append(error.message)
+                self.denied_requests.append(error.message)
 
     async def _find_latest_snapshots(
         self, listing: _RepositoryListing, observation: Observation, restored: Mapping[str, Restore]
@@ -395,7 +397,11 @@ def build_list_snapshots_call(repository: str) -> Call:
     """Build the request for the names, states and indices of all snapshots."""
     params = {"verbose": "false", "filter_path": join_fields("snapshots.", ("snapshot", "uuid", "state", "indices"))}
     return Call(
-        "GET", f"{_format_repository_path(repository)}/_all", params, extra_timeout_s=_EXTRA_TIMEOUT_S, master=True
+        "GET",
+        f"{_format_repository_path(repository)}/_all",
+        params,
+        extra_timeout_s=_EXTRA_TIMEOUT_S,
+        accepts_master_timeout=True,
     )
 
 
@@ -410,7 +416,7 @@ def build_snapshot_details_call(repository: str, names: Sequence[str], *, requir
         f"{_format_repository_path(repository)}/{join_names(names)}",
         params,
         extra_timeout_s=_EXTRA_TIMEOUT_S,
-        master=True,
+        accepts_master_timeout=True,
     )
 
 
@@ -426,7 +432,7 @@ def build_add_repository_call(name: str, settings: Mapping[str, str]) -> Call:
         body=body,
         accepted_statuses=_FAILED,
         extra_timeout_s=_EXTRA_TIMEOUT_S,
-        master=True,
+        accepts_master_timeout=True,
     )
 
 
@@ -443,7 +449,7 @@ def build_register_repository_call(name: str, definition: Mapping[str, object], 
         definition,
         accepted_statuses=_NON_RETRYABLE_STATUSES,
         extra_timeout_s=_EXTRA_TIMEOUT_S,
-        master=True,
+        accepts_master_timeout=True,
     )
 
 
@@ -457,7 +463,7 @@ def build_verify_repository_call(name: str) -> Call:
         f"{_format_repository_path(name)}/_verify",
         accepted_statuses=_FAILED,
         extra_timeout_s=_EXTRA_TIMEOUT_S,
-        master=True,
+        accepts_master_timeout=True,
     )
 
 
@@ -468,7 +474,7 @@ def build_unregister_repository_call(name: str) -> Call:
         _format_repository_path(name),
         accepted_statuses=_NON_RETRYABLE_STATUSES,
         extra_timeout_s=_EXTRA_TIMEOUT_S,
-        master=True,
+        accepts_master_timeout=True,
     )
 
 
@@ -486,19 +492,25 @@ def build_take_snapshot_call(
         body["partial"] = True
     if cluster_uuid is not None:
         body["metadata"] = {_CLUSTER_UUID_KEY: cluster_uuid}
-    return Call("PUT", path, {"wait_for_completion": "false"}, body=body, master=True)
+    return Call("PUT", path, {"wait_for_completion": "false"}, body=body, accepts_master_timeout=True)
 
 
 def build_resolve_indices_call(indices: str, *, closed: bool) -> Call:
     """Build a request that resolves index patterns. It uses the cluster state, which requires no index privileges."""
     params = {"expand_wildcards": "all" if closed else "open", "filter_path": "metadata.indices.*.state"}
     path = f"/_cluster/state/metadata/{quote(indices, safe=',*')}"
-    return Call("GET", path, params, extra_timeout_s=STATE_TIMEOUT_S, master=True)
+    return Call("GET", path, params, extra_timeout_s=STATE_TIMEOUT_S, accepts_master_timeout=True)
 
 
 def build_delete_snapshot_call(repository: str, name: str) -> Call:
     path = f"{_format_repository_path(repository)}/{quote(name, safe='')}"
-    return Call("DELETE", path, accepted_statuses=frozenset({404}), extra_timeout_s=_EXTRA_TIMEOUT_S, master=True)
+    return Call(
+        "DELETE",
+        path,
+        accepted_statuses=frozenset({404}),
+        extra_timeout_s=_EXTRA_TIMEOUT_S,
+        accepts_master_timeout=True,
+    )
 
 
 def _format_repository_path(name: str) -> str:

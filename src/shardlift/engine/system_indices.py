@@ -117,7 +117,12 @@ def build_create_index_with_aliases_call(index: IndexBody) -> Call:
     body = {"settings": index.settings, "mappings": index.mappings, "aliases": index.aliases}
     path = f"/{quote(index.name, safe='')}"
     return Call(
-        "PUT", path, body=body, accepted_statuses=frozenset({500}), extra_timeout_s=_EXTRA_TIMEOUT_S, master=True
+        "PUT",
+        path,
+        body=body,
+        accepted_statuses=frozenset({500}),
+        extra_timeout_s=_EXTRA_TIMEOUT_S,
+        accepts_master_timeout=True,
     )
 
 

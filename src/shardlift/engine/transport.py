@@ -107,7 +107,7 @@ class Transport:
         self._last_good = next(iter(endpoints))
         self._urls = {name: _normalize_base_url(url) for name, url in endpoints.items()}
         self.sends_credentials = authorization is not None
-        self._login = {} if authorization is None else {"Authorization": authorization}
+        self._auth_headers = {} if authorization is None else {"Authorization": authorization}
         self.logins = logins or LoginThrottle()
         self.remedies = remedies or {}
         self._tls = tls
@@ -123,7 +123,7 @@ class Transport:
             # Find a live node with a short request first, so that a dead host cannot use up the long poll's timeout.
             await self.request(ALIVE)
         with Stopwatch() as stopwatch:
-            async with self.logins.turn if self.logins.has_refusals else nullcontext():
+            async with self.logins.lock if self.logins.has_refusals else nullcontext():
                 return await _FailoverRequest(self, call, stopwatch).run()
 
     async def query_node(self, name: str, call: Call, *, timeout_s: float) -> Json:
@@ -145,7 +145,7 @@ class Transport:
         params: dict[str, object] = dict(call.params)
         if wait_s is not None:
             params["timeout"] = _format_millis(wait_s)
-        if call.master:
+        if call.accepts_master_timeout:
             params["master_timeout"] = _format_millis(max(0.1, (timeout_s - (wait_s or 0)) * _MASTER_SHARE))
         url = URL(f"{self._urls[name]}{call.path}?{urlencode(params)}", encoded=True)
         try:
@@ -154,7 +154,7 @@ class Transport:
         except (aiohttp.ClientError, OSError, UnicodeError) as error:
             raise CallError(f"{name} {_describe_connection_failure(error, timeout_s)}", cause=error) from None
         success = HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES
-        if success and call.empty and not text:
+        if success and call.has_empty_response and not text:
             return {}
         if is_redirect_status(status):
             raise CallError(
@@ -188,7 +188,7 @@ class Transport:
         )
         sent = json.dumps(call.body) if isinstance(call.body, Mapping) else call.body
         data = None if sent is None else sent.encode("utf-8", "surrogatepass")
-        headers = {} if call.anonymous else self._login
+        headers = {} if call.anonymous else self._auth_headers
         async with self._session.request(
             call.method, url, data=data, headers=headers, allow_redirects=False
         ) as response:

@@ -50,7 +50,7 @@ async def fetch_host_reports(hosts: Hosts, cluster: Cluster, image: Image, inten
         node for node in cluster.nodes if node.name in (intent.selected_nodes or ()) and node.name not in intent.hosts
     ]
     reports = await hosts.inspect_startup(staying)
-    return {name: replace(report, scripted=bool(intent.policy.script)) for name, report in reports.items()}
+    return {name: replace(report, has_operator_script=bool(intent.policy.script)) for name, report in reports.items()}
 
 
 async def _add_build_date(

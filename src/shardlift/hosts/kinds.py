@@ -11,41 +11,41 @@ from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE
 class ClusterType:
     """The static properties of a cluster type.
 
-    `created`: whether Shardlift creates and deletes the cluster instead of adopting it.
+    `is_provisioned`: whether Shardlift creates and deletes the cluster instead of adopting it.
     `nodes_max`: the maximum number of nodes in a cluster that Shardlift creates.
     `real`: whether the cluster has real engines and data.
-    `canary`: whether the first upgraded node waits for approval by default.
+    `has_canary_by_default`: whether the first upgraded node waits for approval by default.
     `is_site_bound`: whether only Shardlift servers in the same network can reach the hosts.
     `by_hand`: whether only an operator can make changes on the hosts.
-    `bound`: whether the cluster was adopted on this machine and may not be managed from any other.
-    `compose`: whether the nodes are Docker Compose services.
+    `is_machine_bound`: whether the cluster was adopted on this machine and may not be managed from any other.
+    `is_compose`: whether the nodes are Docker Compose services.
     """
 
-    created: bool = False
+    is_provisioned: bool = False
     nodes_max: int = 0
     real: bool = True
-    canary: bool = False
+    has_canary_by_default: bool = False
     is_site_bound: bool = False
     by_hand: bool = False
-    bound: bool = False
-    compose: bool = False
+    is_machine_bound: bool = False
+    is_compose: bool = False
 
     @property
     def is_local(self) -> bool:
         """Whether the nodes run on the same machine as the state directory."""
-        return self.created or self.bound
+        return self.is_provisioned or self.is_machine_bound
 
 
 KINDS = {
-    "local": ClusterType(created=True, nodes_max=200),
-    "sim": ClusterType(created=True, nodes_max=1000, real=False),
-    ADOPTED: ClusterType(canary=True, by_hand=True),
-    SSH: ClusterType(canary=True, is_site_bound=True),
-    HERE: ClusterType(canary=True, bound=True),
-    COMPOSE: ClusterType(canary=True, bound=True, compose=True),
-    COMPOSE_SSH: ClusterType(canary=True, is_site_bound=True, compose=True),
+    "local": ClusterType(is_provisioned=True, nodes_max=200),
+    "sim": ClusterType(is_provisioned=True, nodes_max=1000, real=False),
+    ADOPTED: ClusterType(has_canary_by_default=True, by_hand=True),
+    SSH: ClusterType(has_canary_by_default=True, is_site_bound=True),
+    HERE: ClusterType(has_canary_by_default=True, is_machine_bound=True),
+    COMPOSE: ClusterType(has_canary_by_default=True, is_machine_bound=True, is_compose=True),
+    COMPOSE_SSH: ClusterType(has_canary_by_default=True, is_site_bound=True, is_compose=True),
 }
-CREATED_KINDS = tuple(name for name, kind in KINDS.items() if kind.created)
+CREATED_KINDS = tuple(name for name, kind in KINDS.items() if kind.is_provisioned)
 LOCAL_KINDS = tuple(name for name, kind in KINDS.items() if kind.is_local)
 
 

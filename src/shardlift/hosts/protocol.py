@@ -124,13 +124,13 @@ class ConfigRestoreResult:
 class MovePreview:
     """The findings and file changes that a set of node moves would produce.
 
-    `staying` contains the diffs for files on each node's current host, and `arriving` contains those for its new host.
-    Both are keyed by node, with passwords masked.
+    `old_host_diffs` contains the diffs for files on each node's current host, and `new_host_diffs` contains those for
+    its new host. Both are keyed by node, with passwords masked.
     """
 
     findings: tuple[Finding, ...] = ()
-    staying: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    arriving: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    old_host_diffs: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    new_host_diffs: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
 
 class Sandbox(ABC):

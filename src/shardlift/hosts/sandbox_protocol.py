@@ -43,9 +43,9 @@ def select_query_settings(own: bytes, name: str) -> bytes:
     """Return a settings file with only the node settings that affect query results. The agent adds the rest."""
     settings = {key: setting for key, setting in SettingsFile(own, name).settings.items() if can_affect_results(key)}
     values = {
-        key: setting.words[0] if len(setting.words) == 1 else list(setting.words)
+        key: setting.scalars[0] if len(setting.scalars) == 1 else list(setting.scalars)
         for key, setting in settings.items()
-        if setting.words
+        if setting.scalars
     }
     return "".join(f"{key}: {json.dumps(value)}\n" for key, value in values.items()).encode() or b"{}\n"
 

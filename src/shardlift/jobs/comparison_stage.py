@@ -71,7 +71,7 @@ async def _run_comparison(ctx: JobContext, job: Job, client: SandboxClient) -> t
     order = job.comparison
     backend = ctx.admission.backend
     assert order is not None, "a comparison job has a comparison"
-    values = ctx.sensitive_values.of_job.get(job.id, SensitiveValues())
+    values = ctx.sensitive_values.by_job.get(job.id, SensitiveValues())
     if order.file_digest and not values.queries:
         raise ShardliftError(
             "the query file was only held in memory by a process that has exited", remedy="run the comparison again"

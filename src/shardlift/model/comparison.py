@@ -159,7 +159,7 @@ class SandboxCapacity:
 
     `problem`: why the host cannot run a sandbox.
     `installed`: the installed release, such as `opensearch:2.19.4`.
-    `beside_data`: the sandbox would share a disk with the node's data.
+    `shares_data_disk`: the sandbox would share a disk with the node's data.
     `repositories`: the directories in `path.repo`.
     """
 
@@ -168,7 +168,7 @@ class SandboxCapacity:
     memory_bytes: int = 0
     free_bytes: int = 0
     disk_bytes: int = 0
-    beside_data: bool = False
+    shares_data_disk: bool = False
     repositories: tuple[str, ...] = ()
 
 

@@ -57,10 +57,10 @@ class Rehearsal:
     `restarts`: whether the copy starts on the current version, or None if unknown or not tested.
     `changes`: the configuration file changes that Shardlift makes for the target version.
     `diffs`: the same changes as unified diffs, without passwords.
-    `earlier`: whether a successful result from the past day was reused, because nothing has changed since.
-    `served`: each address where the copy served TLS, with its certificate as base64-encoded DER.
-    `metadata`: whether the copy included the node's metadata.
-    `unchecked`: the reason that the metadata could not be checked against the target version.
+    `is_cached`: whether a successful result from the past day was reused, because nothing has changed since.
+    `served_certificates`: each address where the copy served TLS, with its certificate as base64-encoded DER.
+    `has_metadata`: whether the copy included the node's metadata.
+    `unchecked_reason`: the reason that the metadata could not be checked against the target version.
     `refuses_metadata`: whether the target version starts only without the metadata.
     `start_s`: the startup time, or None if the copy did not start.
     `start_limit_s`: the start timeout of the target version's systemd unit, or None if unlimited.
@@ -72,10 +72,10 @@ class Rehearsal:
     restarts: bool | None = None
     changes: tuple[str, ...] = ()
     diffs: tuple[str, ...] = ()
-    earlier: bool = False
-    served: tuple[tuple[str, str], ...] = ()
-    metadata: bool = False
-    unchecked: str = ""
+    is_cached: bool = False
+    served_certificates: tuple[tuple[str, str], ...] = ()
+    has_metadata: bool = False
+    unchecked_reason: str = ""
     refuses_metadata: bool = False
     start_s: float | None = None
     start_limit_s: float | None = None
@@ -86,20 +86,20 @@ class Rehearsal:
 class PasswordSource:
     """The source of a systemd unit's keystore password.
 
-    `named_by`: `unit` if the unit configures the source, `manager` if only `systemctl set-environment` does, or empty
-    if no source is configured.
+    `configured_by`: `unit` if the unit configures the source, `manager` if only `systemctl set-environment` does, or
+    empty if no source is configured.
     `file`: the password file, or empty if an environment variable holds the password itself.
     `missing`: whether the engine's user is unable to read the file.
     `volatile`: whether the file is on tmpfs.
-    `certain`: whether the unit starts the engine in the same way as the vendor's unit. If so, there is no custom
-    command that could supply the password.
+    `has_vendor_command`: whether the unit starts the engine in the same way as the vendor's unit. If so, there is no
+    custom command that could supply the password.
     """
 
-    named_by: str = ""
+    configured_by: str = ""
     file: str = ""
     missing: bool = False
     volatile: bool = False
-    certain: bool = False
+    has_vendor_command: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,18 +117,19 @@ class HostReport:
     `source_problem`: the problem with the package sources, or empty if all are reachable.
     `offered`: the versions available from reachable sources, oldest first.
     `ahead_s`: how far the host's clock is ahead of Shardlift's.
-    `sendable`: the files that Shardlift can upload, as (version, kind) pairs. A kind is deb, rpm, tar or a plugin name.
+    `uploadable_files`: the files that Shardlift can upload, as (version, kind) pairs. A kind is deb, rpm, tar or a
+    plugin name.
     `rehearsal`: the result of the rehearsal, or None if none was requested.
     `build_dates`: the build date of the staged release, if the release list lacks it. Only one host is asked.
-    `untried`: files modified since the engine last started.
-    `linked`: settings files that are symbolic links.
+    `files_changed_since_start`: files modified since the engine last started.
+    `symlinked_files`: settings files that are symbolic links.
     `home_changes`: the operator's files in the engine's home. None for a restart, and for a Compose service.
     `package_lock`: the process that holds the package database lock.
     `cannot_empty`: the cause and remedy if the host agent would refuse to clear the node's data.
     `cannot_restore`: the cause and remedy if the running version is no longer installed, and a revert, rejection or
     rollback could not restore it.
     `transport_certificates`: the files that authenticate the node to other nodes.
-    `scripted`: whether an operator's script runs before startup. Such a script may fix any reported problem.
+    `has_operator_script`: whether an operator's script runs before startup. Such a script may fix any reported problem.
     `unreachable_reason`: the reason that the host did not respond. If set, all other fields are empty.
 
     Only a Compose service has `findings`, `diffs` (the file changes of an upgrade), `publishes_port` and
@@ -157,16 +158,16 @@ class HostReport:
     source_problem: str = ""
     offered: tuple[str, ...] = ()
     ahead_s: int = 0
-    sendable: tuple[tuple[str, str], ...] = ()
+    uploadable_files: tuple[tuple[str, str], ...] = ()
     rehearsal: Rehearsal | None = None
     build_dates: Mapping[Version, date] = field(default_factory=dict)
     password: PasswordSource = PasswordSource()
-    untried: tuple[str, ...] = ()
+    files_changed_since_start: tuple[str, ...] = ()
     transport_certificates: tuple[str, ...] = ()
-    scripted: bool = False
+    has_operator_script: bool = False
     unreachable_reason: str = ""
     unit: str = ""
-    linked: tuple[str, ...] = ()
+    symlinked_files: tuple[str, ...] = ()
     package_lock: str = ""
     cannot_empty: tuple[str, str] | None = None
     cannot_restore: tuple[str, str] | None = None

@@ -40,4 +40,4 @@ def authorize_request_values(spare_hosts: SpareHosts, cluster: Cluster, request:
 
 def get_removal_permission(cluster: Cluster) -> Permission:
     """Return the permission required to delete a created cluster or to unregister an adopted one."""
-    return Permission.CREATE_CLUSTERS if get_cluster_type(cluster.driver).created else Permission.ADOPT
+    return Permission.CREATE_CLUSTERS if get_cluster_type(cluster.driver).is_provisioned else Permission.ADOPT

@@ -185,7 +185,7 @@ class Service(Subsystems):
     async def forget(self, cluster: Cluster, *, force: bool = False) -> None:
         """Unregister an adopted cluster without modifying it. Raises BusyError while a task is running on it."""
         set_audit_action("cluster.forget", project_id=cluster.project_id, cluster_id=cluster.id, subject=cluster.name)
-        if get_cluster_type(cluster.driver).created:
+        if get_cluster_type(cluster.driver).is_provisioned:
             raise UsageError(
                 f"the cluster {cluster.name} was created by Shardlift",
                 field="cluster",
@@ -403,7 +403,7 @@ class Service(Subsystems):
 def _require_deletable(cluster: Cluster) -> None:
     """Note the deletion request for the audit log, and raise UsageError if the cluster is adopted."""
     set_audit_action("cluster.delete", project_id=cluster.project_id, cluster_id=cluster.id, subject=cluster.name)
-    if not get_cluster_type(cluster.driver).created:
+    if not get_cluster_type(cluster.driver).is_provisioned:
         raise UsageError(
             f"Shardlift cannot delete {cluster.name}, because it is an adopted cluster",
             field="cluster",

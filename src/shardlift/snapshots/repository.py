@@ -46,7 +46,7 @@ async def resolve_repository(cluster: Cluster, engine: Engine, *, writes: bool =
 
     Raises NoRepositoryError if there is none, or if `writes` is set and it is read-only.
     """
-    if get_cluster_type(cluster.driver).created:
+    if get_cluster_type(cluster.driver).is_provisioned:
         return REPOSITORY
     repositories = await engine.list_repositories()
     default = choose_default_repository(repositories, cluster.snapshots.bucket)

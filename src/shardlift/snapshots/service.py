@@ -209,7 +209,7 @@ class SnapshotService:
         async with self._lock_cluster(cluster) as (engine, lease):
             journal = self._create_journal(lease)
             if (
-                get_cluster_type(cluster.driver).created
+                get_cluster_type(cluster.driver).is_provisioned
                 and await journal.load_abandoned_history()
                 and not await fetch_repository_location(cluster, engine)
             ):
@@ -357,7 +357,7 @@ class SnapshotService:
                 f"a snapshot named {name!r} already exists", field="name", value=name, remedy="choose a different name"
             )
         await self._check_snapshot_limit(cluster, names, name)
-        if get_cluster_type(cluster.driver).created:
+        if get_cluster_type(cluster.driver).is_provisioned:
             await add_repository(self._backend, lease, cluster, engine)
         await verify_repositories(engine, self._create_journal(lease), repository)
         verification = await self._verify_repository(cluster, engine, repository)

@@ -152,7 +152,7 @@ def build_url_check_verdict(report: UrlCheckReport, *, named: bool = True) -> Su
         remedy = "Wait until all nodes have rejoined and shard allocation is enabled, then check again."
         detail = f"{remedy} If no restart is in progress, fix the following issues."
         return Summary(SummaryState.NEEDS_OPERATOR, headline, detail, steps=summary.steps)
-    if report.check.blocking and report.refused:
+    if report.check.blocking and report.denied_requests:
         headline = text("Shardlift cannot check {}: the account lacks a privilege", cluster.name)
         role = command("shardlift cluster role {}", cluster.engine)
         detail = as_message(f"Grant the account the role that this command prints, then check again: `{role}`")

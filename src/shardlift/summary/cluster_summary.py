@@ -271,9 +271,9 @@ def _iter_repair_steps(cluster_state: ClusterState) -> Iterator[Step]:
         return
     if diagnose := build_diagnose_command(cluster, nodes):
         yield Step("Find out why the engine is down, and which version is safe to start", command=diagnose)
-    if get_cluster_type(cluster.driver).created:
+    if get_cluster_type(cluster.driver).is_provisioned:
         yield Step("Check whether the engines are running", command=command("shardlift cluster show {}", cluster.name))
-    elif get_cluster_type(cluster.driver).compose:
+    elif get_cluster_type(cluster.driver).is_compose:
         show_logs = command("docker compose logs --tail 100")
         yield Step("In the project directory, check why the engine exited", command=show_logs)
     else:
@@ -297,7 +297,7 @@ def _iter_repair_steps(cluster_state: ClusterState) -> Iterator[Step]:
             for at, (label, node) in enumerate(offers)
         )
         yield Step("Fix the cause, then start the engine", actions=actions)
-    if cluster_state.down_nodes and not get_cluster_type(cluster.driver).created and cluster.busy_with is None:
+    if cluster_state.down_nodes and not get_cluster_type(cluster.driver).is_provisioned and cluster.busy_with is None:
         how = advise_adoption(cluster)
         adopt = SummaryAction(ActionKind.ADOPT_AGAIN, "Adopt again", how, cluster_id=cluster.id)
         yield Step(

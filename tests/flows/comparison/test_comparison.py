@@ -141,7 +141,7 @@ async def test_abort_waits_for_sandbox_removal(slow: HangingSandbox, wording) ->
         ended = await slow.world.service.operations.abort(job.id)
     assert ended.error.message == wording
     assert slow.removed == [True]
-    assert slow.world.service.comparisons.sensitive_values.of_job == {}
+    assert slow.world.service.comparisons.sensitive_values.by_job == {}
 
 
 async def test_status_shows_sandbox_host_during_comparison(slow: HangingSandbox, wording) -> None:
@@ -179,7 +179,7 @@ async def test_comparison_cannot_resume_without_in_memory_queries(slow: HangingS
     service, job = slow.world.service, await slow.start_comparison()
     other = Leases(service.store.database, service.clock, "another", 10)
     assert [len((await leases.find_work(JobKind)).with_job) for leases in (service.leases, other)] == [1, 0]
-    service.comparisons.sensitive_values.of_job.clear()
+    service.comparisons.sensitive_values.by_job.clear()
     async with slow.start_runner():
         assert (await slow.wait_for_job(job)).error.message == wording
     assert (slow.starts.is_set(), slow.removed) == (False, [True])
@@ -198,7 +198,7 @@ async def test_unexpected_error_does_not_leak_values_to_database_or_log(slow: Ha
     ("request_", "kind", "field"),
     [
         pytest.param(CompareRequest("opensearch:1.3.20"), RefusedError, None, id="older-version"),
-        pytest.param(CompareRequest(NEW, on="nowhere"), UsageError, "on", id="unknown-node"),
+        pytest.param(CompareRequest(NEW, node="nowhere"), UsageError, "on", id="unknown-node"),
         pytest.param(CompareRequest(NEW, ("nothing*",)), UsageError, "indices", id="unknown-index"),
         pytest.param(CompareRequest(NEW, queries="DELETE books"), UsageError, "queries", id="not-a-search"),
         pytest.param(CompareRequest(NEW, fail_on=("aplication",)), UsageError, "fail_on", id="unknown-finding"),
@@ -222,7 +222,7 @@ async def store_finished_comparison(slow: HangingSandbox, request: CompareReques
 
     The difference has the form that release 1f3a1b29 recorded. `changes` replace fields of the outcome.
     """
-    service, job = slow.world.service, await slow.start_comparison(replace(request, values=True))
+    service, job = slow.world.service, await slow.start_comparison(replace(request, show_values=True))
     difference = Difference(
         Change.TOTAL, "Searches with min_score find other documents", "1,325 hits", "0 hits", "Choose it anew.",
         '_search {"min_score": "?"}', {Origin.FILE: 1}, ("<b>books",), ("title",), (1,),

@@ -61,7 +61,11 @@ async def fetch_host_report(host: AgentShell) -> HostReport:
 
 async def test_startup_check_does_not_query_package_repositories(host: AgentShell) -> None:
     result = await fetch_host_report(host)
-    assert (result.keystore, result.enabled, result.password) == ("password", True, PasswordSource(certain=True))
+    assert (result.keystore, result.enabled, result.password) == (
+        "password",
+        True,
+        PasswordSource(has_vendor_command=True),
+    )
     assert not (host.directory / "asked-a-source").exists()
 
 
@@ -69,22 +73,24 @@ async def test_startup_check_does_not_query_package_repositories(host: AgentShel
 async def test_keystore_password_file_is_detected(host: AgentShell, where: str, named_by: str) -> None:
     file = host.directory / "secret"
     host.write(where, f"{VARIABLE}={file}\n")
-    assert (await fetch_host_report(host)).password == PasswordSource(named_by, str(file), certain=True)
+    assert (await fetch_host_report(host)).password == PasswordSource(named_by, str(file), has_vendor_command=True)
     host.write("file-system", "tmpfs\n")
     assert (await fetch_host_report(host)).password.volatile
     file.unlink()
-    assert (await fetch_host_report(host)).password == PasswordSource(named_by, str(file), missing=True, certain=True)
+    assert (await fetch_host_report(host)).password == PasswordSource(
+        named_by, str(file), missing=True, has_vendor_command=True
+    )
 
 
 async def test_systemd_default_environment_counts_as_unit_environment(host: AgentShell) -> None:
     host.write("manager", f"{VARIABLE}={host.directory}/secret\n")
     host.write("systemd/system.conf", f"DefaultEnvironment={VARIABLE}={host.directory}/secret\n")
-    assert (await fetch_host_report(host)).password.named_by == "unit"
+    assert (await fetch_host_report(host)).password.configured_by == "unit"
 
 
 async def test_keystore_password_is_not_included_in_report(host: AgentShell) -> None:
     host.write("default", "KEYSTORE_PASSWORD=hunter2\n")
-    assert (await fetch_host_report(host)).password == PasswordSource("unit", certain=True)
+    assert (await fetch_host_report(host)).password == PasswordSource("unit", has_vendor_command=True)
 
 
 @pytest.mark.parametrize(
@@ -99,12 +105,12 @@ async def test_keystore_password_is_not_included_in_report(host: AgentShell) -> 
 )
 async def test_keystore_password_source_is_uncertain_with_custom_systemd_unit(host: AgentShell, own: str) -> None:
     host.write("own", f"{own}\n")
-    assert not (await fetch_host_report(host)).password.certain
+    assert not (await fetch_host_report(host)).password.has_vendor_command
 
 
 async def test_keystore_password_source_is_uncertain_with_unreadable_env_file(host: AgentShell) -> None:
     host.write("default", f"{VARIABLE}={host.directory}/secret\n", 0o000)
-    assert not (await fetch_host_report(host)).password.certain
+    assert not (await fetch_host_report(host)).password.has_vendor_command
 
 
 @pytest.mark.parametrize(
@@ -120,7 +126,7 @@ async def test_files_modified_since_last_start_are_reported(host: AgentShell, st
     started = time.strftime("%a %F %T UTC", time.gmtime(time.time() + started_s))
     host.write("own", f"ExecMainStartTimestamp={started}\n")
     host.write("config/jvm.options.dpkg-dist", "")
-    assert [Path(file).name for file in (await fetch_host_report(host)).untried] == names
+    assert [Path(file).name for file in (await fetch_host_report(host)).files_changed_since_start] == names
 
 
 @pytest.fixture

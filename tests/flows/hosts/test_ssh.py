@@ -60,8 +60,8 @@ class SshEnvironment:
         self.config.write_text("\n".join(lines))
 
     def open_hosts(self, **options: object) -> SshHosts:
-        login = SshAccess(sudo_password=options.pop("password", None))  # type: ignore[arg-type]
-        self.open.append(SshHosts(login, config=str(self.config), **options))  # type: ignore[arg-type]
+        ssh_access = SshAccess(sudo_password=options.pop("password", None))  # type: ignore[arg-type]
+        self.open.append(SshHosts(ssh_access, config=str(self.config), **options))  # type: ignore[arg-type]
         return self.open[-1]
 
     def open_host(self, **options: object) -> Host:

@@ -71,7 +71,7 @@ async def test_new_version_starts_with_renamed_settings(old: str, new: str) -> N
     assert len(gone) > 20, gone
     change = translate_settings(format_settings(gone | written).encode(), source, target)
     translated = {
-        name: ",".join(setting.words) for name, setting in SettingsFile(change.content, "new").settings.items()
+        name: ",".join(setting.scalars) for name, setting in SettingsFile(change.content, "new").settings.items()
     }
     async with run_real_cluster(new, count=1, boot=make_boot_function(translated)) as real:
         (node,) = (await fetch_json(real, "/_nodes/settings?flat_settings=true"))["nodes"].values()

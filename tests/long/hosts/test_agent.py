@@ -271,7 +271,7 @@ async def test_rehearsal_result_is_cached_until_file_changes(agent, host):
         rehearsal = await agent.rehearse_start(UNIT, PACKAGE, NEW, await fetch_jvm_options(agent, NEW))
         await agent.clean_up("no-task")
         assert get_failure_cause(rehearsal) is None
-        return rehearsal.earlier
+        return rehearsal.is_cached
 
     host.run("h1", "sudo rm -f /etc/opensearch/opensearch.keystore")
     assert not await is_result_cached()

@@ -151,7 +151,7 @@ async def test_rehearsal_of_master_node_needs_no_quorum(rack: Rack) -> None:
     running = fetch_engine_pids(books)
     async with prepare_rehearsal(books) as start:
         good = await start()
-        assert (good.starts, good.metadata, good.start_limit_s, bool(good.start_s)) == (True, True, 900, True), good
+        assert (good.starts, good.has_metadata, good.start_limit_s, bool(good.start_s)) == (True, True, 900, True), good
         add_incompatible_index(books)
         bad = await start()
     assert (bad.starts, [word in bad.cause for word in INCOMPATIBLE_FIELDS[books.engine][1]]) == (

@@ -87,7 +87,11 @@ async def scene_running_snapshot(stage: SceneContext) -> None:
     )
     assert await stage.upgrader.is_snapshot_running()
     observation = await stage.reader.observe(backups=True)
-    assert (observation.running_snapshots, observation.snapshotted, stage.reader.refused) == (1, frozenset(), [])
+    assert (observation.running_snapshots, observation.snapshotted, stage.reader.denied_requests) == (
+        1,
+        frozenset(),
+        [],
+    )
     (running,) = await stage.reader.list_snapshots("slow")
     assert (running.name, running.state, running.ended_at) == ("now", SnapshotState.RUNNING, None)
     assert running.started_at is not None

@@ -70,7 +70,7 @@ BLOCKS: dict[str, RuleInput] = {
     ),
     "hosts_ready": make_rule_input(hosts={NAMES[0]: replace(HOST, offered=("2.19.4",))}),
     "node_can_start": make_rule_input(
-        hosts={NAMES[0]: replace(HOST, keystore="password", password=replace(HOST.password, certain=True))}
+        hosts={NAMES[0]: replace(HOST, keystore="password", password=replace(HOST.password, has_vendor_command=True))}
     ),
     "node_finds_cluster": make_rule_input(
         has_operator_installation=True,

@@ -118,11 +118,11 @@ def test_one_index_per_mapping_is_copied_excluding_system_indices() -> None:
     sizes = {"logs-1": GIB, "logs-2": 0, "logs-3": 90 * GIB, ".ds-events-000002": 90 * GIB, "closed": 1}
     observed, catalog = make_observation_and_catalog(sizes | dict.fromkeys(private, 1), [".ds-events-000002"])
     chosen = index_selection.select_indices(observed, catalog, (), (), 100 * GIB)
-    assert (set(chosen.indices), chosen.whole) == ({"logs-1", ".ds-events-000002"}, {"logs-1"})
-    assert chosen.left_out.keys() == {"logs-2", "logs-3", "closed", *private}
+    assert (set(chosen.indices), chosen.fully_restorable) == ({"logs-1", ".ds-events-000002"}, {"logs-1"})
+    assert chosen.omitted.keys() == {"logs-2", "logs-3", "closed", *private}
     assert index_selection.select_indices(observed, catalog, (), {"logs-2"}, 100 * GIB).indices[0] == "logs-2"
     named = index_selection.select_indices(observed, catalog, ("*", "-events"), (), 400 * GIB)
-    assert set(named.indices) == named.whole == {"logs-1", "logs-2", "logs-3"}
+    assert set(named.indices) == named.fully_restorable == {"logs-1", "logs-2", "logs-3"}
     stand_ins = [
         catalog.resolve_to_copied_indices(names, chosen.indices) for names in (["logs-3"], ["events"], [".kibana_1"])
     ]
@@ -132,22 +132,24 @@ def test_one_index_per_mapping_is_copied_excluding_system_indices() -> None:
 def test_newest_index_of_each_series_is_selected_first() -> None:
     sizes = dict.fromkeys([*(f"logs-{day:03}" for day in range(99)), "books"], GIB)
     chosen = index_selection.select_indices(*make_observation_and_catalog(sizes, sizes), (), (), 100 * GIB)
-    assert (chosen.indices[:2], len(chosen.indices), len(chosen.whole)) == (("books", "logs-098"), 40, 2)
+    assert (chosen.indices[:2], len(chosen.indices), len(chosen.fully_restorable)) == (("books", "logs-098"), 40, 2)
 
 
 def test_index_of_unknown_size_is_not_restored() -> None:
     sizes = {"books": GIB, "red": None}
-    assert index_selection.select_indices(*make_observation_and_catalog(sizes, sizes), (), (), 100 * GIB).whole == {
-        "books"
-    }
+    assert index_selection.select_indices(
+        *make_observation_and_catalog(sizes, sizes), (), (), 100 * GIB
+    ).fully_restorable == {"books"}
 
 
 def test_sandbox_must_keep_node_disk_below_low_watermark(wording) -> None:
-    room = SandboxCapacity(memory_bytes=2 * GIB, free_bytes=20 * GIB, disk_bytes=100 * GIB)
-    assert index_selection.describe_capacity_problem(room, ClusterSettings()) == ""
-    disk_problem = index_selection.describe_capacity_problem(replace(room, beside_data=True), ClusterSettings())
+    capacity = SandboxCapacity(memory_bytes=2 * GIB, free_bytes=20 * GIB, disk_bytes=100 * GIB)
+    assert index_selection.describe_capacity_problem(capacity, ClusterSettings()) == ""
+    disk_problem = index_selection.describe_capacity_problem(
+        replace(capacity, shares_data_disk=True), ClusterSettings()
+    )
     assert "256.0 MiB" in disk_problem
     assert disk_problem == wording
-    memory_problem = index_selection.describe_capacity_problem(replace(room, memory_bytes=GIB), ClusterSettings())
+    memory_problem = index_selection.describe_capacity_problem(replace(capacity, memory_bytes=GIB), ClusterSettings())
     assert "1.5 GiB" in memory_problem
     assert memory_problem == wording

@@ -149,7 +149,7 @@ async def test_unresponsive_node_error_includes_per_node_timeout() -> None:
 async def test_long_poll_selects_responsive_node_and_sends_timeout() -> None:
     hanging, healthy = FakeNode(respond_with(HANG)), FakeNode(respond_with(OK))
     async with serve_nodes(hanging, healthy) as endpoints:
-        await send_call(endpoints, Call("GET", "/poll", wait_s=30, master=True), timeout_s=1)
+        await send_call(endpoints, Call("GET", "/poll", wait_s=30, accepts_master_timeout=True), timeout_s=1)
     assert [request.path for request in hanging.requests] == ["/_cluster/health"]
     poll = healthy.requests[-1]
     assert 28_000 < int(poll.params["timeout"].removesuffix("ms")) <= 30_000

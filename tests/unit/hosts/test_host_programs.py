@@ -55,7 +55,7 @@ def test_script_scanner_finds_programs_in_all_command_positions() -> None:
 )
 def test_missing_program_blocks_only_tasks_that_need_it(kind, task, scripted, required, optional) -> None:
     missing = MissingPrograms.from_missing_names({"tar", "cpio", "gzip", "flock", "ss", "useradd"}, kind)
-    hosts = dict.fromkeys(NAMES, replace(HOST, missing_programs=missing, scripted=scripted))
+    hosts = dict.fromkeys(NAMES, replace(HOST, missing_programs=missing, has_operator_script=scripted))
     findings = check_hosts(make_rule_input(hosts=hosts, selected_nodes=frozenset(NAMES), **task))
     evidence = {finding.severity: finding.evidence for finding in findings if finding.rule == "host_programs_installed"}
     assert (evidence.get(Severity.BLOCK), evidence.get(Severity.WARN)) == (required, optional)

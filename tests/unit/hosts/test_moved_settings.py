@@ -59,7 +59,7 @@ discovery.seed_hosts:
 )
 def test_moved_node_keeps_its_name(own: str, name: str) -> None:
     result = rewrite_for_move(own.encode(), FILE, NAMES, NodeDestination(name, NAMES))
-    assert SettingsFile(result, FILE).settings["node.name"].words == (name,)
+    assert SettingsFile(result, FILE).settings["node.name"].scalars == (name,)
     assert (b'"' in result) == (name != "es1"), "without quotes, YAML would misread the other names"
 
 

@@ -59,7 +59,7 @@ def test_standard_package_is_suggested_only_for_vendor_packages(package: str, ho
 
 
 def test_keystore_password_variable_is_named_after_engine(wording) -> None:
-    host = replace(WAZUH, keystore="password", password=PasswordSource(certain=True))
+    host = replace(WAZUH, keystore="password", password=PasswordSource(has_vendor_command=True))
     inputs = make_rule_input(
         hosts={NAMES[0]: host}, kind=TaskKind.REBOOTING, image=OLD, selected_nodes=frozenset(NAMES)
     )

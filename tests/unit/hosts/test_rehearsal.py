@@ -101,9 +101,9 @@ async def test_current_version_is_rehearsed_if_target_fails_to_start(tmp_path: P
     assert (rehearsal.starts, rehearsal.restarts, agent.count_calls("rehearse_start")) == (False, False, 2)
 
 
-GOOD, EMPTY = Rehearsal(starts=True, metadata=True), Rehearsal(starts=True)
-BAD, BROKEN = Rehearsal(False, "bad mapping", metadata=True), Rehearsal(False, "expired")
-NO_MEMORY = Rehearsal(None, "out of memory", metadata=True)
+GOOD, EMPTY = Rehearsal(starts=True, has_metadata=True), Rehearsal(starts=True)
+BAD, BROKEN = Rehearsal(False, "bad mapping", has_metadata=True), Rehearsal(False, "expired")
+NO_MEMORY = Rehearsal(None, "out of memory", has_metadata=True)
 BOTH = "bad mapping; 2.19.4 does not start with a copy of the metadata either: bad mapping"
 
 
@@ -113,9 +113,9 @@ BOTH = "bad mapping; 2.19.4 does not start with a copy of the metadata either: b
         ({"new": GOOD}, GOOD),
         ({"new": BAD, "new, empty": EMPTY, "old": GOOD}, replace(BAD, restarts=True, refuses_metadata=True)),
         ({"new": BAD, "new, empty": EMPTY, "old": NO_MEMORY}, replace(BAD, refuses_metadata=True)),
-        ({"new": BAD, "new, empty": EMPTY, "old": BAD}, replace(EMPTY, unchecked=BOTH)),
+        ({"new": BAD, "new, empty": EMPTY, "old": BAD}, replace(EMPTY, unchecked_reason=BOTH)),
         ({"new": BAD, "new, empty": BROKEN, "old, empty": BROKEN}, replace(BROKEN, restarts=False)),
-        ({"new": NO_MEMORY, "new, empty": EMPTY}, replace(EMPTY, unchecked="out of memory")),
+        ({"new": NO_MEMORY, "new, empty": EMPTY}, replace(EMPTY, unchecked_reason="out of memory")),
         ({"new": NO_MEMORY, "new, empty": BROKEN, "old, empty": EMPTY}, replace(BROKEN, restarts=True)),
     ],
 )

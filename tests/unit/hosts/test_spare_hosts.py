@@ -95,10 +95,14 @@ async def test_config_changes_are_previewed_per_host(tmp_path: Path) -> None:
         }
 
     final = ["discovery.seed_hosts: [h4, h5, h3]", f"{FORCED.setting}: b,c"]
-    assert extract_added_lines(preview.arriving) == {
+    assert extract_added_lines(preview.new_host_diffs) == {
         name: ["node.attr.rack: c", *final, f"node.name: {name}"] for name in HOSTS
     }
-    assert extract_added_lines(preview.staying) == {"n1": [], "n2": ["discovery.seed_hosts: [h4, h2, h3]"], "n3": final}
+    assert extract_added_lines(preview.old_host_diffs) == {
+        "n1": [],
+        "n2": ["discovery.seed_hosts: [h4, h2, h3]"],
+        "n3": final,
+    }
 
 
 DATA, REPO = (
@@ -115,8 +119,8 @@ DATA, REPO = (
         pytest.param(DATA, PathStatus("missing", "/"), "warn", id="data-not-mounted"),
         pytest.param(DATA, PathStatus("closed", "/data"), "block", id="data-closed"),
         pytest.param(DATA, PathStatus("locked", "/data"), "block", id="data-locked"),
-        pytest.param(DATA, PathStatus("writable", "/data/search", filled=True), "block", id="data-filled"),
-        pytest.param(REPO, PathStatus("writable", "/mnt/b", "/mnt/b", filled=True), None, id="repo-filled"),
+        pytest.param(DATA, PathStatus("writable", "/data/search", has_entries=True), "block", id="data-filled"),
+        pytest.param(REPO, PathStatus("writable", "/mnt/b", "/mnt/b", has_entries=True), None, id="repo-filled"),
         pytest.param(REPO, PathStatus("missing", "/mnt"), "block", id="repo-missing"),
         pytest.param(REPO, PathStatus("adoptable", "/mnt/b"), "block", id="repo-not-mounted"),
         pytest.param(REPO, PathStatus("adoptable", "/mnt/b", "/mnt/b"), "block", id="repo-not-writable"),
@@ -128,14 +132,18 @@ DATA, REPO = (
 async def test_directories_and_mounts_are_checked_on_spare_host(
     tmp_path: Path, place: NodeDirectory, seen: PathStatus, severity: str | None, wording
 ) -> None:
-    old, new = replace(OLD, places=(place,)), SpareHostReport("", paths={place.path: seen})
+    old, new = replace(OLD, directories=(place,)), SpareHostReport("", paths={place.path: seen})
     _, hosts = make_remote_hosts(tmp_path, PLAIN, fetch_footprint=old, inspect_spare_host=new)
     assert await list_move_findings(hosts) == ([(severity, wording)] if severity else [])
 
 
 async def test_warns_about_resources_that_are_not_moved(tmp_path: Path, wording) -> None:
     old = replace(
-        OLD, needs=("/opt/java",), unreadable_files=("/a.key",), map_count=10**6, mentions=("/etc/default/opensearch",)
+        OLD,
+        requirements=("/opt/java",),
+        unreadable_files=("/a.key",),
+        map_count=10**6,
+        files_with_address=("/etc/default/opensearch",),
     )
     new = SpareHostReport(
         "", paths={"/opt/java": PathStatus("missing", "/opt")}, missing_accounts=(("user", "search"), ("group", "ops"))
@@ -229,7 +237,7 @@ async def test_unreadable_certificate_is_verified_during_rehearsal(tmp_path: Pat
     )
     assert await list_move_findings(hosts) == [("warn", wording)]
     agent.responses["rehearse_start"] = [
-        Rehearsal(True, served=((f"10.0.0.4:{NODES[0].http_port}", issue_certificate(ca, "h4", address)),))
+        Rehearsal(True, served_certificates=((f"10.0.0.4:{NODES[0].http_port}", issue_certificate(ca, "h4", address)),))
         for address in ("10.0.0.5", "10.0.0.4")
     ]
     with pytest.raises(DriverError) as raised:

@@ -80,12 +80,12 @@ def test_every_rule_has_failing_example() -> None:
         ({"source_problem": "NO_PUBKEY 1234"}, Severity.WARN, "NO_PUBKEY 1234"),  # another source has the target
         ({"installed": InstalledPackage("archive", "opensearch", "2.19.4", "installed"), "offered": ()}, None, ""),
         ({"offered": (str(NEW.version),)}, Severity.WARN, "2.19.4"),
-        ({"source_problem": "gone", "sendable": ((str(NEW.version), "deb"), ("2.19.4", "deb"))}, None, ""),
+        ({"source_problem": "gone", "uploadable_files": ((str(NEW.version), "deb"), ("2.19.4", "deb"))}, None, ""),
         ({"extra_plugins": (ObservedPlugin("repository-s3", "2.19.4"),)}, Severity.BLOCK, "repository-s3 2.19.4"),
         (
             {
                 "extra_plugins": (ObservedPlugin("repository-s3", "2.19.4"),),
-                "sendable": ((str(NEW.version), "repository-s3"),),
+                "uploadable_files": ((str(NEW.version), "repository-s3"),),
             },
             None,
             "",
@@ -153,8 +153,8 @@ def test_rehearsal_finding_reports_if_current_version_also_fails_to_start(wordin
         pytest.param(
             Rehearsal(False, "bad format", refuses_metadata=True), Severity.BLOCK, "bad format", id="metadata"
         ),
-        pytest.param(Rehearsal(True, unchecked="no room"), Severity.WARN, "no room", id="unchecked"),
-        pytest.param(Rehearsal(False, "expired", unchecked="no room"), Severity.BLOCK, "expired", id="failed"),
+        pytest.param(Rehearsal(True, unchecked_reason="no room"), Severity.WARN, "no room", id="unchecked"),
+        pytest.param(Rehearsal(False, "expired", unchecked_reason="no room"), Severity.BLOCK, "expired", id="failed"),
         pytest.param(Rehearsal(True, start_s=80, start_limit_s=75), Severity.WARN, "80 s", id="slow"),
     ],
 )
@@ -168,7 +168,7 @@ def test_rehearsal_result_determines_finding_severity_and_reason(
 
 @pytest.mark.parametrize("limit_s", [None, 80])
 def test_startup_within_systemd_timeout_has_no_finding(limit_s: float | None) -> None:
-    rehearsal = Rehearsal(starts=True, metadata=True, start_s=80, start_limit_s=limit_s)
+    rehearsal = Rehearsal(starts=True, has_metadata=True, start_s=80, start_limit_s=limit_s)
     assert check_plan(make_rule_input(hosts={NAMES[0]: replace(HOST, rehearsal=rehearsal)})) == ()
 
 

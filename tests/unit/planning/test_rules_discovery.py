@@ -150,7 +150,7 @@ def test_full_cluster_restart_is_blocked_only_if_no_node_lists_this_one():
     [
         {"discovery": {}},
         {"discovery": {NAMES[0]: DiscoveryConfig(FIRST, uncertainty="a custom command")}},
-        {"hosts": {NAMES[0]: replace(HOST, scripted=True)}},
+        {"hosts": {NAMES[0]: replace(HOST, has_operator_script=True)}},
     ],
     ids=["no host access", "custom command", "script"],
 )

@@ -22,8 +22,11 @@ from tests.support.clusters.observations import CLUSTER, HOST, NAMES, NEW, make_
 from tests.support.fake_hosts.fake_agent import make_remote_hosts
 
 BLOCK, WARN = Severity.BLOCK, Severity.WARN
-UNIT_PASSWORD = PasswordSource("unit", "/etc/secret", certain=True)
-MISSING_PASSWORD, MANAGER_PASSWORD = replace(UNIT_PASSWORD, missing=True), replace(UNIT_PASSWORD, named_by="manager")
+UNIT_PASSWORD = PasswordSource("unit", "/etc/secret", has_vendor_command=True)
+MISSING_PASSWORD, MANAGER_PASSWORD = (
+    replace(UNIT_PASSWORD, missing=True),
+    replace(UNIT_PASSWORD, configured_by="manager"),
+)
 EXPIRED = {"certificates": (("/etc/opensearch/node.pem", 1e9),)}
 EXPIRED_TRANSPORT = {**EXPIRED, "transport_certificates": ("/etc/opensearch/node.pem",)}
 RESTART = Intent(TaskKind.REBOOTING, Strategy.IN_PLACE, frozenset(NAMES))
@@ -45,17 +48,17 @@ def get_startup_findings(
         ({"source_problem": "NO_PUBKEY 1234", "offered": ()}, None, ""),
         ({"password": MISSING_PASSWORD}, BLOCK, "/etc/secret"),
         ({"password": MISSING_PASSWORD, "keystore": "plain"}, BLOCK, "/etc/secret"),
-        ({"password": replace(MISSING_PASSWORD, certain=False)}, WARN, "/etc/secret"),
-        ({"password": MISSING_PASSWORD, "scripted": True}, WARN, "/etc/secret"),
-        ({"password": PasswordSource(certain=True)}, BLOCK, "OPENSEARCH_KEYSTORE_PASSPHRASE_FILE"),
-        ({"password": PasswordSource(certain=True), "keystore": "plain"}, None, ""),
+        ({"password": replace(MISSING_PASSWORD, has_vendor_command=False)}, WARN, "/etc/secret"),
+        ({"password": MISSING_PASSWORD, "has_operator_script": True}, WARN, "/etc/secret"),
+        ({"password": PasswordSource(has_vendor_command=True)}, BLOCK, "OPENSEARCH_KEYSTORE_PASSPHRASE_FILE"),
+        ({"password": PasswordSource(has_vendor_command=True), "keystore": "plain"}, None, ""),
         ({"password": MANAGER_PASSWORD}, None, ""),
         ({"password": replace(UNIT_PASSWORD, volatile=True)}, None, ""),
         (EXPIRED_TRANSPORT, BLOCK, "node.pem"),
-        ({**EXPIRED_TRANSPORT, "scripted": True}, WARN, "node.pem"),
+        ({**EXPIRED_TRANSPORT, "has_operator_script": True}, WARN, "node.pem"),
         (EXPIRED, WARN, "node.pem"),
         ({"masked": True}, BLOCK, "masked"),
-        ({"untried": ("/etc/opensearch/jvm.options",)}, WARN, "jvm.options"),
+        ({"files_changed_since_start": ("/etc/opensearch/jvm.options",)}, WARN, "jvm.options"),
         ({"interferes": ("puppet.service",)}, WARN, "puppet.service"),
         ({"unreachable_reason": "no route to host"}, WARN, "no route to host"),
     ],
@@ -83,7 +86,9 @@ def test_keystore_password_must_survive_reboot(change: dict[str, object], severi
 
 def test_missing_keystore_password_blocks_upgrade() -> None:
     (finding,) = get_startup_findings(
-        {"password": MISSING_PASSWORD, "untried": ("rehearsed.yml",)}, TaskKind.UPGRADING, selected_nodes=None
+        {"password": MISSING_PASSWORD, "files_changed_since_start": ("rehearsed.yml",)},
+        TaskKind.UPGRADING,
+        selected_nodes=None,
     )
     assert (finding.rule, finding.severity) == ("node_can_start", BLOCK)
 
@@ -130,7 +135,7 @@ async def test_restart_check_queries_hosts_but_not_package_repositories(tmp_path
     cluster = replace(CLUSTER, nodes=tuple(replace(node, image_id="opensearch:2.19.4") for node in CLUSTER.nodes))
     reports = await fetch_host_reports(hosts, cluster, NEW, replace(RESTART, policy=Policy(script="/patch.sh")))
     assert {
-        name: (report.scripted, report.transport_certificates) for name, report in reports.items()
+        name: (report.has_operator_script, report.transport_certificates) for name, report in reports.items()
     } == dict.fromkeys(NAMES, (True, ("/certs/node.pem",)))
     assert {verb for verb, *_ in agent.calls} == {"inspect_startup", "read_config_file"}
 

@@ -44,7 +44,7 @@ async def test_host_activities_are_tracked_until_request_ends(tmp_path: Path) ->
 async def test_progress_shows_that_rehearsal_result_was_reused(tmp_path: Path, wording) -> None:
     report = replace(HOST, installed=InstalledPackage("deb", "opensearch", "2.19.4", "installed"))
     _, nodes = make_remote_hosts(
-        tmp_path, inspect_host=[report], read_config_file=[b""], rehearse_start=[Rehearsal(starts=True, earlier=True)]
+        tmp_path, inspect_host=[report], read_config_file=[b""], rehearse_start=[Rehearsal(starts=True, is_cached=True)]
     )
     activities = Activities()
     with activities.record("one"):

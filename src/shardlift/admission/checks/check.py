@@ -122,8 +122,10 @@ async def check_cluster_and_hosts(
         name: host.diffs + (host.rehearsal.diffs if host.rehearsal else ()) for name, host in rule_input.hosts.items()
     }
     hosts = rule_input.new_hosts
-    changes = tuple(FileChange((name,), diff, hosts[name].name) for name, new in moves.arriving.items() for diff in new)
-    changes += _group_file_changes({**diffs, **moves.staying})
+    changes = tuple(
+        FileChange((name,), diff, hosts[name].name) for name, new in moves.new_host_diffs.items() for diff in new
+    )
+    changes += _group_file_changes({**diffs, **moves.old_host_diffs})
     return replace(CheckReport.from_findings(rule_input, findings, plan, forecast), file_changes=changes), rule_input
 
 
@@ -143,7 +145,7 @@ async def _observe_and_plan(
         # In clusters that Shardlift did not create, only the engine can read password-protected certificates.
         readiness = intent.kind is TaskKind.UPGRADING or not isinstance(hosts, Provisioner)
         observation = await _observe_cluster(engine, cluster, backend.get_clock(cluster, clock), readiness=readiness)
-        if intent.kind is TaskKind.UPGRADING and not get_cluster_type(cluster.driver).created:
+        if intent.kind is TaskKind.UPGRADING and not get_cluster_type(cluster.driver).is_provisioned:
             observation = await add_missing_privileges(engine, observation)
         rule_input = replace(
             await build_rule_input(observation, hosts, cluster, image, intent),

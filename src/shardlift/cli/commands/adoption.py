@@ -131,7 +131,7 @@ def inspect(
         cluster_info = client.get("clusters", cluster)
         down = [node["name"] for node in cluster_info["nodes"] if node["answers"] is False]
         kind = get_cluster_type(cluster_info["driver"])
-        if down and not kind.created and not kind.by_hand:
+        if down and not kind.is_provisioned and not kind.by_hand:
             _print_diagnosis_hint(down, command("shardlift diagnose {}", cluster))
     hosts = client.get("clusters", cluster, "hosts")
     if as_json:

@@ -97,7 +97,7 @@ def pull_upgrade_image(client: NativeApiClient, cluster: str, image: str) -> Non
     """
     cluster_info = client.get("clusters", cluster, states=False)
     kind = get_cluster_type(cluster_info["driver"])
-    if not (kind.created and kind.real) or cluster_info["busy_with"] is not None:
+    if not (kind.is_provisioned and kind.real) or cluster_info["busy_with"] is not None:
         return
     image = normalize_release(image, cluster_info["engine"])
     if client.get("images", image)["pulled"]:

@@ -45,56 +45,58 @@ class IndexLoader:
     `backups`: the backup of each index.
     `repositories`: the repository definitions.
     `filters`: the account's read filters.
-    `left_out`: why each skipped index was not copied.
+    `omitted`: why each skipped index was not copied.
     `failures`: why each index failed to load completely, if a new snapshot would not help.
     """
 
-    bench: SandboxClient
+    client: SandboxClient
     samples: SamplesApi
     engine: str
     backups: Mapping[str, ObservedBackup]
     repositories: Mapping[str, Mapping[str, Any]]
     filters: ReadFilters
-    left_out: dict[str, str] = field(default_factory=dict)
+    omitted: dict[str, str] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
     failures: dict[str, str] = field(default_factory=dict)
     _repository_problems: dict[str, str] = field(default_factory=dict)
 
-    async def load_indices(self, choice: IndexSelection) -> list[CopiedIndex]:
+    async def load_indices(self, selection: IndexSelection) -> list[CopiedIndex]:
         """Copy the selected indices into the sandbox, flush them to disk, and return those that were copied."""
         copied = []
-        end_s = self.bench.clock.elapsed_s() + _TIME_BUDGET_S
-        described = {index.name: index async for index in self.samples.iter_index_metadata(choice.indices)}
+        end_s = self.client.clock.elapsed_s() + _TIME_BUDGET_S
+        described = {index.name: index async for index in self.samples.iter_index_metadata(selection.indices)}
         # Elasticsearch's built-in templates would reserve names such as `logs-*-*` for data streams.
-        await self.bench.send_request("PUT", _PLAIN_INDICES, {"index_patterns": choice.indices, "priority": 2**31 - 2})
-        for name in choice.indices:
-            if name not in described or self.bench.clock.elapsed_s() > end_s:
-                self.left_out[name] = (
+        await self.client.send_request(
+            "PUT", _PLAIN_INDICES, {"index_patterns": selection.indices, "priority": 2**31 - 2}
+        )
+        for name in selection.indices:
+            if name not in described or self.client.clock.elapsed_s() > end_s:
+                self.omitted[name] = (
                     "the time limit for copying indices was reached" if name in described else "it was deleted"
                 )
-                self.failures[name] = self.left_out[name] if name in described else "an index was deleted meanwhile"
+                self.failures[name] = self.omitted[name] if name in described else "an index was deleted meanwhile"
                 continue
-            snapshot = await self._restore_index(name) if name in choice.whole else ""
+            snapshot = await self._restore_index(name) if name in selection.fully_restorable else ""
             if reason := "" if snapshot else await self._copy_sample(described[name]):
-                self.left_out[name] = reason
-                await self.bench.send_request("DELETE", build_index_path(name))
+                self.omitted[name] = reason
+                await self.client.send_request("DELETE", build_index_path(name))
                 continue
             if snapshot and described[name].settings.get("index.verified_read_only") == "true":
-                await self.bench.send_request(
+                await self.client.send_request(
                     "PUT", build_index_path(name, "/_block/write")
                 )  # Elasticsearch 9 requires it of a 7.x index
             requests = [
                 Request("POST", build_index_path(name, "/_refresh")),
                 Request("GET", build_index_path(name, "/_count")),
             ]
-            if is_success(counted := (await self.bench.send_all(requests, LONG_TIMEOUT_S))[-1]):
+            if is_success(counted := (await self.client.send_all(requests, LONG_TIMEOUT_S))[-1]):
                 documents = counted.body["count"]
                 total = await self._count_in_cluster(described[name])
                 copied.append(CopiedIndex(name, documents, snapshot, None if total is None else max(total, documents)))
             else:
-                self.left_out[name] = f"the sandbox cannot search its copy: {describe_error_response(counted, {name})}"
+                self.omitted[name] = f"the sandbox cannot search its copy: {describe_error_response(counted, {name})}"
                 self.failures[name] = "the sandbox cannot search some of its copies"
-        await self.bench.send_request("POST", "/_flush?expand_wildcards=all")
+        await self.client.send_request("POST", "/_flush?expand_wildcards=all")
         self._add_read_filter_warnings([described[index.index] for index in copied if not index.snapshot])
         return copied
 
@@ -148,7 +150,7 @@ class IndexLoader:
             if problem not in self.notes:
                 self.notes.append(problem)
             return ""
-        self.bench.set_progress(f"restoring {index} from the snapshot {backup.snapshot}")
+        self.client.set_progress(f"restoring {index} from the snapshot {backup.snapshot}")
         address = f"/_snapshot/{quote(backup.repository, safe='')}/{quote(backup.snapshot, safe='')}/_restore"
         body = {
             "indices": [index],
@@ -157,7 +159,7 @@ class IndexLoader:
             "index_settings": SANDBOX_INDEX_SETTINGS,
             "ignore_index_settings": NOT_RESTORED,
         }
-        reply = await self.bench.send_request("POST", f"{address}?wait_for_completion=true", body)
+        reply = await self.client.send_request("POST", f"{address}?wait_for_completion=true", body)
         shards = reply.body["snapshot"]["shards"] if is_success(reply) else None
         if shards and shards["successful"] == shards["total"] > 0:
             return backup.snapshot
@@ -168,7 +170,7 @@ class IndexLoader:
         )
         self.notes.append(f"The snapshot {backup.snapshot} could not restore {index} in the sandbox: {reason}")
         self.failures[index] = f"the snapshot {backup.snapshot} failed to restore in the sandbox"
-        await self.bench.send_request("DELETE", build_index_path(index))
+        await self.client.send_request("DELETE", build_index_path(index))
         return ""
 
     async def _register_repository(self, repository: str) -> str:
@@ -182,7 +184,7 @@ class IndexLoader:
             reason = f"its type is {definition.get('type')}, and the sandbox has no network"
             if definition.get("type") == "fs":
                 body = {"type": "fs", "settings": {**definition["settings"], "readonly": True}}
-                reply = await self.bench.send_request("PUT", f"{address}?verify=false", body)
+                reply = await self.client.send_request("PUT", f"{address}?verify=false", body)
                 reason = "" if is_success(reply) else "its directory is not in path.repo on this host"
             problem = f"The sandbox cannot read the repository {repository}: {reason}"
             self._repository_problems[repository] = problem if reason else ""
@@ -194,14 +196,14 @@ class IndexLoader:
             return "sampling requires _source"
         names = {index.name, *collect_mapping_names(index.mappings)}
         if not is_success(
-            reply := await self.bench.send_request("PUT", build_index_path(index.name), build_sample_index_body(index))
+            reply := await self.client.send_request("PUT", build_index_path(index.name), build_sample_index_body(index))
         ):
             return f"the sandbox cannot create it: {describe_error_response(reply, names)}"
         documents = sent_bytes = refused = 0
         try:
             async with aclosing(self.samples.scroll_documents(index.name)) as pages:
                 async for page in pages:
-                    self.bench.set_progress(f"copying a sample of {index.name}", done_documents=documents)
+                    self.client.set_progress(f"copying a sample of {index.name}", done_documents=documents)
                     lines = _build_bulk_body(hits := page[: SAMPLE_DOCUMENTS - documents])
                     refused += await self._write_documents(index.name, lines, len(hits)) if lines else 0
                     documents, sent_bytes = documents + len(hits), sent_bytes + len(lines)
@@ -220,7 +222,7 @@ class IndexLoader:
 
     async def _write_documents(self, index: str, lines: str, count: int) -> int:
         """Bulk-index documents into the sandbox, and return how many were rejected."""
-        reply = await self.bench.send_request(
+        reply = await self.client.send_request(
             "POST", build_index_path(index, "/_bulk?filter_path=items.*.error.type"), lines
         )
         return len(reply.body.get("items", ())) if is_success(reply) else count

@@ -28,7 +28,7 @@ class SandboxObjects:
     `if_unused`: the reason to report if no request exercises an object, by label.
     """
 
-    bench: SandboxClient
+    client: SandboxClient
     objects: StoredObjects
     router: QueryRouter
     failed: dict[str, str] = field(default_factory=dict)
@@ -41,7 +41,7 @@ class SandboxObjects:
         `queries`: the application's queries.
         `names`: identifiers that are safe to show in an error.
         """
-        self.bench.set_progress("creating scripts, pipelines, templates and aliases")
+        self.client.set_progress("creating scripts, pipelines, templates and aliases")
         objects, self._aliases = self.objects, await asyncio.to_thread(self.router.choose_aliases, queries)
         requests = await asyncio.to_thread(self._build_creation_requests)
         for alias in self._aliases:
@@ -49,7 +49,7 @@ class SandboxObjects:
                 "POST", "/_aliases", {"actions": self.router.build_alias_actions(alias)}
             )
         for (label, request), reply in zip(
-            requests.items(), await self.bench.send_all([*requests.values()]), strict=True
+            requests.items(), await self.client.send_all([*requests.values()]), strict=True
         ):
             if not is_success(reply):
                 self.failed[label] = (
@@ -110,7 +110,7 @@ class SandboxObjects:
         """
         objects = self.objects
         label = self.objects.format_label(key)
-        self.bench.set_progress("choosing input for the ingest pipelines")
+        self.client.set_progress("choosing input for the ingest pipelines")
         settings = ("index.default_pipeline", "index.final_pipeline")
         users = [
             index for index in hits if any(objects.get_index_setting(index, setting) == key[1] for setting in settings)
@@ -120,7 +120,7 @@ class SandboxObjects:
         query = Query(Origin.MADE, (), {}, ("_ingest", "pipeline", key[1], "_simulate"), label=f"the {label}")
         if documents:
             trial = replace(query, body={"docs": documents}, params=pipelines.TRIAL_PARAMS)
-            (reply,) = await self.bench.send_all([build_query_request(trial)])
+            (reply,) = await self.client.send_all([build_query_request(trial)])
             documents = pipelines.filter_usable_input(documents, reply.body) if is_success(reply) else documents
         if documents:
             return objects.attach_objects(replace(query, body={"docs": documents}))

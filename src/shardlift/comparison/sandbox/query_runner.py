@@ -56,7 +56,7 @@ class QueryRunner:
     `hits`, `fields`: sample documents and field names, by index.
     """
 
-    bench: SandboxClient
+    client: SandboxClient
     cases: list[ComparisonCase] = field(default_factory=list)
     names: set[str] = field(default_factory=set)
     hits: dict[str, Sequence[Mapping[str, Any]]] = field(default_factory=dict)
@@ -66,9 +66,9 @@ class QueryRunner:
 
     async def generate_queries(self, index: str) -> None:
         """Generate queries for an index from its mappings in the sandbox, which can be older than the cluster's."""
-        self.bench.set_progress("generating queries from the mappings")
+        self.client.set_progress("generating queries from the mappings")
         if not is_success(
-            reply := await self.bench.send_request("GET", build_index_path(index, "?flat_settings=true"))
+            reply := await self.client.send_request("GET", build_index_path(index, "?flat_settings=true"))
         ):
             raise DriverError(
                 f"the sandbox did not return the mappings of {index}: {describe_error_response(reply, {index})}",
@@ -88,7 +88,7 @@ class QueryRunner:
 
         async def fetch_hits(queries: Sequence[object], size: int) -> list[Any]:
             bodies = ({"size": size, "query": query} for query in queries)
-            replies = await self.bench.send_all(
+            replies = await self.client.send_all(
                 [Request("GET", build_index_path(index, "/_search"), body) for body in bodies]
             )
             return [hit for reply in replies if is_success(reply) for hit in reply.body["hits"]["hits"]]
@@ -109,7 +109,7 @@ class QueryRunner:
 
     async def query_old_version(self, release: str) -> None:
         """Run the queries on the old version twice, to detect nondeterministic results."""
-        self._end_s = self.bench.clock.elapsed_s() + _TIME_BUDGET_S
+        self._end_s = self.client.clock.elapsed_s() + _TIME_BUDGET_S
         await self._run_cases(
             [case for case in self.cases if not case.query.creates_index], f"querying {release}", old=True
         )
@@ -123,7 +123,7 @@ class QueryRunner:
         await self._run_cases(limited, f"querying {release}", old=True)
         self.cases += limited
         if any(case.query.is_pipeline_simulation for case in self.cases):
-            await self.bench.clock.sleep(1)  # so that a timestamp in whole seconds shows as noise
+            await self.client.clock.sleep(1)  # so that a timestamp in whole seconds shows as noise
         await self._repeat_read_queries([case for case in self.cases if has_baseline(case.old)], release, old=True)
         await self._create_indices(self.cases, old=True)
 
@@ -133,7 +133,7 @@ class QueryRunner:
         Read queries run twice, because results that were stable on the old version can be nondeterministic on the new
         one. Write queries run last. `without` lists the indices that the new version cannot open.
         """
-        self._end_s, lost = self.bench.clock.elapsed_s() + _TIME_BUDGET_S, set(without)
+        self._end_s, lost = self.client.clock.elapsed_s() + _TIME_BUDGET_S, set(without)
         cases = [case for case in self.cases if has_baseline(case.old) and lost.isdisjoint(case.query.indices)]
         reads = [case for case in cases if not (case.query.is_write or case.query.creates_index)]
         await self._run_cases(reads, f"querying {release}", old=False)
@@ -156,10 +156,10 @@ class QueryRunner:
         The index is deleted immediately, because the template may add it to an alias.
         """
         for case in cases:
-            if case.query.creates_index and self.bench.clock.elapsed_s() <= self._end_s:
-                self.bench.set_progress("creating an index from each template")
+            if case.query.creates_index and self.client.clock.elapsed_s() <= self._end_s:
+                self.client.set_progress("creating an index from each template")
                 create = build_query_request(case.query)
-                reply, _ = await self.bench.send_all([create, Request("DELETE", create.path)])
+                reply, _ = await self.client.send_all([create, Request("DELETE", create.path)])
                 (case.old if old else case.new).runs.append(parse_query_result(case.query, reply))
 
     async def _repeat_read_queries(self, cases: Sequence[ComparisonCase], release: str, *, old: bool) -> None:
@@ -181,11 +181,11 @@ class QueryRunner:
     async def _run_queries(self, queries: Sequence[Query], stage: str, *, old: bool) -> list[QueryResult]:
         """Run the queries in batches and return their results in order, stopping early if time runs out."""
         results: list[QueryResult] = []
-        while len(results) < len(queries) and self.bench.clock.elapsed_s() <= self._end_s:
-            self.bench.set_progress(stage, done_queries=len(results), total_queries=len(queries))
+        while len(results) < len(queries) and self.client.clock.elapsed_s() <= self._end_s:
+            self.client.set_progress(stage, done_queries=len(results), total_queries=len(queries))
             batch_size = _GENERATED_BATCH_SIZE if queries[len(results)].origin is Origin.MADE else _USER_BATCH_SIZE
             batch = queries[len(results) : len(results) + batch_size]
-            replies = await self.bench.send_batch([build_query_request(query, may_write=not old) for query in batch])
+            replies = await self.client.send_batch([build_query_request(query, may_write=not old) for query in batch])
             results += await asyncio.to_thread(list, map(parse_query_result, batch, replies))
         return results
 

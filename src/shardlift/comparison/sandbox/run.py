@@ -57,26 +57,26 @@ _REHEARSE = "The sandbox may be the cause. A check with --rehearse tests the nod
 class ComparisonRun:
     """One run of a version comparison.
 
-    `given` holds the queries from the operator's file. `bucket` is the cluster's preferred snapshot repository.
+    `file_queries` holds the queries from the operator's file. `bucket` is the cluster's preferred snapshot repository.
     """
 
-    order: Comparison
+    comparison: Comparison
     target: Image
-    given: Sequence[Query]
+    file_queries: Sequence[Query]
     engine: Engine
     samples: SamplesApi
-    bench: SandboxClient
+    client: SandboxClient
     abandoned: tuple[AbandonedHistory, ...] = ()
     bucket: str = ""
     _heap_mib: int = 0
     _free_mib: int = 0
     _notes: list[str] = field(default_factory=list)
-    _accounts: ComparisonTracker = field(default_factory=ComparisonTracker)
+    _tracker: ComparisonTracker = field(default_factory=ComparisonTracker)
 
     async def compare_versions(self) -> tuple[Outcome, tuple[Example, ...]]:
         """Run the comparison, and return its result with an unmasked example for each difference."""
-        order = self.order
-        client = self.bench
+        comparison = self.comparison
+        client = self.client
         client.set_progress("choosing the indices")
         observed = await self.engine.observe(readiness=True, backups=True, abandoned=self.abandoned)
         scope = await self._read_scope(observed)
@@ -95,7 +95,7 @@ class ComparisonRun:
         if not (copied := await loader.load_indices(chosen)):
             reasons = "; ".join(
                 f"{format_names(x.names, x.count)}: {x.reason}"
-                for x in index_selection.group_omissions(loader.left_out.items())
+                for x in index_selection.group_omissions(loader.omitted.items())
             )
             raise RefusedError(
                 f"no index could be copied to the sandbox: {reasons}",
@@ -104,20 +104,20 @@ class ComparisonRun:
         problem = await loader.find_snapshot_problem(choose_default_repository(observed.repositories, self.bucket))
         coverage = await asyncio.to_thread(scope.measure_coverage, copied, loader.failures, problem)
         runner = await self._prepare_requests(scope.catalog, copied, captured)
-        await runner.query_old_version(format_release(order.source))
+        await runner.query_old_version(format_release(comparison.source))
         findings = await self._test_new_version(runner, copied)
-        accounts = self._accounts
+        accounts = self._tracker
         await asyncio.to_thread(accounts.add_cases, runner.cases, runner.names)
         accounts.count_not_compared(
-            Source.FILE, sum(omission.count for omission in order.unread if omission.reason not in HARMLESS)
+            Source.FILE, sum(omission.count for omission in comparison.unread if omission.reason not in HARMLESS)
         )
         outcome = Outcome(
             tuple(copied),
-            index_selection.group_omissions({**chosen.left_out, **loader.left_out}.items()),
-            (*order.unread, *accounts.omitted_queries),
+            index_selection.group_omissions({**chosen.omitted, **loader.omitted}.items()),
+            (*comparison.unread, *accounts.omitted_queries),
             dict(accounts.compared),
             tuple(difference for difference, _ in findings),
-            (*order.file_notes, *self._notes, *accounts.notes, *loader.notes),
+            (*comparison.file_notes, *self._notes, *accounts.notes, *loader.notes),
             accounts.tallies,
             accounts.omitted_objects,
             coverage=coverage,
@@ -132,26 +132,26 @@ class ComparisonRun:
 
         The application's requests come before the generated ones, so that they have priority if time runs out.
         """
-        runner = QueryRunner(self.bench)
+        runner = QueryRunner(self.client)
         objects = await self._read_objects(catalog)
         for index in copied:
             await runner.generate_queries(index.index)
         runner.names |= {name for bodies in objects.cluster.definitions.values() for name in bodies}
         runner.names |= catalog.names.keys()
-        router = await asyncio.to_thread(QueryRouter, catalog, set(runner.hits), objects, self.bench.clock.now())
+        router = await asyncio.to_thread(QueryRouter, catalog, set(runner.hits), objects, self.client.clock.now())
         queries = await asyncio.to_thread(self._route_queries, router, catalog, captured)
-        in_sandbox = SandboxObjects(self.bench, objects, router)
+        in_sandbox = SandboxObjects(self.client, objects, router)
         await in_sandbox.create(queries, runner.names)
         runner.cases[:0] = map(ComparisonCase, [*queries, *await in_sandbox.build_queries(runner.hits, runner.fields)])
-        self._accounts.if_unused = in_sandbox.if_unused
-        self._accounts.add_failed_objects(in_sandbox.failed)
+        self._tracker.if_unused = in_sandbox.if_unused
+        self._tracker.add_failed_objects(in_sandbox.failed)
         return runner
 
     async def _read_objects(self, catalog: index_selection.IndexCatalog) -> StoredObjects:
         try:
             stored = await self.engine.objects.read(self.target.engine)
         except EngineError as error:
-            self._accounts.add_failed_objects({"all stored objects": f"could not read them: {error.message}"})
+            self._tracker.add_failed_objects({"all stored objects": f"could not read them: {error.message}"})
             return StoredObjects(ClusterObjects())
         unknown: set[str] = set()
         for owner in stored.aliases.keys() & catalog.names.keys():
@@ -170,70 +170,77 @@ class ComparisonRun:
         return StoredObjects(stored)
 
     def _route_queries(
-        self, router: QueryRouter, catalog: index_selection.IndexCatalog, caught: Sequence[Query]
+        self, router: QueryRouter, catalog: index_selection.IndexCatalog, captured: Sequence[Query]
     ) -> list[Query]:
         """Map the application's queries to the copied indices, and record those that cannot be compared.
 
         Captured searches of system indices, or of indices outside `--indices`, are ignored.
         """
-        selected = catalog.resolve_patterns(self.order.patterns)
+        selected = catalog.resolve_patterns(self.comparison.patterns)
         routed = []
-        for query in (*self.given, *caught):
+        for query in (*self.file_queries, *captured):
             if routed_query := router.route_query(query):
                 routed.append(routed_query)
             elif query.source is Source.FILE or selected & catalog.resolve_patterns(query.indices):
-                self._accounts.add_not_compared(query, _NO_INDEX)
+                self._tracker.add_not_compared(query, _NO_INDEX)
         return routed
 
     async def _read_scope(self, observed: Observation) -> ComparisonScope:
-        room = await self.bench.sandbox.fetch_capacity()
-        if room.installed != self.order.source:
-            raise RefusedError(f"{self.order.node} now has {room.installed} installed", remedy="repeat the comparison")
-        if lack := index_selection.describe_capacity_problem(room, observed.settings):
+        capacity = await self.client.sandbox.fetch_capacity()
+        if capacity.installed != self.comparison.source:
             raise RefusedError(
-                f"the host of {self.order.node} no longer has enough resources: {lack}", remedy="repeat the comparison"
+                f"{self.comparison.node} now has {capacity.installed} installed", remedy="repeat the comparison"
+            )
+        if lack := index_selection.describe_capacity_problem(capacity, observed.settings):
+            raise RefusedError(
+                f"the host of {self.comparison.node} no longer has enough resources: {lack}",
+                remedy="repeat the comparison",
             )
         self._heap_mib, self._free_mib = (
-            index_selection.choose_heap_mib(room),
-            index_selection.compute_reserved_bytes(room, observed.settings) // index_selection.MIB,
+            index_selection.choose_heap_mib(capacity),
+            index_selection.compute_reserved_bytes(capacity, observed.settings) // index_selection.MIB,
         )
         catalog = index_selection.IndexCatalog()
         usable = [
             entry.name
             for entry in observed.indices
-            if not index_selection.describe_index_exclusion(entry, self.order.patterns)
+            if not index_selection.describe_index_exclusion(entry, self.comparison.patterns)
         ]
         async for index in self.samples.iter_index_metadata(usable):
             catalog.add(index)
-        named = await asyncio.to_thread(catalog.find_queried_indices, self.given)
-        disk_bytes = index_selection.compute_disk_budget(room, observed.settings)
-        return ComparisonScope(observed, catalog, self.order.patterns, named, disk_bytes)
+        named = await asyncio.to_thread(catalog.find_queried_indices, self.file_queries)
+        disk_bytes = index_selection.compute_disk_budget(capacity, observed.settings)
+        return ComparisonScope(observed, catalog, self.comparison.patterns, named, disk_bytes)
 
     async def _start_old_version(self, observed: Observation) -> None:
-        self.bench.set_progress(f"downloading {format_release(self.order.target)} to the host of {self.order.node}")
-        await self.bench.sandbox.stage_release(self.target)
-        if (cause := await self._start_engine(self.order.source, keeps_data=False)) is not None:
+        self.client.set_progress(
+            f"downloading {format_release(self.comparison.target)} to the host of {self.comparison.node}"
+        )
+        await self.client.sandbox.stage_release(self.target)
+        if (cause := await self._start_engine(self.comparison.source, keeps_data=False)) is not None:
             raise DriverError(
                 f"not compared: the current version did not start in the sandbox: {cause}",
                 remedy="choose a different host with --on; if that does not help, please report this message",
             )
         for key, value in {**observed.settings.persistent, **observed.settings.transient}.items():
             if can_affect_results(key):
-                await self.bench.send_request("PUT", "/_cluster/settings", {"persistent": {key: value}})
+                await self.client.send_request("PUT", "/_cluster/settings", {"persistent": {key: value}})
 
     async def _start_engine(self, release: str, *, keeps_data: bool) -> str | None:
-        self.bench.set_progress(f"starting {format_release(release)} in a sandbox on the host of {self.order.node}")
-        cause = await self.bench.sandbox.start(
+        self.client.set_progress(
+            f"starting {format_release(release)} in a sandbox on the host of {self.comparison.node}"
+        )
+        cause = await self.client.sandbox.start(
             release, heap_mib=self._heap_mib, deadline_s=SANDBOX_TTL_S, free_mib=self._free_mib, keeps_data=keeps_data
         )
         if cause is None:
-            await self.bench.wait_until_ready()
+            await self.client.wait_until_ready()
         return cause
 
     async def _capture_queries(self, starting: asyncio.Task[None]) -> list[Query]:
         """Capture live searches from the cluster, keeping a few examples of each query shape."""
-        clock = self.bench.clock
-        listen_s = self.order.listen_s
+        clock = self.client.clock
+        listen_s = self.comparison.listen_s
         end_s = clock.elapsed_s() + (listen_s or 0)
         captured = defaultdict[str, dict[str, Query]](dict)
 
@@ -251,20 +258,20 @@ class ComparisonRun:
                         similar[json.dumps(query.body)] = query
             count = sum(map(len, captured.values()))
             if starting.done() and listen_s:
-                self.bench.set_progress("capturing the cluster's searches", done_queries=count)
+                self.client.set_progress("capturing the cluster's searches", done_queries=count)
             await clock.sleep(_POLL_S + _IDLE_FACTOR * (clock.elapsed_s() - start_s))
         return [entry for similar in captured.values() for entry in similar.values()]
 
     async def _test_new_version(
         self, runner: QueryRunner, copied: Sequence[CopiedIndex]
     ) -> list[tuple[Difference, Example]]:
-        new = format_release(self.order.target)
-        if (cause := await self._start_engine(self.order.target, keeps_data=True)) is not None:
+        new = format_release(self.comparison.target)
+        if (cause := await self._start_engine(self.comparison.target, keeps_data=True)) is not None:
             title = f"{new} did not start in the sandbox"
             return [_pair_with_default_example(Difference(Change.START, title, "starts", cause, _REHEARSE))]
-        self.bench.set_progress(f"{new} opens the indices")
-        await self.bench.wait_for_indices()
-        counts = await self.bench.send_all(
+        self.client.set_progress(f"{new} opens the indices")
+        await self.client.wait_for_indices()
+        counts = await self.client.send_all(
             [Request("GET", build_index_path(index.index, "/_count")) for index in copied]
         )
         lost = [
@@ -295,7 +302,7 @@ class ComparisonRun:
         The text needs no masking, because it mentions only settings and files, and no document data.
         """
         copy = {"index": index, "shard": 0, "primary": True}
-        reply = await self.bench.send_request("GET", "/_cluster/allocation/explain", copy)
+        reply = await self.client.send_request("GET", "/_cluster/allocation/explain", copy)
         details = reply.body.get("unassigned_info", {}).get("details", "") if is_success(reply) else ""
         cause = details.rpartition("Caused by: ")[2].partition("\n")[0].rpartition("nested: ")[2]
         return cause[:400] or "the index is closed, or its shards do not start"

@@ -17,12 +17,12 @@ class SensitiveValues:
     """The sensitive data of one comparison.
 
     `queries`: the queries from the operator's file.
-    `wanted`: whether the operator requested examples.
+    `wants_examples`: whether the operator requested examples.
     `examples`: one example for each finding.
     """
 
     queries: tuple[Query, ...] = ()
-    wanted: bool = False
+    wants_examples: bool = False
     examples: tuple[Example, ...] | None = None
 
 
@@ -30,20 +30,20 @@ class SensitiveValues:
 class SensitiveValueCache:
     """An in-memory store for the sensitive data of comparisons, keyed by job ID."""
 
-    of_job: dict[str, SensitiveValues] = field(default_factory=dict)
+    by_job: dict[str, SensitiveValues] = field(default_factory=dict)
 
-    def register_job(self, job_id: str, queries: Sequence[Query], *, wanted: bool) -> None:
+    def register_job(self, job_id: str, queries: Sequence[Query], *, wants_examples: bool) -> None:
         """Store the queries for a job, and whether the operator wants examples.
 
         If the job is already registered, its queries are kept. A repeated call can enable examples but not disable
         them.
         """
-        self.of_job.setdefault(job_id, SensitiveValues(tuple(queries))).wanted |= wanted
-        asyncio.get_running_loop().call_later(_QUERIES_TTL_S, self.of_job.pop, job_id, None)
+        self.by_job.setdefault(job_id, SensitiveValues(tuple(queries))).wants_examples |= wants_examples
+        asyncio.get_running_loop().call_later(_QUERIES_TTL_S, self.by_job.pop, job_id, None)
 
     def finish_job(self, job_id: str, examples: tuple[Example, ...] | None = None) -> None:
         """Discard a job's queries immediately, and keep any requested examples for ten minutes."""
-        values = self.of_job.pop(job_id, None)
-        if values is not None and values.wanted and examples is not None:
-            self.of_job[job_id] = SensitiveValues(examples=examples)
-            asyncio.get_running_loop().call_later(_EXAMPLES_TTL_S, self.of_job.pop, job_id, None)
+        values = self.by_job.pop(job_id, None)
+        if values is not None and values.wants_examples and examples is not None:
+            self.by_job[job_id] = SensitiveValues(examples=examples)
+            asyncio.get_running_loop().call_later(_EXAMPLES_TTL_S, self.by_job.pop, job_id, None)

@@ -20,13 +20,13 @@ Row = Sequence[str]
 class NodeDirectory:
     """A directory that a node uses.
 
-    `kind`: data, repo or other. `mount`, `system`: the mount point and type of its file system.
+    `kind`: data, repo or other. `mount`, `file_system`: the mount point and type of its file system.
     """
 
     kind: str
     path: str
     mount: str
-    system: str
+    file_system: str
     writable: bool
 
 
@@ -36,38 +36,38 @@ class Footprint:
 
     `account`: its user, UID, group and GID.
     `owners`: ("user" or "group", name) for the owners of its files and for its supplementary groups.
-    `needs`: required programs and files that are not moved.
+    `requirements`: required programs and files that are not moved.
     `unreadable_files`: files that the move is not permitted to read.
     `map_count`: vm.max_map_count, unless one of the moved files sets it.
     `certificates`: the real path and the base64 certificate (empty if unknown), by the file name in the settings.
-    `mentions`: files that contain the host's address.
+    `files_with_address`: files that contain the host's address.
     """
 
     account: tuple[str, ...]
     config: str
-    places: tuple[NodeDirectory, ...] = ()
+    directories: tuple[NodeDirectory, ...] = ()
     owners: tuple[tuple[str, str], ...] = ()
-    needs: tuple[str, ...] = ()
+    requirements: tuple[str, ...] = ()
     unreadable_files: tuple[str, ...] = ()
     map_count: int = 0
     certificates: Mapping[str, tuple[str, str]] = field(default_factory=dict)
-    mentions: tuple[str, ...] = ()
+    files_with_address: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class PathStatus:
     """The state of a path on a spare host, as seen by the engine's user.
 
-    `last`: the deepest part of the path that the user can reach.
+    `deepest_reachable`: the deepest part of the path that the user can reach.
     `state`: writable, readonly, adoptable (read-only until root changes the owner), missing, locked (missing, and
-    neither root nor the user may create it), closed (the user cannot enter `last`) or unknown.
+    neither root nor the user may create it), closed (the user cannot enter `deepest_reachable`) or unknown.
     """
 
     state: str
-    last: str
+    deepest_reachable: str
     mount: str = "/"
-    system: str = ""
-    filled: bool = False
+    file_system: str = ""
+    has_entries: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,15 +113,15 @@ class MoveAgent(NodeAgent):
         return Footprint(
             account=tuple(response.get_row("account", 4)),
             config=response.get_value("config"),
-            places=tuple(
+            directories=tuple(
                 NodeDirectory(a, b, c, d, access == "writable") for a, b, c, d, access in response.get_rows("place")
             ),
             owners=tuple(dict.fromkeys((*((kind, name) for kind, name in response.get_rows("owner")), *members))),
-            needs=response.get_values("needs"),
+            requirements=response.get_values("needs"),
             unreadable_files=response.get_values("stays"),
             map_count=int(response.get_value("map_count") or 0),
             certificates={file: (path, certificate) for file, path, certificate in response.get_rows("certificate")},
-            mentions=response.get_values("mentions"),
+            files_with_address=response.get_values("mentions"),
         )
 
     async def inspect_spare_host(self, peer: str, data_dir: str, queries: Iterable[Row] = ()) -> SpareHostReport:

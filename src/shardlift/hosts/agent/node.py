@@ -137,9 +137,9 @@ class NodeAgent(ABC):
         """Return the end of the deprecation log, in the format of shell/deprecation_log.sh."""
         return await self._call("deprecation-log", unit)
 
-    async def run_verb(self, *words: str, timeout_s: float = _CALL_TIMEOUT_S) -> AgentResponse:
+    async def run_verb(self, *arguments: str, timeout_s: float = _CALL_TIMEOUT_S) -> AgentResponse:
         """Run an agent subcommand that has no dedicated method, and parse its output."""
-        return AgentResponse(await self._call(*words, timeout_s=timeout_s))
+        return AgentResponse(await self._call(*arguments, timeout_s=timeout_s))
 
     async def run_as_user(self, argv: Sequence[str], stdin: bytes = b"") -> CompletedCommand:
         """Run a command directly on the host as the login user."""

@@ -45,8 +45,8 @@ def parse_report(response: AgentResponse, unit: str) -> HostReport:
         offered=response.get_values("offered"),
         ahead_s=round(ahead_s),
         password=PasswordSource(named_by, secret, state == "missing", state == "volatile", bool(certain)),
-        untried=response.get_values("untried"),
-        linked=response.get_values("linked"),
+        files_changed_since_start=response.get_values("untried"),
+        symlinked_files=response.get_values("linked"),
         package_lock=response.get_value("locked"),
         cannot_empty=next(((cause, remedy) for cause, remedy in response.get_rows("unmovable")), None),
     )

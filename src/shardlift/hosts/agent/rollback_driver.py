@@ -73,14 +73,14 @@ class AgentRollbackDriver(AgentDriver, RollbackDriver):
         await self._run_rollback_verb("free", task_id, node)
 
     async def _run_rollback_verb(
-        self, verb: str, task_id: str, node: Node, *words: str, running: str = ""
+        self, verb: str, task_id: str, node: Node, *arguments: str, running: str = ""
     ) -> AgentResponse:
         call = (
             *make_running_version_args(running),
             verb,
             make_rollback_key(task_id, node),
             self.get_unit(node),
-            *words,
+            *arguments,
         )
         return await self.get_agent(node).run_verb(*call, timeout_s=_OPERATION_TIMEOUT_S)
 

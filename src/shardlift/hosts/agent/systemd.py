@@ -266,18 +266,18 @@ class HostAgent(MoveAgent):
         return Rehearsal(
             starts={"yes": True, "no": False}.get(response.get_value("starts")),
             cause=explain_sandbox_failure(response),
-            earlier=response.get_value("earlier") == "yes",
-            served=tuple((address, certificate) for address, certificate in response.get_rows("served")),
-            metadata=response.get_value("metadata") == "copied",
-            unchecked=response.get_value("unchecked"),
+            is_cached=response.get_value("earlier") == "yes",
+            served_certificates=tuple((address, certificate) for address, certificate in response.get_rows("served")),
+            has_metadata=response.get_value("metadata") == "copied",
+            unchecked_reason=response.get_value("unchecked"),
             tls_failed=response.get_value("tls") == "failed",
             start_s=parse_decimal(response.get_value("seconds")),
             start_limit_s=parse_time_span(response.get_value("start_limit")),
         )
 
-    async def run_sandbox_verb(self, *words: str, stdin: bytes, timeout_s: float) -> bytes:
+    async def run_sandbox_verb(self, *arguments: str, stdin: bytes, timeout_s: float) -> bytes:
         """Run one of the agent's sandbox subcommands and return its raw output."""
-        return await self._call(*words, stdin=stdin, timeout_s=timeout_s)
+        return await self._call(*arguments, stdin=stdin, timeout_s=timeout_s)
 
     async def list_staged_files(self, package: str, version: str) -> frozenset[str]:
         """Return the staged files of a release, by the names under which they are uploaded."""

@@ -57,7 +57,7 @@ class ComposeSandbox(Sandbox):
         release = (await services.images.read_contents(container.image_id, self._node.home)).release
         memory = int(response.get_value("memory_kib")) * 1024
         repositories = await self._list_repositories(container)
-        return SandboxCapacity("", release, memory, free, disk, beside_data=True, repositories=repositories)
+        return SandboxCapacity("", release, memory, free, disk, shares_data_disk=True, repositories=repositories)
 
     async def stage_release(self, image: Image) -> None:
         container = await self._services.require_container(self._node.service)

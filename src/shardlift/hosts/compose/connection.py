@@ -17,9 +17,9 @@ _MAX_LOGGED_ARG_LENGTH = 200
 class ComposeConnection:
     """A connection to one Docker host. The caller must close it."""
 
-    def __init__(self, login: SshAccess, project: ComposeProject, settings: Settings) -> None:
+    def __init__(self, ssh_access: SshAccess, project: ComposeProject, settings: Settings) -> None:
         self._log = CommandLog(settings.home)
-        self._hosts = SshHosts(login, config=settings.ssh_config, log=self._log_command)
+        self._hosts = SshHosts(ssh_access, config=settings.ssh_config, log=self._log_command)
         self.host = self._hosts.get_host(project.host or "this machine")
         self.state_directory = _REMOTE_STATE if project.host else str(settings.home.absolute() / "compose")
         self.services = Services(Docker(self.host, project), self.state_directory, settings.helper_image)

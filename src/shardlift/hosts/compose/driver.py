@@ -96,7 +96,7 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         """
         services = self._services
         spec = self._get_compose_node(node)
-        async with services.planning:
+        async with services.plan_lock:
             if not self._has_planned:
                 await self._record_plan(image, task_id)
                 self._has_planned = True
@@ -268,7 +268,7 @@ class ComposeDriver(ComposeInspection, RevertDriver):
 
     async def finish_installation(self, *, task_id: str, timeout_s: float) -> None:
         services = self._services
-        async with services.planning:
+        async with services.plan_lock:
             await reattach_sidecars(services)
             state = await services.state.read()
             upgrade = state.upgrade
@@ -401,7 +401,7 @@ class ComposeDriver(ComposeInspection, RevertDriver):
 
     async def _remove_bootstrap_setting(self, node: Node) -> tuple[FileEdit, ...]:
         """Remove the initial master nodes setting, so that a node without data cannot form its own cluster."""
-        async with self._services.editing:
+        async with self._services.edit_lock:
             edits = (await self._plan_bootstrap_removal(node)).edits
             await self._services.project.rewrite(apply=edits)
         return edits

@@ -18,7 +18,7 @@ from shardlift.messages.formatting import format_names
 
 async def switch_to_new_image(services: Services, service: str) -> None:
     """Write a stopped service's new image and settings to the files. Fails if another service would change."""
-    async with services.editing:
+    async with services.edit_lock:
         async with services.state.update() as state:
             upgrade = _get_upgrade(state)
             upgrade.switched.add(service)
@@ -43,7 +43,7 @@ async def finalize_files(services: Services) -> None:
 
     The pins are restored if the edits conflict with the files or change a service unexpectedly.
     """
-    async with services.editing:
+    async with services.edit_lock:
         async with services.state.update() as state:
             upgrade = _get_upgrade(state)
             upgrade.is_final = bool(upgrade.final.edits)
@@ -63,7 +63,7 @@ async def finalize_files(services: Services) -> None:
 
 async def switch_to_old_image(services: Services, service: str) -> None:
     """Restore a stopped service's old image and settings in the files. Other services keep the new version."""
-    async with services.editing:
+    async with services.edit_lock:
         upgrade = _get_upgrade(await services.state.read())
         plan = upgrade.plans[service]
         if upgrade.is_final:

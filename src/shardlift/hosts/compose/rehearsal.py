@@ -123,7 +123,9 @@ class ComposeRehearsal:
         finally:
             await copy.remove()
         result = Rehearsal(
-            starts=True, metadata=filled.get_value("metadata") == "copied", unchecked=filled.get_value("unchecked")
+            starts=True,
+            has_metadata=filled.get_value("metadata") == "copied",
+            unchecked_reason=filled.get_value("unchecked"),
         )
         if cause is None:
             return replace(result, start_s=get_loop_time() - started_s)

@@ -63,7 +63,7 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
                 state.kept, state.archives, state.returned = {}, {}, {}
             state.kept[service] = rollback_key
         await helper.run_operation("keep", rollback_key, "release")
-        async with services.planning:
+        async with services.plan_lock:
             image_id = helper.container.image_id
             if image_id not in (await services.state.read()).archives:
                 digest = await helper.save_image(rollback_key, image_id)
@@ -97,7 +97,7 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
         spec = self._get_compose_node(node)
         plan = (await self._require_upgrade_record(task_id)).nodes[spec.service]
         engine = str(self._get_release(node).engine)
-        async with services.planning:
+        async with services.plan_lock:
             with track_activity(node.name, "rehearsing the rollback"):
                 rehearsal = ComposeRehearsal(
                     services, spec, await services.require_container(spec.service), plan, engine

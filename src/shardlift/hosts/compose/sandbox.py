@@ -85,10 +85,10 @@ class NodeCopy:
         await self._docker.run("docker", "exec", "--user=0", self._name, *chown, action="create the sandbox")
 
     async def run_in_supervisor(
-        self, verb: str, *words: str, rollback_key: str = "-", stdin: bytes = b"", timeout_s: float = 900
+        self, verb: str, *arguments: str, rollback_key: str = "-", stdin: bytes = b"", timeout_s: float = 900
     ) -> bytes:
         """Run a subcommand of `shell/container.sh` in the supervisor container."""
-        argv = ("docker", "exec", "--interactive", self._name, *build_agent_command(verb, rollback_key, *words))
+        argv = ("docker", "exec", "--interactive", self._name, *build_agent_command(verb, rollback_key, *arguments))
         result = await self._docker.run_unchecked(argv, stdin=stdin, timeout_s=timeout_s)
         if re.search(r"(?i)no such container|is not running", result.stderr):
             raise DriverError(

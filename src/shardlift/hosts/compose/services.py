@@ -33,8 +33,8 @@ _START_ACTIONS = frozenset({"configs", "secrets", "pre_start", "post_start"})
 class Services:
     """The services of one Compose project, shared for the lifetime of a process.
 
-    Three locks serialize concurrent operations: `editing` for file changes, `planning` for the steps that are common to
-    all nodes, and `attaching` for changes to sidecars.
+    Three locks serialize concurrent operations: `edit_lock` for file changes, `plan_lock` for the steps that are common
+    to all nodes, and `attach_lock` for changes to sidecars.
     """
 
     def __init__(self, docker: Docker, state_directory: str, helper_image: str) -> None:
@@ -44,7 +44,7 @@ class Services:
         self.images = DockerImages(docker)
         self.state = StateFile(docker, state_directory)
         self.pending_edits = PendingEdits(docker, self.project, self.state)
-        self.editing, self.planning, self.attaching = asyncio.Lock(), asyncio.Lock(), asyncio.Lock()
+        self.edit_lock, self.plan_lock, self.attach_lock = asyncio.Lock(), asyncio.Lock(), asyncio.Lock()
 
     async def find_container(self, service: str) -> Container | None:
         """Return the service's container. If an interrupted change has left two, prefer the running one."""
@@ -119,7 +119,7 @@ class Services:
             await self.pending_edits.require_no_edits(service)
             async with self.state.update() as state:
                 state.data_sources.setdefault(service, list_data_sources(node, before))
-        async with self.editing:
+        async with self.edit_lock:
             file = find_defining_file(await self.project.read_compose_files(), service)
             await self.project.write(File(file.name), file.text, file.add_placeholder(service))
         if before is not None and before.is_placeholder:
@@ -135,7 +135,7 @@ class Services:
     async def remove_placeholder_from_files(self, service: str) -> bool:
         """Remove the service's placeholder from the Compose files, and return whether there was one."""
         released = False
-        async with self.editing:
+        async with self.edit_lock:
             for file in await self.project.read_compose_files():
                 text = file.remove_placeholder(service)
                 await self.project.write(File(file.name), file.text, text)

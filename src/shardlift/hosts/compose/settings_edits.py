@@ -77,7 +77,7 @@ def list_settings(environment: Variables) -> dict[str, str]:
 
 
 def parse_settings(content: bytes, name: str) -> dict[str, str]:
-    return {key: ",".join(setting.words) for key, setting in SettingsFile(content, name).settings.items()}
+    return {key: ",".join(setting.scalars) for key, setting in SettingsFile(content, name).settings.items()}
 
 
 async def translate_node_settings(

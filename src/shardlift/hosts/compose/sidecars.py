@@ -71,7 +71,7 @@ async def _list_container_only_files(services: Services, container: Container) -
 async def reattach_sidecars(services: Services) -> list[str]:
     """Restart or recreate the recorded sidecars whose parents are running again, and return their names. Idempotent."""
     attached = []
-    async with services.attaching:
+    async with services.attach_lock:
         state = await services.state.read()
         for service, names in state.sidecars.items():
             parents = [

@@ -38,7 +38,7 @@ async def load_discovery_config(
     a script may set the variable.
     """
     parsed = await asyncio.to_thread(SettingsFile, await read_file(file) or b"", file)
-    in_file = {name: ",".join(setting.words) for name, setting in parsed.settings.items()}
+    in_file = {name: ",".join(setting.scalars) for name, setting in parsed.settings.items()}
     settings = _select_settings(in_file) | _select_settings(overrides)
     names = {name for value in settings.values() for name in _VARIABLE.findall(value)}
     variables = {name: await read_variable(name) for name in sorted(names)}

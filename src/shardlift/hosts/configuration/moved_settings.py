@@ -23,22 +23,22 @@ _HOST = re.compile(r"[A-Za-z][A-Za-z0-9.-]*")
 class NodeDestination:
     """A node's addresses and zone on its new host.
 
-    `listens` maps the address and host names in the settings file to the new ones. `attribute` is the name of the node
-    attribute that contains the zone. If `zone` is empty, the configured zone is kept.
+    `address_map` maps the address and host names in the settings file to the new ones. `attribute` is the name of the
+    node attribute that contains the zone. If `zone` is empty, the configured zone is kept.
     """
 
     name: str
-    listens: Mapping[str, str]
+    address_map: Mapping[str, str]
     attribute: str = ""
     zone: str = ""
 
 
 def rewrite_for_move(
-    content: bytes, file: str, names: Mapping[str, str], arrival: NodeDestination | None = None
+    content: bytes, file: str, names: Mapping[str, str], destination: NodeDestination | None = None
 ) -> bytes:
     """Replace the old host names in a settings file or `HOSTS_FILE` with the new ones.
 
-    Pass `arrival` only for the file of the node that is moving.
+    Pass `destination` only for the file of the node that is moving.
     """
     if file == HOSTS_FILE:
         return encode_config(replace_host_names(decode_config(content), names))
@@ -47,16 +47,16 @@ def rewrite_for_move(
         if setting.name in SEED_HOSTS:
             return replace_host_names(value, names)
         return (
-            replace_host_names(value, arrival.listens)
-            if arrival and _ADDRESS_SETTING.fullmatch(setting.name)
+            replace_host_names(value, destination.address_map)
+            if destination and _ADDRESS_SETTING.fullmatch(setting.name)
             else value
         )
 
     text = SettingsFile(content, file).map_values(rewrite_value)
-    if arrival is not None:
+    if destination is not None:
         # Without an explicit node name, the engine would use the host name.
-        zone = {ATTRIBUTE + arrival.attribute: arrival.zone} if arrival.zone else {}
-        text = _set_string_values(_strip_bootstrap_settings(text, file), file, {_NAME: arrival.name, **zone})
+        zone = {ATTRIBUTE + destination.attribute: destination.zone} if destination.zone else {}
+        text = _set_string_values(_strip_bootstrap_settings(text, file), file, {_NAME: destination.name, **zone})
     return text.encode()
 
 
@@ -69,7 +69,7 @@ def update_forced_zones(content: bytes, file: str, forced: ForcedZones, zones: C
     setting = settings.settings.get(forced.setting)
     if setting is None or "${" in setting.value:
         return content
-    before = tuple(zone.strip() for part in setting.words for zone in part.split(",") if zone.strip())
+    before = tuple(zone.strip() for part in setting.scalars for zone in part.split(",") if zone.strip())
     after = forced.get_final_zones(before, zones)
     if after == before:
         return content
@@ -91,7 +91,7 @@ def extract_host_names(content: bytes, file: str) -> frozenset[str]:
             for name, setting in SettingsFile(content, file).settings.items()
             if name in SEED_HOSTS or _ADDRESS_SETTING.fullmatch(name)
         )
-        values = [value.strip() for setting in host_settings for part in setting.words for value in part.split(",")]
+        values = [value.strip() for setting in host_settings for part in setting.scalars for value in part.split(",")]
     return frozenset(name for value in values if _HOST.fullmatch(name := value.partition(":")[0]))
 
 
@@ -121,7 +121,7 @@ def _set_string_values(text: str, file: str, wanted: Mapping[str, str]) -> str:
     for name, value in wanted.items():
         if name not in settings.settings:
             edits.added[name] = _quote_yaml_string(value)
-        elif settings.settings[name].words != (value,):
+        elif settings.settings[name].scalars != (value,):
             edits.values[name] = _quote_yaml_string(value)
     return settings.apply_edits(edits)
 

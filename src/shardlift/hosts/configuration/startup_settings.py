@@ -28,7 +28,7 @@ def parse_engine_options(command_lines: bytes, environment: Mapping[str, str]) -
 def parse_file_settings(content: bytes, environment: Mapping[str, str]) -> dict[str, str]:
     """Return the settings in a settings file. Raises DriverError if it is invalid."""
     settings = SettingsFile(content, SETTINGS_FILE).settings
-    return {key: _resolve_variable(",".join(setting.words), environment) for key, setting in settings.items()}
+    return {key: _resolve_variable(",".join(setting.scalars), environment) for key, setting in settings.items()}
 
 
 def _resolve_variable(value: str, environment: Mapping[str, str]) -> str:

@@ -107,7 +107,7 @@ def translate_local_settings(
     for name, value in {**defaults, **fixed}.items():
         if name not in file.settings:
             edits.added[name] = json.dumps(value)
-        elif name in fixed and file.settings[name].words != (str(value),):
+        elif name in fixed and file.settings[name].scalars != (str(value),):
             edits.values[name] = json.dumps(value)
     return _apply_translation(content, file, target, edits, notes)
 
@@ -129,7 +129,7 @@ def _is_elasticsearch_8(release: EngineRelease) -> bool:
 
 def _parse_roles(setting: Setting) -> tuple[str, ...]:
     """Parse `node.roles`, which is either a list or a comma-separated string."""
-    return tuple(role.strip() for value in setting.words for role in value.split(",") if role.strip())
+    return tuple(role.strip() for value in setting.scalars for role in value.split(",") if role.strip())
 
 
 def _replace_role_flags(settings: Mapping[str, Setting], target: EngineRelease, edits: Edits, notes: list[str]) -> None:
@@ -165,7 +165,7 @@ def _rename_rejected_settings(
 ) -> None:
     """Record a new name in `new_names` for each setting that the target rejects, or None to remove it."""
     for name, setting in settings.items():
-        joined = ",".join(setting.words)
+        joined = ",".join(setting.scalars)
         value = str(_BOOLEANS[joined]).lower() if joined in _BOOLEANS else joined
         removed = None if name in new_names else find_removed_setting_value(name, value, target.engine, target.version)
         if removed is None:

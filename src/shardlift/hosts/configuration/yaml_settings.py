@@ -30,8 +30,8 @@ class Setting:
 
     `prefix`: the part of the name that comes from enclosing sections.
     `value`: the source text of the value, with an alias resolved.
-    `words`: the items of a list, or the single scalar value.
-    `parts`: the entries of a section.
+    `scalars`: the items of a list, or the single scalar value.
+    `children`: the entries of a section.
     `is_inline`: the section is written in flow style, with braces.
     """
 
@@ -41,8 +41,8 @@ class Setting:
     key_end: int
     end: int
     value: str
-    words: tuple[str, ...] = ()
-    parts: tuple[Setting, ...] = ()
+    scalars: tuple[str, ...] = ()
+    children: tuple[Setting, ...] = ()
     is_inline: bool = False
 
     @property
@@ -50,9 +50,9 @@ class Setting:
         return self.prefix + self.key
 
     def iter_settings(self) -> Iterator[Setting]:
-        if not self.parts:
+        if not self.children:
             yield self
-        for part in self.parts:
+        for part in self.children:
             yield from part.iter_settings()
 
 
@@ -250,10 +250,10 @@ def _generate_replacements(text: str, entry: Setting, edits: Edits, top: tuple[i
     settings = list(entry.iter_settings())
     names = [(setting.prefix, edits.names.get(setting.name, setting.name)) for setting in settings]
     leaves = all(new is None or not new.startswith(prefix) for prefix, new in names)
-    if entry.parts and (not entry.is_inline or any(setting.name in edits.values for setting in settings)):
+    if entry.children and (not entry.is_inline or any(setting.name in edits.values for setting in settings)):
         if leaves:  # the engine rejects an empty section
             yield _find_line_start(text, entry.start), _find_line_end(text, entry.key_end), ""
-        for part in entry.parts:
+        for part in entry.children:
             yield from _generate_replacements(text, part, edits, top)
         return
     if entry.name in edits.values:

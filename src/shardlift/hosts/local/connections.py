@@ -25,9 +25,12 @@ class LocalConnections:
         return "root" if os.geteuid() == 0 else str(os.geteuid())
 
     async def execute(
-        self, host: str, command: str, stdin: bytes, answer: tuple[str, str] | None = None
+        self, host: str, command: str, stdin: bytes, prompt_reply: tuple[str, str] | None = None
     ) -> CompletedCommand:
-        """Run a command to completion. `answer`: a prompt to expect on stderr, and the reply to send before `stdin`."""
+        """Run a command to completion.
+
+        `prompt_reply`: a prompt to expect on stderr, and the reply to send before `stdin`.
+        """
         pipe = asyncio.subprocess.PIPE
         try:
             # `exit` keeps the shell from replacing itself, so that a cancellation kills only the shell.
@@ -41,10 +44,10 @@ class LocalConnections:
             ) from None
         try:
             before = b""
-            if answer is not None and process.stderr is not None:
+            if prompt_reply is not None and process.stderr is not None:
                 try:
-                    await process.stderr.readuntil(answer[0].encode())
-                    stdin = f"{answer[1]}\n".encode() + stdin
+                    await process.stderr.readuntil(prompt_reply[0].encode())
+                    stdin = f"{prompt_reply[1]}\n".encode() + stdin
                 except asyncio.IncompleteReadError as ended:
                     before = ended.partial
             if not stdin and process.stdin is not None:  # before Python 3.12, `communicate` would leave it open

@@ -160,7 +160,7 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
         for name in _SETTINGS_FILES:
             if content := await self.read_config_file(node, name):
                 setting = SettingsFile(content, name).settings.get(DISCOVERY_TYPE)
-                return setting is not None and setting.words == ("single-node",)
+                return setting is not None and setting.scalars == ("single-node",)
         return False
 
     async def explain_exit(self, node: Node) -> str:
@@ -364,10 +364,10 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
         chosen = jvm.select_jvm(image, jvm.discover_jvms(self._settings))
         return jvm.ensure_jvm_accessible(chosen, user, self._state_dir / "jvms")
 
-    async def _apply_change(self, verb: str, task_id: str, node: Node, *words: str) -> bool:
+    async def _apply_change(self, verb: str, task_id: str, node: Node, *arguments: str) -> bool:
         """Run an agent subcommand, and return whether it changed anything."""
         response = await self.get_agent(node).run_verb(
-            verb, validate_path_component(task_id, "key"), self.get_unit(node), *words, timeout_s=_CHANGE_TIMEOUT_S
+            verb, validate_path_component(task_id, "key"), self.get_unit(node), *arguments, timeout_s=_CHANGE_TIMEOUT_S
         )
         return bool(response.get_value("changed"))
 

@@ -84,7 +84,7 @@ def get_certificate_files(settings: SettingsFile) -> dict[str, str]:
 def list_certificate_and_key_files(settings: SettingsFile) -> tuple[str, ...]:
     """Return the node's certificate and key files. A new host may provide its own files at these paths."""
     return tuple(
-        path for name, setting in settings.settings.items() if _OWN_FILE.fullmatch(name) for path in setting.words
+        path for name, setting in settings.settings.items() if _OWN_FILE.fullmatch(name) for path in setting.scalars
     )
 
 
@@ -253,7 +253,7 @@ def _get_alt_names(certificate: x509.Certificate) -> x509.SubjectAlternativeName
 
 
 def _get_setting_values(settings: SettingsFile, pattern: str) -> tuple[str, ...]:
-    return next((setting.words for name, setting in settings.settings.items() if re.fullmatch(pattern, name)), ())
+    return next((setting.scalars for name, setting in settings.settings.items() if re.fullmatch(pattern, name)), ())
 
 
 def _get_setting_value(settings: SettingsFile, pattern: str) -> str:

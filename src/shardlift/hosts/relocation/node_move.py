@@ -102,36 +102,49 @@ async def map_host_names(
 class NodeMove:
     """The move of one node to a new host.
 
-    `model` is the node whose files are copied, and `files` contains those files. It is the moving node itself, unless
-    that node's host is down. `names` maps the old host's address and names to the new ones.
+    `source_node` is the node whose files are copied, and `files` contains those files. It is the moving node itself,
+    unless that node's host is down. `names` maps the old host's address and names to the new ones.
     """
 
     hosts: SystemdDriver
     node: Node
-    model: Node
+    source_node: Node
     host: NewHost
     files: Files
     names: Mapping[str, str]
-    arrival: NodeDestination
+    destination: NodeDestination
     access: Access | None
 
     @classmethod
     async def from_hosts(
-        cls, hosts: SystemdDriver, node: Node, host: NewHost, zone: str | None, *, model: Node, access: Access | None
+        cls,
+        hosts: SystemdDriver,
+        node: Node,
+        host: NewHost,
+        zone: str | None,
+        *,
+        source_node: Node,
+        access: Access | None,
     ) -> NodeMove:
         """Read the files and host names needed for a move. `zone` is the new zone, or None to keep the current one."""
-        files = await read_host_config_files(hosts, model)
+        files = await read_host_config_files(hosts, source_node)
         names = host.name_map
         listens = names
         if host.model or not host.names:
-            listens = await map_host_names(hosts, model.address, host.address, model, list_url_hosts(access))
+            listens = await map_host_names(
+                hosts, source_node.address, host.address, source_node, list_url_hosts(access)
+            )
         zone = zone or node.zone
-        arrival = NodeDestination(node.name, listens, host.zone_attribute, "" if zone == model.zone else zone)
-        move = cls(hosts, node, model, host, files, names if host.model else listens, arrival, access)
+        destination = NodeDestination(node.name, listens, host.zone_attribute, "" if zone == source_node.zone else zone)
+        move = cls(hosts, node, source_node, host, files, names if host.model else listens, destination, access)
         if not host.zone_attribute:  # the plan of an older release
-            zone_settings = (name for name, setting in move.settings.settings.items() if setting.words == (model.zone,))
+            zone_settings = (
+                name for name, setting in move.settings.settings.items() if setting.scalars == (source_node.zone,)
+            )
             attribute = next((name.removeprefix(ATTRIBUTE) for name in zone_settings if name.startswith(ATTRIBUTE)), "")
-            move = replace(move, arrival=replace(arrival, attribute=attribute, zone=arrival.zone if attribute else ""))
+            move = replace(
+                move, destination=replace(destination, attribute=attribute, zone=destination.zone if attribute else "")
+            )
         return move
 
     @property
@@ -142,18 +155,24 @@ class NodeMove:
     @property
     def new_files(self) -> Files:
         """The node's files, rewritten for its new host."""
-        return {name: rewrite_for_move(content, name, self.names, self.arrival) for name, content in self.files.items()}
+        return {
+            name: rewrite_for_move(content, name, self.names, self.destination) for name, content in self.files.items()
+        }
 
     async def fetch_footprint(self) -> Footprint:
-        model = self.model
+        source_node = self.source_node
         queries = list[Row]()
-        address = f"[{model.address}]" if ":" in model.address else model.address
+        address = f"[{source_node.address}]" if ":" in source_node.address else source_node.address
         for layer, file in get_certificate_files(self.settings).items():
             queries.append(
-                ("certificate", file, f"{address}:{model.http_port if layer == HTTP else model.transport_port}")
+                (
+                    "certificate",
+                    file,
+                    f"{address}:{source_node.http_port if layer == HTTP else source_node.transport_port}",
+                )
             )
-        return await self.hosts.get_agent(model).fetch_footprint(
-            self.hosts.get_unit(model), [*queries, ("mentions", model.address)]
+        return await self.hosts.get_agent(source_node).fetch_footprint(
+            self.hosts.get_unit(source_node), [*queries, ("mentions", source_node.address)]
         )
 
     async def check_new_host(
@@ -167,10 +186,10 @@ class NodeMove:
         name = self.node.name
         host = self.host.name
         new = await self.hosts.get_agent(replace_address(self.node, self.host.address)).inspect_spare_host(
-            self.model.address, "/", build_spare_host_queries(old)
+            self.source_node.address, "/", build_spare_host_queries(old)
         )
         if served is not None:  # by now the agent has verified whose data this is
-            new = replace(new, paths={path: replace(status, filled=False) for path, status in new.paths.items()})
+            new = replace(new, paths={path: replace(status, has_entries=False) for path, status in new.paths.items()})
         layers = []
         for layer, file in get_certificate_files(self.settings).items():
             path, present = old.certificates.get(file, (file, ""))
@@ -184,23 +203,25 @@ class NodeMove:
         access = self.access
         checks = access is not None and not access.unverified and access.fingerprint is None
         pinned = x509.load_pem_x509_certificate(access.pinned_pem.encode()) if access and access.pinned_pem else None
-        return TlsPeers(self.arrival.listens, list_url_hosts(access) if checks else (), pinned, self.settings, nodes)
+        return TlsPeers(
+            self.destination.address_map, list_url_hosts(access) if checks else (), pinned, self.settings, nodes
+        )
 
     def _check_stale_references(self, old: Footprint) -> list[Finding]:
         """Return findings for references to the old zone or address that Shardlift cannot update."""
         findings = []
-        name = quote_name(self.model.name)
+        name = quote_name(self.source_node.name)
         host = self.host.name
         settings = self.settings
-        setting = ATTRIBUTE + self.arrival.attribute
-        if self.arrival.zone and self.model.zone and setting not in settings.settings:
+        setting = ATTRIBUTE + self.destination.attribute
+        if self.destination.zone and self.source_node.zone and setting not in settings.settings:
             reason = f"Shardlift cannot change the zone of {name}"
             evidence = f"{settings.name} has no {setting}"
             findings.append(
                 make_blocker(host, reason, evidence, "move that setting from the unit's command line to this file")
             )
-        if files := [path for path in old.mentions if PurePosixPath(path).name not in self.files]:
-            reason = f"{format_names(files)} of {name} will still contain the address {self.model.address}"
+        if files := [path for path in old.files_with_address if PurePosixPath(path).name not in self.files]:
+            reason = f"{format_names(files)} of {name} will still contain the address {self.source_node.address}"
             findings.append(
                 make_warning(
                     host,
@@ -214,15 +235,18 @@ class NodeMove:
     async def install_on_new_host(self, task_id: str) -> None:
         """Install the node's release and files on the new host, skipping archives that are already staged."""
         hosts = self.hosts
-        model = self.model
+        source_node = self.source_node
         moved = replace_address(self.node, self.host.address)
         release = hosts.get_release(self.node)
         package = str(release.engine)
         version = str(release.version)
         await hosts.stager.stage_package(
-            moved, (await hosts.get_agent(model).fetch_installed_package(hosts.get_unit(model))).kind, package, version
+            moved,
+            (await hosts.get_agent(source_node).fetch_installed_package(hosts.get_unit(source_node))).kind,
+            package,
+            version,
         )
-        facts, archives = await hosts.get_agent(model).pack_node_files(task_id, hosts.get_unit(model))
+        facts, archives = await hosts.get_agent(source_node).pack_node_files(task_id, hosts.get_unit(source_node))
         rows = list(facts)
         staged = await hosts.get_agent(moved).list_staged_files(package, version)
         for archive in archives:
@@ -245,8 +269,8 @@ class NodeMove:
         await hosts.get_agent(moved).install_node(task_id, hosts.get_unit(self.node), package, version, rows)
 
     async def _download_archive(self, task_id: str, archive: NodeArchive, path: Path) -> None:
-        agent = self.hosts.get_agent(self.model)
-        unit = self.hosts.get_unit(self.model)
+        agent = self.hosts.get_agent(self.source_node)
+        unit = self.hosts.get_unit(self.source_node)
         try:
             with path.open("wb") as target:
                 for part in range(-(-archive.size_bytes // ARCHIVE_PART_BYTES)):
@@ -259,4 +283,4 @@ class NodeMove:
                 remedy="free up space on that disk, or point TMPDIR to a different one; then try again",
             ) from None
         if await asyncio.to_thread(compute_file_sha256, path) != archive.sha256:
-            raise DriverError(f"{archive.name} of {self.model.name} was corrupted in transit", remedy="retry")
+            raise DriverError(f"{archive.name} of {self.source_node.name} was corrupted in transit", remedy="retry")

@@ -50,7 +50,7 @@ def build_spare_host_queries(old: Footprint) -> Iterator[Row]:
     yield ("account", *old.account)
     yield from (
         ("path", path)
-        for path in dict.fromkeys((old.config, *(directory.path for directory in old.places), *old.needs))
+        for path in dict.fromkeys((old.config, *(directory.path for directory in old.directories), *old.requirements))
     )
     yield from (("certificate", path) for path in dict.fromkeys(path for path, _ in old.certificates.values()))
     yield from old.owners
@@ -59,10 +59,10 @@ def build_spare_host_queries(old: Footprint) -> Iterator[Row]:
 def check_spare_host(node: str, host: str, old: Footprint, new: SpareHostReport) -> Iterator[Finding]:
     """Yield findings for the node's requirements that the host does not meet, except for certificates."""
     node, (user, _, group, _) = quote_name(node), old.account
-    for directory in (NodeDirectory("config", old.config, "/", "", writable=False), *old.places):
+    for directory in (NodeDirectory("config", old.config, "/", "", writable=False), *old.directories):
         if (status := new.paths.get(directory.path)) is not None:
             yield from _check_directory(node, host, user, directory, status)
-    missing = [path for path in old.needs if new.paths[path].state in {"missing", "locked"}]
+    missing = [path for path in old.requirements if new.paths[path].state in {"missing", "locked"}]
     if missing:
         reason = f"{node} uses {format_names(missing)}, which is missing on {host}"
         yield make_warning(
@@ -99,9 +99,12 @@ def _check_directory(
     path = directory.path
     used = f"{node} uses {directory.path}"
     if status.state == "closed":
-        chmod = command("chmod o+x {}", status.last)
+        chmod = command("chmod o+x {}", status.deepest_reachable)
         yield make_blocker(
-            host, f"the user {user} cannot enter {status.last}", used, advise("run `{}` on {}", chmod, host)
+            host,
+            f"the user {user} cannot enter {status.deepest_reachable}",
+            used,
+            advise("run `{}` on {}", chmod, host),
         )
     elif (
         directory.kind == "repo"
@@ -109,10 +112,10 @@ def _check_directory(
         and (status.mount == "/" or status.state in {"missing", "locked"})
     ):
         absent = status.state in {"missing", "locked"}
-        yield (make_blocker if absent or directory.system.startswith(_SHARED_FILE_SYSTEMS) else make_warning)(
+        yield (make_blocker if absent or directory.file_system.startswith(_SHARED_FILE_SYSTEMS) else make_warning)(
             host,
             f"the snapshot directory {path} {'does not exist' if absent else 'is on the system disk'} on {host}",
-            f"{node} has it in path.repo, on the {directory.system} mount {directory.mount}",
+            f"{node} has it in path.repo, on the {directory.file_system} mount {directory.mount}",
             f"mount it on {host}, and add it to /etc/fstab",
         )
     elif status.state == "locked" or (directory.writable and _is_readonly(directory, status)):
@@ -122,7 +125,7 @@ def _check_directory(
         else:
             remedy = advise("create the user {} on {} if it is missing, and run `{}`", user, host, install)
         yield make_blocker(host, f"the user {user} cannot write to {path}", used, remedy)
-    elif directory.kind == "data" and status.filled:
+    elif directory.kind == "data" and status.has_entries:
         yield make_blocker(
             host, f"the data directory {path} is not empty", used, "find out whose data this is, and move it elsewhere"
         )

@@ -17,11 +17,11 @@ from shardlift.model import SshAccess
 class HostAgents:
     """The agent clients for all hosts that one SSH account can reach."""
 
-    def __init__(self, login: SshAccess, settings: Settings) -> None:
+    def __init__(self, ssh_access: SshAccess, settings: Settings) -> None:
         self._log = CommandLog(settings.home)
-        self._connections = SshHosts(login, config=settings.ssh_config, log=self._log)
+        self._connections = SshHosts(ssh_access, config=settings.ssh_config, log=self._log)
         self._agents: dict[str, HostAgent] = {}
-        self._is_local = bool(login.machine)
+        self._is_local = bool(ssh_access.machine)
 
     def get_agent(self, address: str) -> HostAgent:
         if address not in self._agents:

@@ -56,14 +56,14 @@ class SshHosts:
     """
 
     def __init__(
-        self, login: SshAccess, *, config: str = "", system: str = "/etc/ssh/ssh_config", log: Log | None = None
+        self, ssh_access: SshAccess, *, config: str = "", system: str = "/etc/ssh/ssh_config", log: Log | None = None
     ) -> None:
         self._connections: Connections | LocalConnections = LocalConnections()
-        if not login.machine:
+        if not ssh_access.machine:
             from shardlift.hosts.ssh import ssh_connection  # noqa: PLC0415 - slow to import, and rarely needed
 
-            self._connections = ssh_connection.Connections(login.user, config, system)
-        self._password = _SudoPassword(login.sudo_password)
+            self._connections = ssh_connection.Connections(ssh_access.user, config, system)
+        self._password = _SudoPassword(ssh_access.sudo_password)
         self._log = log
         self._hosts: dict[str, SshHost] = {}
 
@@ -157,8 +157,8 @@ class SshHost:
         The password is sent only if sudo prompts for it. `-k` forces the prompt even if credentials are cached.
         """
         options = ("-n",) if password is None else (*_READ_PASSWORD, "-p", _PROMPT)
-        answer = None if password is None else (_PROMPT, password)
-        result = await self._execute((*_SUDO, *options, *arguments), stdin, answer)
+        prompt_reply = None if password is None else (_PROMPT, password)
+        result = await self._execute((*_SUDO, *options, *arguments), stdin, prompt_reply)
         if result.stderr.startswith("env:"):  # it did not find sudo
             raise DriverError(f"{self.name} has no sudo", remedy="install sudo on the host, or log in as root")
         if result.code == 1 and _NEEDS_TERMINAL.search(result.stderr):
@@ -191,10 +191,10 @@ class SshHost:
         return result
 
     async def _execute(
-        self, argv: Sequence[str], stdin: bytes, answer: tuple[str, str] | None = None
+        self, argv: Sequence[str], stdin: bytes, prompt_reply: tuple[str, str] | None = None
     ) -> CompletedCommand:
         async with self._session_slots:
-            return await self._connections.execute(self.name, shlex.join(argv), stdin, answer)
+            return await self._connections.execute(self.name, shlex.join(argv), stdin, prompt_reply)
 
     async def _run_and_log(
         self, argv: Sequence[str], work: Coroutine[None, None, CompletedCommand], timeout_s: float

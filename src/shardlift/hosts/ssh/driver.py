@@ -47,10 +47,10 @@ class SystemdMachineDriver(SystemdDriver, MachineDriver):
 
     async def inspect_new_host(self, node: Node, host: str) -> NewHost:
         """Inspect a spare host. Raises DriverError if the node cannot move there."""
-        model = await self._select_source_node(node)
-        unit = self.get_unit(model)
+        source_node = await self._select_source_node(node)
+        unit = self.get_unit(source_node)
         release = self.get_release(node)
-        installed = await self.get_agent(model).fetch_installed_package(unit)
+        installed = await self.get_agent(source_node).fetch_installed_package(unit)
         if installed.package != release.engine:
             raise DriverError(
                 f"the engine on {node.name} is installed from the package {installed.package}, and Shardlift can "
@@ -64,25 +64,25 @@ class SystemdMachineDriver(SystemdDriver, MachineDriver):
                 remedy="prepare the host manually, and use --by-hand",
             )
         version = installed.find_next_version(release.engine) or release.version
-        if model is node and version != release.version:  # a failed move would start it on its old host
+        if source_node is node and version != release.version:  # a failed move would start it on its old host
             raise DriverError(
                 f"{node.name} cannot move: it runs {release.version}, and {version} is installed on its host",
                 remedy=advise_reinstall_or_upgrade(node.cluster_id, release.engine, release.version, version),
             )
-        await self.get_agent(model).require_programs(Purpose.MOVE_OUT, installed.kind)
+        await self.get_agent(source_node).require_programs(Purpose.MOVE_OUT, installed.kind)
         await self.agent_of(host).require_programs(Purpose.MOVE_IN | Purpose.INSTALL)
-        (data_dir, *_) = await self.get_agent(model).list_data_dirs(unit)
+        (data_dir, *_) = await self.get_agent(source_node).list_data_dirs(unit)
         report = await self.agent_of(host).inspect_spare_host(
-            model.address, data_dir
+            source_node.address, data_dir
         )  # no retries: the operator is waiting
-        for address in (host, model.address):
+        for address in (host, source_node.address):
             await self.agent_of(address).require_safe_protocol("move a node safely")
         if problem := _find_host_problem(report, str(release.engine), str(release.version)):
             raise DriverError(f"{node.name} cannot move to {host}: {problem[0]}", remedy=problem[1])
         if report.address != host:  # from now on, Shardlift connects there by the address
-            await self.agent_of(report.address).inspect_spare_host(model.address, data_dir)
-        names = await map_host_names(self, node.address, report.address, model, list_url_hosts(self.access))
-        source_name = "" if model is node else model.name
+            await self.agent_of(report.address).inspect_spare_host(source_node.address, data_dir)
+        names = await map_host_names(self, node.address, report.address, source_node, list_url_hosts(self.access))
+        source_name = "" if source_node is node else source_node.name
         return NewHost(host, node.address, report.address, report.free_bytes, source_name, names=tuple(names.items()))
 
     async def _select_source_node(self, node: Node) -> Node:
@@ -120,7 +120,7 @@ class SystemdMachineDriver(SystemdDriver, MachineDriver):
             name = move.node.name
             node_files = now.pop(name, None)
             old_host_files |= {} if node_files is None else {name: node_files}
-            node_files = node_files or now[move.model.name]
+            node_files = node_files or now[move.source_node.name]
             now = {other: _replace_host_names(files, move.names) for other, files in now.items()}
             now[name] = _replace_host_names(node_files, move.names, move)
         if forced is not None:
@@ -141,7 +141,9 @@ class SystemdMachineDriver(SystemdDriver, MachineDriver):
             rehearsal = await self.make_rehearser(replace_address(node, host.address)).rehearse_start(
                 self.get_unit(node), str(release.engine), str(release.version), {}, metadata=False
             )
-        served = {int(address.rpartition(":")[2]): certificate for address, certificate in rehearsal.served}
+        served = {
+            int(address.rpartition(":")[2]): certificate for address, certificate in rehearsal.served_certificates
+        }
         nodes = _parse_settings_files(await self._read_files(self._list_other_nodes(node))) | {node.name: move.settings}
         findings = await move.check_new_host(await move.fetch_footprint(), nodes, served)
         if blocking := [
@@ -191,12 +193,12 @@ class SystemdMachineDriver(SystemdDriver, MachineDriver):
         }
 
     async def _plan_move(self, node: Node, host: NewHost, zone: str | None) -> NodeMove:
-        model = (
+        source_node = (
             next(member for member in self._nodes if member.name == host.model)
             if host.model
             else replace_address(node, host.source)
         )
-        return await NodeMove.from_hosts(self, node, host, zone, model=model, access=self.access)
+        return await NodeMove.from_hosts(self, node, host, zone, source_node=source_node, access=self.access)
 
     async def _read_files(self, nodes: Sequence[Node]) -> dict[str, Files]:
         files = await map_concurrently(nodes, lambda node: read_host_config_files(self, node))
@@ -263,7 +265,8 @@ def _find_host_problem(report: SpareHostReport, package: str, version: str) -> t
 def _replace_host_names(files: Files, names: Mapping[str, str], move: NodeMove | None = None) -> Files:
     """Return the files with host names replaced. Pass `move` if they belong to the moving node."""
     return {
-        name: rewrite_for_move(content, name, names, move.arrival if move else None) for name, content in files.items()
+        name: rewrite_for_move(content, name, names, move.destination if move else None)
+        for name, content in files.items()
     }
 
 

@@ -44,7 +44,8 @@ class UnitInspector:
             with track_activity(node.name, "reading its installation and package repositories"):
                 host_report = await self._driver.agent_of(node.address).inspect_host(self._driver.get_unit(node))
                 host_report = replace(
-                    host_report, sendable=self._images.extras.list_files(str(self._driver.get_release(node).engine))
+                    host_report,
+                    uploadable_files=self._images.extras.list_files(str(self._driver.get_release(node).engine)),
                 )
                 changes = await self._originals.find_changes(self._driver.agent_of(node.address), host_report)
             report = replace(host_report, home_changes=changes)
@@ -61,7 +62,7 @@ class UnitInspector:
             async with host_locks[node.address]:
                 with track_activity(node.name, f"rehearsing the start with {rehearse.reference}") as activity:
                     rehearsal = await self._rehearse_upgrade(node, report, rehearse)
-                    if rehearsal.earlier:
+                    if rehearsal.is_cached:
                         activity.what = f"reusing the earlier rehearsal of {rehearse.reference}: nothing has changed"
                     elif rehearsal.start_s is not None:
                         activity.what += f" (the copy started in {rehearsal.start_s:.0f} s)"
@@ -147,7 +148,7 @@ class UnitInspector:
         )
         links = (
             f"{name} is a symbolic link, and will be replaced by an edited copy"
-            for name in report.linked
+            for name in report.symlinked_files
             if name in files
         )
         return replace(

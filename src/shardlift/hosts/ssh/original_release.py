@@ -39,7 +39,7 @@ class OriginalReleases:
 
     catalog: ImageCatalog
     images: ImageStore
-    _reading: asyncio.Lock = field(default_factory=asyncio.Lock)  # all nodes wait for one pass over an archive
+    _read_lock: asyncio.Lock = field(default_factory=asyncio.Lock)  # all nodes wait for one pass over an archive
 
     async def find_changes(self, agent: HostAgent, report: HostReport) -> HomeChanges:
         """Compare a node's home directory with its release. A failure is reported as unchecked."""
@@ -60,7 +60,9 @@ class OriginalReleases:
         installed = report.installed
         if installed.kind != "archive":
             changes = await agent.find_home_changes(report.unit)
-            can_stage = installed.version in report.offered or (installed.version, installed.kind) in report.sendable
+            can_stage = (
+                installed.version in report.offered or (installed.version, installed.kind) in report.uploadable_files
+            )
             return replace(changes, has_original=can_stage) if changes.has_original is None else changes
         archive = await self._read_archive(installed)
         if archive is None:
@@ -89,7 +91,7 @@ class OriginalReleases:
             return None
         if not image.path and not self.images.is_pulled(image):  # a check downloads nothing
             return None
-        async with self._reading:
+        async with self._read_lock:
             path = await asyncio.to_thread(self.images.pull, image)
             try:
                 return await asyncio.to_thread(read_original_archive, path)

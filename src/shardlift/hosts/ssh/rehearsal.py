@@ -53,7 +53,7 @@ class UnitRehearser:
             raise
         except DriverError:
             return None
-        settings = {name: ",".join(setting.words) for name, setting in parsed.settings.items()}
+        settings = {name: ",".join(setting.scalars) for name, setting in parsed.settings.items()}
         configured = settings.get("node.roles", "")
         return build_sandbox_cache_overrides(
             settings, self.roles if "${" in configured else configured.replace(",", " ").split()
@@ -61,35 +61,38 @@ class UnitRehearser:
 
 
 async def run_upgrade_rehearsal(
-    agent: Rehearser, unit: str, present: str | None, image: Image, files: Mapping[str, bytes]
+    agent: Rehearser, unit: str, current_release: str | None, image: Image, files: Mapping[str, bytes]
 ) -> Rehearsal:
     """Test-start a copy of the node with the target image, the given files and the node's metadata.
 
     If the copy does not start, it is tried again without metadata. A failure of that attempt blocks the upgrade,
     regardless of the first result. Attempts that use metadata each get a fresh copy of it.
 
-    `present` is the node's current version, which is started for comparison after a failure. It is None if that version
-    is no longer installed, in which case any failure is attributed to the target version.
+    `current_release` is the node's current version, which is started for comparison after a failure. It is None if that
+    version is no longer installed, in which case any failure is attributed to the target version.
     """
     package = str(image.engine)
     target = str(image.version)
     result = await agent.rehearse_start(unit, package, target, files)
-    if result.metadata and not result.starts:
+    if result.has_metadata and not result.starts:
         empty = await agent.rehearse_start(unit, package, target, files, metadata=False)
         if empty.starts is False:
             result = empty
         elif result.starts is None:
-            return replace(empty, unchecked=result.cause) if empty.starts else result
-        elif present is None:
+            return replace(empty, unchecked_reason=result.cause) if empty.starts else result
+        elif current_release is None:
             return replace(result, refuses_metadata=bool(empty.starts))
         else:
-            control = await agent.rehearse_start(unit, package, present, {})
+            control = await agent.rehearse_start(unit, package, current_release, {})
             if control.starts is False:
-                both = f"{result.cause}; {present} does not start with a copy of the metadata either: {control.cause}"
-                return replace(empty, unchecked=both)
+                both = (
+                    f"{result.cause}; {current_release} does not start with a copy of the metadata either: "
+                    f"{control.cause}"
+                )
+                return replace(empty, unchecked_reason=both)
             return replace(result, restarts=control.starts, refuses_metadata=bool(empty.starts))
-    if result.starts is False and present is not None:
-        control = await agent.rehearse_start(unit, package, present, {}, metadata=False)
+    if result.starts is False and current_release is not None:
+        control = await agent.rehearse_start(unit, package, current_release, {}, metadata=False)
         return replace(result, restarts=control.starts)
     return result
 

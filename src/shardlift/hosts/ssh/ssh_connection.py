@@ -52,16 +52,16 @@ class Connections:
         return str((await self._ensure_connection(Destination(host, self._user))).get_extra_info("username"))
 
     async def execute(
-        self, host: str, command: str, stdin: bytes, answer: tuple[str, str] | None = None
+        self, host: str, command: str, stdin: bytes, prompt_reply: tuple[str, str] | None = None
     ) -> CompletedCommand:
         """Run a command to completion. Raises HostUnreachableError if the connection is lost.
 
-        `answer`: a prompt and its reply. When the prompt appears on stderr, the reply is sent as one line, followed by
-        `stdin`. If it never appears, nothing is sent.
+        `prompt_reply`: a prompt and its reply. When the prompt appears on stderr, the reply is sent as one line,
+        followed by `stdin`. If it never appears, nothing is sent.
         """
         dest = Destination(host, self._user)
         connection = await self._ensure_connection(dest)
-        exchange = _CommandSession(stdin, answer)
+        exchange = _CommandSession(stdin, prompt_reply)
         command = f"echo {_OUTPUT_MARKER}; {command}"
         try:
             channel, _ = await connection.create_session(
@@ -87,7 +87,7 @@ class Connections:
 
     async def attach(self, host: str, command: str, channel: socket.socket) -> None:
         """Start the command with this socket as its standard input and output, and take ownership of the socket."""
-        lanes = (Destination(host, self._user, lane=lane) for lane in itertools.count(1))
+        lanes = (Destination(host, self._user, connection_number=lane) for lane in itertools.count(1))
         dest = next(candidate for candidate in lanes if self._streams[candidate] < _STREAMS_PER_CONNECTION)
         reader, writer = await asyncio.open_connection(sock=channel)
 
@@ -184,10 +184,10 @@ async def _copy_streams(
 class _CommandSession(asyncssh.SSHClientSession[bytes]):
     """The input and output of one command. All output is read, but only a limited amount is retained."""
 
-    def __init__(self, stdin: bytes, answer: tuple[str, str] | None) -> None:
+    def __init__(self, stdin: bytes, prompt_reply: tuple[str, str] | None) -> None:
         self._stdin = stdin
-        self._prompt, self._reply = (part.encode() for part in answer or ("", ""))
-        self._awaiting_prompt = answer is not None
+        self._prompt, self._reply = (part.encode() for part in prompt_reply or ("", ""))
+        self._awaiting_prompt = prompt_reply is not None
         self._channel: asyncssh.SSHClientChannel[bytes] | None = None
         self._stdout, self._stderr = bytearray(), bytearray()
         self._stdout_bytes = 0

@@ -34,15 +34,15 @@ _KEY_TYPES = (
 class Destination:
     """The target of an SSH connection.
 
-    If `user` or `port` is None, the SSH configuration provides it. `jump` is the jump host to connect through. `lane`
-    numbers the connections to the same host: commands use connection 0, and streams use the others.
+    If `user` or `port` is None, the SSH configuration provides it. `jump` is the jump host to connect through.
+    `connection_number` numbers the connections to the same host: commands use connection 0, and streams use the others.
     """
 
     host: str
     user: str | None = None
     port: int | None = None
     jump: Destination | None = None
-    lane: int = 0
+    connection_number: int = 0
 
 
 class _Client(asyncssh.SSHClient):
@@ -51,16 +51,16 @@ class _Client(asyncssh.SSHClient):
     By default, asyncssh offers the agent's keys first. Servers disconnect after six rejected keys, so the configured
     key might never be tried.
 
-    `agent` is the path of the agent's socket. `named` contains the configured public keys; matching agent keys are
-    offered before the others. If `only` is true, the others are not offered at all.
+    `agent` is the path of the agent's socket. `configured_keys` contains the configured public keys; matching agent
+    keys are offered before the others. If `identities_only` is true, the others are not offered at all.
     """
 
-    refused: asyncssh.SSHKey | None = None
+    rejected_key: asyncssh.SSHKey | None = None
 
-    def __init__(self, agent: str, named: Collection[bytes], *, only: bool) -> None:
+    def __init__(self, agent: str, configured_keys: Collection[bytes], *, identities_only: bool) -> None:
         self._path = agent
-        self._named = named
-        self._only = only
+        self._configured_keys = configured_keys
+        self._identities_only = identities_only
         self._agent: asyncssh.SSHAgentClient | None = None
 
     async def public_key_auth_requested(self) -> list[asyncssh.SSHKeyPair] | None:
@@ -71,15 +71,15 @@ class _Client(asyncssh.SSHClient):
             keys = await self._agent.get_keys()
         except (OSError, ValueError, asyncssh.Error):  # there is no agent
             return None
-        known = [key for key in keys if key.public_data in self._named]
-        return known + ([] if self._only else [key for key in keys if key not in known]) or None
+        known = [key for key in keys if key.public_data in self._configured_keys]
+        return known + ([] if self._identities_only else [key for key in keys if key not in known]) or None
 
     def close_agent(self) -> None:
         if self._agent is not None:
             self._agent.close()
 
     def validate_host_public_key(self, host: str, addr: str, port: int, key: asyncssh.SSHKey) -> bool:  # noqa: ARG002
-        self.refused = key
+        self.rejected_key = key
         return False
 
 
@@ -91,9 +91,9 @@ class ConnectionConfig:
     empty if the default files are used.
     """
 
-    to: Destination
+    destination: Destination
     config: str
-    found: asyncssh.SSHClientConnectionOptions
+    resolved: asyncssh.SSHClientConnectionOptions
     known_files: tuple[str, ...]
     options: dict[str, Any]
 
@@ -125,19 +125,19 @@ class ConnectionConfig:
 
     @property
     def jump_host(self) -> Destination | None:
-        return self.to.jump or _parse_proxy_jump(self.to, self.found.tunnel)
+        return self.destination.jump or _parse_proxy_jump(self.destination, self.resolved.tunnel)
 
     @property
     def location_suffix(self) -> str:
         """The resolved address as a suffix for error messages, such as " at 10.0.0.7:2222"."""
-        host = f"[{self.found.host}]" if ":" in self.found.host else self.found.host
-        return f" at {host}:{self.found.port}" + (f" through {self.jump_host.host}" if self.jump_host else "")
+        host = f"[{self.resolved.host}]" if ":" in self.resolved.host else self.resolved.host
+        return f" at {host}:{self.resolved.port}" + (f" through {self.jump_host.host}" if self.jump_host else "")
 
     async def connect(self, tunnel: asyncssh.SSHClientConnection | None) -> asyncssh.SSHClientConnection:
-        get_option = self.found.config.get
+        get_option = self.resolved.config.get
         files: tuple[str, ...] = tuple(get_option("IdentityFile") or ())  # type: ignore[arg-type]
         agent = str(get_option("IdentityAgent") or os.environ.get("SSH_AUTH_SOCK", "")) if files else ""
-        client = _Client(agent, _load_public_keys(files), only=bool(get_option("IdentitiesOnly")))
+        client = _Client(agent, _load_public_keys(files), identities_only=bool(get_option("IdentitiesOnly")))
         try:
             return await asyncssh.connect(
                 **self.options,
@@ -149,14 +149,14 @@ class ConnectionConfig:
                 keepalive_count_max=_KEEPALIVE_COUNT_MAX,
             )
         except asyncssh.HostKeyNotVerifiable as error:
-            raise self._build_host_key_error(client.refused, error.reason) from None
+            raise self._build_host_key_error(client.rejected_key, error.reason) from None
         except asyncssh.PermissionDenied:
             raise self._build_auth_error() from None
         finally:
             client.close_agent()
 
     def _build_host_key_error(self, key: asyncssh.SSHKey | None, reason: str) -> DriverError:
-        host = self.to.host
+        host = self.destination.host
         ssh_command = self._format_ssh_command()
         if key is None:  # revoked, or a certificate that is not valid
             return DriverError(
@@ -164,17 +164,17 @@ class ConnectionConfig:
                 remedy=advise("find out why with `{}`, then try again", ssh_command),
             )
         shown = f"{key.algorithm.decode()} {key.get_fingerprint()}"
-        if os.devnull in str(self.found.config.get("UserKnownHostsFile")):  # then ssh records no key
-            scan = shlex.join(["ssh-keyscan", "-p", str(self.found.port), self.found.host])
+        if os.devnull in str(self.resolved.config.get("UserKnownHostsFile")):  # then ssh records no key
+            scan = shlex.join(["ssh-keyscan", "-p", str(self.resolved.port), self.resolved.host])
             ssh_command = f"{scan} >>~/.ssh/known_hosts"
         compare = advise(
             "run `{}` as Shardlift's user. Accept the key only if the host itself shows this fingerprint: "
             "`ssh-keyscan localhost | ssh-keygen -lf -`",
             ssh_command,
         )
-        name = self.found.host_key_alias or self.found.host
-        if self.found.port != asyncssh.DEFAULT_PORT and not self.found.host_key_alias:
-            name = f"[{name}]:{self.found.port}"
+        name = self.resolved.host_key_alias or self.resolved.host
+        if self.resolved.port != asyncssh.DEFAULT_PORT and not self.resolved.host_key_alias:
+            name = f"[{name}]:{self.resolved.port}"
         for file in self.known_files:
             if _load_known_hosts((file,)).match(name, "", None)[0]:
                 return DriverError(
@@ -202,13 +202,20 @@ class ConnectionConfig:
                 command("ssh-add {}", key),
                 remedy,
             )
-        return DriverError(f"{self.to.host} rejected the SSH login of {self.found.username}", remedy=remedy)
+        return DriverError(f"{self.destination.host} rejected the SSH login of {self.resolved.username}", remedy=remedy)
 
     def _format_ssh_command(self) -> str:
         """Return the equivalent `ssh` command for an operator to run."""
         config = ["-F", self.config] if self.config else []
-        port = ["-p", str(self.to.port)] if self.to.port else []
-        return shlex.join(["ssh", *config, *port, f"{self.to.user}@{self.to.host}" if self.to.user else self.to.host])
+        port = ["-p", str(self.destination.port)] if self.destination.port else []
+        return shlex.join(
+            [
+                "ssh",
+                *config,
+                *port,
+                f"{self.destination.user}@{self.destination.host}" if self.destination.user else self.destination.host,
+            ]
+        )
 
 
 def _load_public_keys(files: Iterable[str]) -> frozenset[bytes]:

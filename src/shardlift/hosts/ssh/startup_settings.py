@@ -28,7 +28,11 @@ async def read_unit_settings(agent: HostAgent, unit: str) -> StartupSettings:
     show = ["systemctl", "show", "-p", "NeedDaemonReload,EnvironmentFiles", "--", unit]
     properties = require_success(agent.host.name, await agent.run_as_user(show)).decode(errors="replace")
     path = f"{report.config}/{SETTINGS_FILE}"
-    unit_files = [file for file in report.untried if not file.startswith(f"{report.config}/") or file in properties]
+    unit_files = [
+        file
+        for file in report.files_changed_since_start
+        if not file.startswith(f"{report.config}/") or file in properties
+    ]
     unknown = ""
     if content is None:
         unknown = f"{path} does not exist"
@@ -36,7 +40,7 @@ async def read_unit_settings(agent: HostAgent, unit: str) -> StartupSettings:
         unknown = "the SSH user cannot read the engine's command line in /proc"
     elif unit_files or "NeedDaemonReload=yes" in properties:
         unknown = f"{next(iter(unit_files), unit)} was edited after the node started"
-    elif len(report.untried) >= _EDITED_FILES_MAX:
+    elif len(report.files_changed_since_start) >= _EDITED_FILES_MAX:
         unknown = f"many files in {report.config} were edited after the node started"
-    edited = f"{path} was edited after the node started" if path in report.untried else ""
+    edited = f"{path} was edited after the node started" if path in report.files_changed_since_start else ""
     return StartupSettings(options or {}, {path: parse_file_settings(content or b"", {})}, edited, unknown)

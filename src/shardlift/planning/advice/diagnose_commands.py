@@ -32,12 +32,12 @@ def build_access_diagnose_command(access: Access, addresses: Sequence[str] = ())
 
     The command includes at most the first `_HOSTS_MAX` addresses.
     """
-    login = access.ssh or SshAccess()
+    ssh_access = access.ssh or SshAccess()
     if (project := access.compose) is not None:
-        options = list_compose_options(project.directory, project.host, login.user, project.variables)
+        options = list_compose_options(project.directory, project.host, ssh_access.user, project.variables)
         return format_diagnose_command(options)
-    hosts = ["localhost"] if login.machine else list(dict.fromkeys(addresses))
-    return build_host_diagnose_command(hosts[:_HOSTS_MAX], login.user)
+    hosts = ["localhost"] if ssh_access.machine else list(dict.fromkeys(addresses))
+    return build_host_diagnose_command(hosts[:_HOSTS_MAX], ssh_access.user)
 
 
 def advise_diagnosis(cluster: Cluster, remedy: str, down: Collection[str] = ()) -> str:

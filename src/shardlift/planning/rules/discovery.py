@@ -180,7 +180,7 @@ class _DiscoveryCheck:
             )
         if node.name not in self.configs:
             return
-        is_scripted = host is not None and host.scripted
+        is_scripted = host is not None and host.has_operator_script
         uncertainty = "your script may change the settings" if is_scripted else self.configs[node.name].uncertainty
         for finding in filter(None, (self.check_discovery(node), *self._check_identity(node))):
             if uncertainty:

@@ -47,7 +47,7 @@ def host_programs_installed(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _get_program_purposes(rule_input: RuleInput, host: HostReport) -> Purpose:
-    purposes = Purpose.SCRIPT if host.scripted else Purpose.BASIC
+    purposes = Purpose.SCRIPT if host.has_operator_script else Purpose.BASIC
     if rule_input.kind is not TaskKind.REBOOTING:
         purposes |= Purpose.BACKUP
     if rule_input.kind is TaskKind.UPGRADING:

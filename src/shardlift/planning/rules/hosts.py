@@ -323,8 +323,8 @@ def _iter_rehearsal_results(rehearsal: Rehearsal, current: str) -> Iterator[tupl
     elif not rehearsal.starts:
         now = "" if rehearsal.restarts is not False else f"; a restart with {current} would also fail"
         yield "refuses" if rehearsal.refuses_metadata else "fails", f"{rehearsal.cause}{now}"
-    if rehearsal.unchecked and rehearsal.starts is not False:
-        yield "unchecked", rehearsal.unchecked
+    if rehearsal.unchecked_reason and rehearsal.starts is not False:
+        yield "unchecked", rehearsal.unchecked_reason
     took_s = rehearsal.start_s
     limit_s = rehearsal.start_limit_s
     if took_s and limit_s and took_s > limit_s:
@@ -352,7 +352,7 @@ def _check_separate_installations(rule_input: RuleInput) -> Iterator[Finding]:
 def _check_package_available(name: str, host: HostReport, image: Image, running: str) -> Iterator[Finding]:
     kind = host.installed.kind
     version = str(image.version)
-    offered = {*host.offered, *(number for number, file in host.sendable if file == kind)}
+    offered = {*host.offered, *(number for number, file in host.uploadable_files if file == kind)}
     if kind == "archive":
         return  # Shardlift uploads the archive
     if host.installed.package != image.engine:
@@ -370,7 +370,7 @@ def _check_package_available(name: str, host: HostReport, image: Image, running:
     if version not in offered:
         yield _report_unavailable_package(name, host, image)
         return
-    if host.source_problem and (version, kind) not in host.sendable:
+    if host.source_problem and (version, kind) not in host.uploadable_files:
         yield warns(
             name,
             reason=f"the host cannot read one of its package repositories, but another one provides {image.reference}",
@@ -424,5 +424,5 @@ def _list_missing_plugins(host: HostReport, image: Image) -> list[ObservedPlugin
     return [
         plugin
         for plugin in (host.extra_plugins if host.installed.package == image.engine else ())
-        if not is_built_in_plugin(plugin.name, image) and (str(image.version), plugin.name) not in host.sendable
+        if not is_built_in_plugin(plugin.name, image) and (str(image.version), plugin.name) not in host.uploadable_files
     ]

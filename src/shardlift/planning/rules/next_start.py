@@ -59,11 +59,11 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
             yield from _check_untranslated_settings(name, host, rule_input)
             continue  # `hosts_ready` and the rehearsal cover the rest
         yield from check_host_environment(name, host, rule_input)
-        if host.untried:
+        if host.files_changed_since_start:
             yield warns(
                 name,
                 reason="configuration files have changed since the node last started",
-                evidence=format_names(host.untried),
+                evidence=format_names(host.files_changed_since_start),
                 remedy="check them first: if one is invalid, the node stays down until you fix it",
             )
 
@@ -127,10 +127,10 @@ def _check_keystore_password(name: str, host: HostReport, rule_input: RuleInput)
     variable = f"{'OPENSEARCH' if rule_input.image.engine is EngineKind.OPENSEARCH else 'ES'}_KEYSTORE_PASSPHRASE_FILE"
     edit = command("sudo systemctl edit {}", host.unit or "UNIT")
     in_unit = advise("set a password file in the unit: `{}`, then [Service] Environment={}=FILE", edit, variable)
-    forgotten = rule_input.reboots and source.named_by == "manager"
-    certain = source.certain and not host.scripted
+    forgotten = rule_input.reboots and source.configured_by == "manager"
+    certain = source.has_vendor_command and not host.has_operator_script
     report, outcome = (blocks, "cannot") if certain else (warns, "may not")
-    if needed and not source.named_by:
+    if needed and not source.configured_by:
         yield report(
             name,
             reason=f"the node {outcome} start again: its keystore has a password, but its unit does not provide one",
@@ -171,7 +171,7 @@ def check_host_environment(name: str, host: HostReport, rule_input: RuleInput) -
     unmask = command("sudo systemctl unmask {} && sudo systemctl unmask --runtime {}", unit, unit)
     enable = command("sudo systemctl enable {}", unit)
     if host.masked and not upgrades:
-        yield (warns if host.scripted else blocks)(
+        yield (warns if host.has_operator_script else blocks)(
             name,
             reason="systemd would not start the engine again",
             evidence="its unit is masked",
@@ -204,7 +204,7 @@ def check_host_environment(name: str, host: HostReport, rule_input: RuleInput) -
     for file, end_s in host.certificates:
         if end_s is not None and end_s - now_s < _CERTIFICATE_S:
             days = abs(end_s - now_s) / 86_400
-            needed = upgrades or (file in host.transport_certificates and not host.scripted)
+            needed = upgrades or (file in host.transport_certificates and not host.has_operator_script)
             yield (blocks if end_s < now_s and needed else warns)(
                 name,
                 reason="a certificate has expired, so the node may not rejoin after its restart"

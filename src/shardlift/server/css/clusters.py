@@ -184,7 +184,7 @@ def _get_failure_reason(cluster: Cluster, task: Task | None, membership: Cluster
 
 
 def _build_instances(cluster: Cluster, task: Task | None, membership: ClusterMembership) -> list[Instance]:
-    spec = f"heap-{cluster.heap_mib}m" if get_cluster_type(cluster.driver).created else "adopted"
+    spec = f"heap-{cluster.heap_mib}m" if get_cluster_type(cluster.driver).is_provisioned else "adopted"
     return [
         _build_instance(
             node, _get_instance_status(cluster, node, task, membership), spec, membership.disk_bytes.get(node.name, 0)

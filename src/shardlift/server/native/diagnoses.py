@@ -127,9 +127,9 @@ async def diagnose_hosts(caller: CallerDep) -> DiagnosisDocument:
     Only for the owner of the state directory, because the server logs in to these hosts. Changes nothing.
     """
     body = parse_native_body(DiagnosisBody, caller.body)
-    login = SshAccess(body.ssh.user, body.ssh.sudo_password) if body.ssh else SshAccess()
+    ssh_access = SshAccess(body.ssh.user, body.ssh.sudo_password) if body.ssh else SshAccess()
     project = body.compose.build_project() if body.compose else None
-    diagnosis = await caller.service.diagnoses.diagnose(login, hosts=body.hosts, here=body.here, project=project)
+    diagnosis = await caller.service.diagnoses.diagnose(ssh_access, hosts=body.hosts, here=body.here, project=project)
     return DiagnosisDocument.from_diagnosis(diagnosis)
 
 

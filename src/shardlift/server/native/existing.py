@@ -112,7 +112,7 @@ class ExistingAnswer(CheckAnswer):
             nodes=len(observation.nodes),
             upgraded=sum((node.engine, node.version) == (image.engine, image.version) for node in observation.nodes),
             restarting=detect_ongoing_restart(observation),
-            refused=list(report.refused),
+            refused=list(report.denied_requests),
             indices=len(observation.indices),
             shards=len(observation.shards),
             duration_low_s=report.low_s,
@@ -165,9 +165,9 @@ class AdoptBody(AccessBody):
     )
 
     def to_access(self) -> Access:
-        login = None if self.ssh is None else SshAccess(self.ssh.user, self.ssh.sudo_password)
+        ssh_access = None if self.ssh is None else SshAccess(self.ssh.user, self.ssh.sudo_password)
         project = self.compose.build_project() if self.compose else None
-        return add_host_access(super().to_access(), login, here=self.here, project=project)
+        return add_host_access(super().to_access(), ssh_access, here=self.here, project=project)
 
 
 class PlaceDocument(Document):

@@ -111,5 +111,5 @@ async def show_target_state(
 
 
 def build_upgrade_request(caller: ClusterCaller, body: UpgradeBody) -> UpgradeRequest:
-    canary = get_cluster_type(caller.cluster.driver).canary
+    canary = get_cluster_type(caller.cluster.driver).has_canary_by_default
     return apply_request_policy(caller, body.build_request(caller.cluster.id), body.policy, canary=canary)

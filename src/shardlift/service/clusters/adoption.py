@@ -165,7 +165,7 @@ class Adoption:
         attribute = detect_zone_attribute(discovered.settings, members, before.nodes if before else ())
         driver = select_driver(existing)
         site = self._settings.site
-        if get_cluster_type(driver).bound:  # Bound to this state directory, like a cluster created here.
+        if get_cluster_type(driver).is_machine_bound:  # Bound to this state directory, like a cluster created here.
             site = load_state_dir_id(self._settings.home) if self._store.database.shared else ""
         cluster = build_observed_cluster(
             name, members, attribute, self._clock.now(), partial(resolve_image_id, self._backend)
@@ -303,8 +303,10 @@ class Adoption:
     @needs_permission(Permission.SEE)
     def get_systemd_units(self, cluster: Cluster) -> Mapping[str, str]:
         """Return the systemd units by node name. The result is empty unless they were discovered on the hosts."""
-        login = decrypt_connection_settings(self._encryption, cluster).ssh if cluster.driver in {SSH, HERE} else None
-        return {} if login is None else login.units
+        ssh_access = (
+            decrypt_connection_settings(self._encryption, cluster).ssh if cluster.driver in {SSH, HERE} else None
+        )
+        return {} if ssh_access is None else ssh_access.units
 
     @needs_permission(Permission.ADOPT)
     def get_connection_without_secrets(self, cluster: Cluster) -> Access:
@@ -358,7 +360,7 @@ class Adoption:
             planned |= {*(await self._store.load_task(before.kept.task_id)).total}
         missing = [node for node in before.nodes if node.name in planned - present]
         down = tuple(node for node in missing if (node.address, node.http_port) not in used_endpoints)
-        if down and (login := access.ssh) is not None and before.access is not None:
+        if down and (ssh_access := access.ssh) is not None and before.access is not None:
             earlier = decrypt_connection_settings(self._encryption, before)
             if access.compose is not None and earlier.compose is not None:
                 services = {
@@ -372,7 +374,7 @@ class Adoption:
                 )
             old = earlier.ssh
             units = {} if old is None else {node.name: old.units[node.name] for node in down if node.name in old.units}
-            access = replace(access, ssh=replace(login, units={**units, **login.units}))
+            access = replace(access, ssh=replace(ssh_access, units={**units, **ssh_access.units}))
         return replace(cluster, nodes=(*cluster.nodes, *down)), access
 
     @needs_permission(Permission.ADOPT)
@@ -406,12 +408,12 @@ class Adoption:
             )
 
     async def _discover_engine_installations(
-        self, login: SshAccess, urls: Mapping[str, str], pids: Mapping[str, int]
+        self, ssh_access: SshAccess, urls: Mapping[str, str], pids: Mapping[str, int]
     ) -> Mapping[str, DiscoveredEngine]:
         """Return how each node is installed on its host. Raises UsageError if Shardlift cannot upgrade a node."""
         from shardlift.hosts.ssh.agents import HostAgents  # noqa: PLC0415  (slow to import)
 
-        hosts = HostAgents(login, self._settings)
+        hosts = HostAgents(ssh_access, self._settings)
         try:
             engines = await hosts.find_engines(
                 {name: (_parse_host_and_port(url)[0], pids[name]) for name, url in urls.items()}
@@ -426,7 +428,7 @@ class Adoption:
                     field="ssh",
                     value=name,
                     remedy="for a Compose service, use --compose DIRECTORY instead of the URL; otherwise omit "
-                    f"{'--here' if login.machine else '--ssh'}, and upgrade it with --by-hand or --host-command",
+                    f"{'--here' if ssh_access.machine else '--ssh'}, and upgrade it with --by-hand or --host-command",
                 )
         return engines
 
@@ -435,7 +437,7 @@ class Adoption:
             existing = await self._store.load_cluster(name, project_id)
         except NotFoundError:
             return None
-        if get_cluster_type(existing.driver).created:
+        if get_cluster_type(existing.driver).is_provisioned:
             raise UsageError(
                 f"the cluster {name} was created by Shardlift",
                 field="name",

@@ -46,21 +46,21 @@ class DiagnosisService:
 
     @needs_permission(Permission.ADOPT)
     async def diagnose(
-        self, login: SshAccess, *, hosts: Sequence[str], here: bool, project: ComposeProject | None
+        self, ssh_access: SshAccess, *, hosts: Sequence[str], here: bool, project: ComposeProject | None
     ) -> Diagnosis:
         """Diagnose the nodes on some hosts, on this machine, or in a Compose project."""
         if [bool(hosts), here, project is not None].count(True) != 1:
             raise UsageError("a diagnosis needs exactly one target", remedy="specify one of hosts, here and compose")
         if project is not None:
-            return await self._diagnose_project(login, project)
+            return await self._diagnose_project(ssh_access, project)
         if here:
-            local = SshAccess(None, login.sudo_password, machine=read_machine_id())
+            local = SshAccess(None, ssh_access.sudo_password, machine=read_machine_id())
             return await self._prepare(local, ["--here"], ["--here"]).diagnose_units([("127.0.0.1", None)])
         for host in hosts:
             validate_host(host)
         hosts = list(dict.fromkeys(hosts))
-        arguments = list_ssh_options(hosts, login.user)
-        examination = self._prepare(login, arguments, ["--ssh", f"{login.user or ''}@"])
+        arguments = list_ssh_options(hosts, ssh_access.user)
+        examination = self._prepare(ssh_access, arguments, ["--ssh", f"{ssh_access.user or ''}@"])
         return await examination.diagnose_units([(host, None) for host in hosts])
 
     @needs_permission(Permission.ADOPT)
@@ -99,21 +99,23 @@ class DiagnosisService:
                 return (advise("The cluster {}: {}.", CONNECTION_PHRASES[problem], remedy),)
         return ()
 
-    async def _diagnose_project(self, login: SshAccess, project: ComposeProject) -> Diagnosis:
-        access = add_host_access(Access(()), login, here=False, project=project)
-        arguments = list_compose_options(project.directory, project.host, login.user, project.variables)
-        examination = self._prepare(access.ssh or login, arguments, arguments, PurePosixPath(project.directory).name)
+    async def _diagnose_project(self, ssh_access: SshAccess, project: ComposeProject) -> Diagnosis:
+        access = add_host_access(Access(()), ssh_access, here=False, project=project)
+        arguments = list_compose_options(project.directory, project.host, ssh_access.user, project.variables)
+        examination = self._prepare(
+            access.ssh or ssh_access, arguments, arguments, PurePosixPath(project.directory).name
+        )
         return await examination.diagnose_project(project)
 
     def _prepare(
-        self, login: SshAccess, arguments: Sequence[str], adoption_options: Sequence[str] = (), name: str = ""
+        self, ssh_access: SshAccess, arguments: Sequence[str], adoption_options: Sequence[str] = (), name: str = ""
     ) -> Examination:
         from shardlift.diagnosis.examination import Examination  # noqa: PLC0415  (slow to import)
         from shardlift.diagnosis.upgrade_steps import DiagnosisScope  # noqa: PLC0415
 
         scope = DiagnosisScope(arguments, adoption_options, name)
         stamp = f"{self._clock.now():%Y%m%d-%H%M%S}"
-        return Examination(login, scope, stamp, self._backend.list_images(), self._settings)
+        return Examination(ssh_access, scope, stamp, self._backend.list_images(), self._settings)
 
     async def _has_unfinished_task(self, cluster: Cluster) -> bool:
         _, newest = await self._store.list_tasks(cluster.id, limit=1)
@@ -123,7 +125,7 @@ class DiagnosisService:
 
 def _require_host_access(cluster: Cluster) -> None:
     kind = get_cluster_type(cluster.driver)
-    if kind.created:
+    if kind.is_provisioned:
         problem = f"the cluster {cluster.name} was created by Shardlift, so it has no units or containers"
         remedy = advise("run `shardlift cluster show {}` to see its nodes", cluster.name)
     elif kind.by_hand:

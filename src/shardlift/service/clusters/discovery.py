@@ -43,7 +43,9 @@ class DiscoveredCluster:
     down_services: tuple[str, ...] = ()
 
 
-def add_host_access(access: Access, login: SshAccess | None, *, here: bool, project: ComposeProject | None) -> Access:
+def add_host_access(
+    access: Access, ssh_access: SshAccess | None, *, here: bool, project: ComposeProject | None
+) -> Access:
     """Return `access` with its host access method set: SSH, local or none. Raises UsageError for invalid input."""
     if not access.urls and project is None:
         raise UsageError("the URL is missing", field="urls", remedy="specify a URL or a Compose project directory")
@@ -58,8 +60,8 @@ def add_host_access(access: Access, login: SshAccess | None, *, here: bool, proj
             f"the project is on {project.host}, not on this machine", field="here", remedy="specify only one of them"
         )
     if here or (project is not None and not project.host):
-        login = SshAccess(None, login.sudo_password if login else None, machine=read_machine_id())
-    return replace(access, ssh=login or (SshAccess() if project else None), compose=project)
+        ssh_access = SshAccess(None, ssh_access.sudo_password if ssh_access else None, machine=read_machine_id())
+    return replace(access, ssh=ssh_access or (SshAccess() if project else None), compose=project)
 
 
 def validate_host(host: str) -> None:

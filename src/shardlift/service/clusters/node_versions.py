@@ -35,7 +35,7 @@ class NodeVersionTracker:
         With `save`, also store the versions. The cluster is returned unchanged if it is unreachable or a task is
         running.
         """
-        if get_cluster_type(cluster.driver).created or cluster.busy_with is not None:
+        if get_cluster_type(cluster.driver).is_provisioned or cluster.busy_with is not None:
             return cluster
         try:
             async with self._backend.open_engine(cluster) as engine:
@@ -65,7 +65,7 @@ class NodeVersionTracker:
     @needs_permission(Permission.SEE)
     def apply_observed_versions(self, cluster: Cluster, members: Sequence[ObservedNode]) -> Cluster:
         """Return the cluster with the versions that `members` report. Only idle, adopted clusters are updated."""
-        if get_cluster_type(cluster.driver).created or cluster.busy_with is not None:
+        if get_cluster_type(cluster.driver).is_provisioned or cluster.busy_with is not None:
             return cluster
         by_name = {member.name: member for member in members}
         nodes = tuple(self._update_node_image(cluster, node, by_name.get(node.name)) for node in cluster.nodes)

@@ -47,7 +47,7 @@ class UrlCheckReport:
     """The result of checking an unregistered cluster by its URL.
 
     `low_s`, `high_s`: the range of the estimated upgrade duration, or None if there is no plan.
-    `refused`: what could not be read because the account lacks a privilege.
+    `denied_requests`: what could not be read because the account lacks a privilege.
     `is_local`: whether the URL points to this machine.
     `path`: the upgrade path, if the target needs several hops or the request has `via`.
     """
@@ -58,7 +58,7 @@ class UrlCheckReport:
     check: CheckReport
     low_s: float | None
     high_s: float | None
-    refused: tuple[str, ...] = ()
+    denied_requests: tuple[str, ...] = ()
     is_local: bool = False
     path: UpgradePathReport | None = None
 
@@ -104,7 +104,7 @@ async def check_cluster_by_url(backend: ClusterBackend, access: Access, request:
         first, rule_input = await _check_hop(observation, cluster, upgrade.require_upgrade_path()[0], intent)
         path = UpgradePathReport("", await check_hops(first, rule_input, upgrade.hops, None, rebuilds))
     is_local = await asyncio.to_thread(is_local_address, urlsplit(access.urls[0]).hostname or "")
-    refused = tuple(sorted(engine.refused))
+    refused = tuple(sorted(engine.denied_requests))
     return UrlCheckReport(cluster, observation, upgrade.target, check, low_s, high_s, refused, is_local, path)
 
 

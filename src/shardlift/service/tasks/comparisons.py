@@ -47,19 +47,19 @@ _FIRST_WITHOUT_TYPES = 7
 class CompareRequest:
     """The options of a comparison request.
 
-    `on`: the name or address of the node whose host runs the sandbox.
+    `node`: the name or address of the node whose host runs the sandbox.
     `queries`: the contents of the operator's query file.
-    `values`: whether to keep examples that contain actual values from queries and responses.
+    `show_values`: whether to keep examples that contain actual values from queries and responses.
     `gaps`, `skipped`: the log lines that the client removed from the query file, as reported by `LogSampler`.
     `file_path`: the query file's path on the client, for the commands that the result suggests.
     """
 
     image: str
     indices: tuple[str, ...] = ()
-    on: str = ""
+    node: str = ""
     listen_s: float | None = None
     queries: str | None = None
-    values: bool = False
+    show_values: bool = False
     fail_on: tuple[str, ...] = ()
     gaps: Mapping[int, int] = field(default_factory=dict)
     skipped: tuple[Omission, ...] = ()
@@ -116,21 +116,21 @@ class Comparisons:
             fail_on=fail_on,
             file_notes=file.notes,
             file_path=request.file_path,
-            is_node_requested=bool(request.on),
+            is_node_requested=bool(request.node),
         )
-        job = await self._find_identical_job(cluster, comparison, request.on)
+        job = await self._find_identical_job(cluster, comparison, request.node)
         if job is None:
             cluster = await self._node_versions.refresh_versions(cluster)
             job = self._build_job(cluster, image, await self._assign_host(cluster, image, comparison, request))
             self.sensitive_values.register_job(
-                job.id, file.queries, wanted=request.values
+                job.id, file.queries, wants_examples=request.show_values
             )  # Before a runner sees the job.
             await JobStore(self._store.database).add(job)
         else:
-            self.sensitive_values.register_job(job.id, file.queries, wanted=request.values)
+            self.sensitive_values.register_job(job.id, file.queries, wants_examples=request.show_values)
         return job
 
-    async def _find_identical_job(self, cluster: Cluster, comparison: Comparison, on: str) -> Job | None:
+    async def _find_identical_job(self, cluster: Cluster, comparison: Comparison, node_name: str) -> Job | None:
         """Return the running comparison job that matches the request, or None.
 
         A different comparison is aborted if it is older than `_RESERVATION_S` and no process holds the cluster lease.
@@ -143,7 +143,7 @@ class Comparisons:
             if running is None:
                 raise make_job_conflict_error(job.kind, cluster.id, cluster.name)
             if replace(running, source="", node="") == comparison and (
-                not on or _resolve_node(cluster, on).name == running.node
+                not node_name or _resolve_node(cluster, node_name).name == running.node
             ):
                 return job
             is_new = now < job.created_at + timedelta(seconds=_RESERVATION_S)
@@ -156,7 +156,7 @@ class Comparisons:
         self, cluster: Cluster, image: Image, comparison: Comparison, request: CompareRequest
     ) -> Comparison:
         """Return the comparison with a host assigned. Fail early on any problem that would stop the job later."""
-        nodes = [_resolve_node(cluster, request.on)] if request.on else list(cluster.nodes)
+        nodes = [_resolve_node(cluster, request.node)] if request.node else list(cluster.nodes)
         async with self._backend.open_engine(cluster) as engine:
             observation = await engine.observe(backups=True, abandoned=cluster.abandoned)
             members = {node: observation.members[node.name] for node in nodes if node.name in observation.members}
@@ -184,15 +184,18 @@ class Comparisons:
 
         async def fetch_resources(node: Node) -> SandboxCapacity:
             try:
-                room = await hosts.get_sandbox(node, job_id="no-task").fetch_capacity()
+                capacity = await hosts.get_sandbox(node, job_id="no-task").fetch_capacity()
             except DriverError as error:
                 return SandboxCapacity(error.message)
-            other = f"it has the package {room.installed}, and the node runs {source}" * (room.installed != source)
-            return replace(room, problem=room.problem or other)
+            other = f"it has the package {capacity.installed}, and the node runs {source}" * (
+                capacity.installed != source
+            )
+            return replace(capacity, problem=capacity.problem or other)
 
         rooms = dict(zip((node.name for node in nodes), await map_concurrently(nodes, fetch_resources), strict=True))
         shortages = {
-            name: index_selection.describe_capacity_problem(room, observation.settings) for name, room in rooms.items()
+            name: index_selection.describe_capacity_problem(capacity, observation.settings)
+            for name, capacity in rooms.items()
         }
         if suitable := [name for name in rooms if not shortages[name]]:
             return min(suitable, key=lambda name: not rooms[name].repositories)
@@ -234,7 +237,7 @@ class Comparisons:
 
         Examples are kept only on request, and only briefly.
         """
-        return self.sensitive_values.of_job.get(job.id, SensitiveValues()).examples
+        return self.sensitive_values.by_job.get(job.id, SensitiveValues()).examples
 
 
 def _parse_queries(request: CompareRequest) -> tuple[QueryFile, tuple[Omission, ...]]:
@@ -255,15 +258,16 @@ def _parse_queries(request: CompareRequest) -> tuple[QueryFile, tuple[Omission, 
     return file, unread
 
 
-def _resolve_node(cluster: Cluster, on: str) -> Node:
-    if match := next((node for node in cluster.nodes if on in {node.name, node.address, node.id}), None):
+def _resolve_node(cluster: Cluster, node_name: str) -> Node:
+    if match := next((node for node in cluster.nodes if node_name in {node.name, node.address, node.id}), None):
         return match
     names = [node.name for node in cluster.nodes]
     raise UsageError(
         f"no node of {cluster.name} has this name or address",
         field="on",
-        value=on,
-        remedy=f"{format_name_suggestion(on, names)}the sandbox needs a node's installation: {format_names(names)}",
+        value=node_name,
+        remedy=f"{format_name_suggestion(node_name, names)}"
+        f"the sandbox needs a node's installation: {format_names(names)}",
     )
 
 

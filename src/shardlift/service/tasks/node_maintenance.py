@@ -95,7 +95,7 @@ class NodeMaintenance:
             return
         nodes = [node for node in cluster.nodes if node.name in (intent.selected_nodes or ())]
         shared = "Shardlift and all nodes of this cluster run on this machine"
-        shared = "all containers share one host" if get_cluster_type(cluster.driver).compose else shared
+        shared = "all containers share one host" if get_cluster_type(cluster.driver).is_compose else shared
         if problem := await hosts.find_reboot_problem(nodes) if isinstance(hosts, MachineDriver) else shared:
             raise UsageError(
                 f"Shardlift cannot reboot the hosts of {cluster.name} one at a time: {problem}",

@@ -142,7 +142,7 @@ class _TargetEvaluator:
             member = members.get(node.name)
             if member is not None and (member.engine, member.version) != (target.engine, target.version):
                 return None
-            if (member is None or get_cluster_type(cluster.driver).created) and not self._is_target_image(
+            if (member is None or get_cluster_type(cluster.driver).is_provisioned) and not self._is_target_image(
                 node.image_id
             ):
                 return None
@@ -211,7 +211,7 @@ class _TargetEvaluator:
         """Return whether an image is the target. For an adopted cluster, any image of the same release matches."""
         cluster = self._needed.cluster
         target = self._needed.target
-        if image_id == target.id or get_cluster_type(cluster.driver).created:
+        if image_id == target.id or get_cluster_type(cluster.driver).is_provisioned:
             return image_id == target.id
         try:
             return self._backend.get_target_image(cluster, image_id).reference == target.reference

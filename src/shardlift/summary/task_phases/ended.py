@@ -102,7 +102,7 @@ class EndedTaskSummarizer(TaskSummarizer):
 
     def _build_remedy_steps(self, row: StepRow) -> tuple[Step, ...]:
         cluster = self.cluster_state.cluster
-        if (option := str(row.evidence.get("jvm_option", ""))) and not get_cluster_type(cluster.driver).created:
+        if (option := str(row.evidence.get("jvm_option", ""))) and not get_cluster_type(cluster.driver).is_provisioned:
             files = f"{self.cluster_state.config_dir}/jvm.options"
             find = command("sudo grep -rn -e {} {} {}", option.lstrip("+-"), files, f"{files}.d/")
             find = find if self.cluster_state.config_dir else ""

@@ -77,10 +77,10 @@ async def show_cluster(visit: VisitorDep, name: str) -> Response:
             "may_act": visit.can_run_tasks,
             "may_remove": visit.has_permission(get_removal_permission(cluster)),
             "is_owner": visit.has_permission(Permission.ADOPT),
-            "may_compare": visit.has_permission(Permission.COMPARE) and (kind.is_site_bound or kind.bound),
+            "may_compare": visit.has_permission(Permission.COMPARE) and (kind.is_site_bound or kind.is_machine_bound),
         }
         rows = build_node_rows(state, details, await state_loader.fetch_elected_master(service, state))
-        created = kind.created
+        is_provisioned = kind.is_provisioned
         values["project"] = await visit.load_project_name(cluster)
         return render_content(
             "cluster.html",
@@ -90,7 +90,7 @@ async def show_cluster(visit: VisitorDep, name: str) -> Response:
             links=links,
             rows=rows,
             task_history=past,
-            created=created,
+            created=is_provisioned,
         )
 
     return await serve_live_page(visit, render)
@@ -295,9 +295,9 @@ async def ask_to_remove(visit: VisitorDep, name: str) -> HTMLResponse:
 
 
 async def _render_removal_form(visit: Visitor, cluster: Cluster, form: Form) -> HTMLResponse:
-    created = get_cluster_type(cluster.driver).created
+    is_provisioned = get_cluster_type(cluster.driver).is_provisioned
     project = await visit.load_project_name(cluster)
-    return form.render_page(visit, "remove.html", cluster=cluster, created=created, project=project)
+    return form.render_page(visit, "remove.html", cluster=cluster, created=is_provisioned, project=project)
 
 
 @router.post("/clusters/{name}/remove")
@@ -306,10 +306,10 @@ async def remove(visit: VisitorDep, name: str) -> Response:
     cluster = await visit.load_cluster(name)
     form = Form(visit.form)
     require_permission(get_removal_permission(cluster))
-    created = get_cluster_type(cluster.driver).created
+    is_provisioned = get_cluster_type(cluster.driver).is_provisioned
     try:
         form.require_name_confirmation(cluster.name)
-        if created:
+        if is_provisioned:
             job = WebJob(f"Deleting {cluster.name}", f"/clusters/{cluster.id}", lambda _: "/")
             return await track_job(visit, await visit.service.start_cluster_deletion(cluster), job)
         await visit.service.forget(cluster)

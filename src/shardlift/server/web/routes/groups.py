@@ -98,7 +98,9 @@ def _render_check_page(visit: Visitor, operation_id: str, form: Form | None) -> 
     ready = [member.cluster for member in result.clusters if member.is_ready]
     defaults = {f"{_SELECTED_PREFIX}{cluster.id}": "yes" for cluster in ready}
     defaults |= {f"{_POSITION_PREFIX}{cluster.id}": str(position) for position, cluster in enumerate(ready, 1)}
-    defaults |= {"canary": "yes"} if any(get_cluster_type(cluster.driver).canary for cluster in ready) else {}
+    defaults |= (
+        {"canary": "yes"} if any(get_cluster_type(cluster.driver).has_canary_by_default for cluster in ready) else {}
+    )
     return (form or Form(defaults)).render_page(
         visit,
         "group.html",

@@ -131,9 +131,9 @@ def _parse_connection_settings(form: Form) -> Access:
     here = form["here"] == "yes" and project is None
     if here and form["ssh"] == "yes":
         raise UsageError("local access and SSH cannot be combined", field="here", remedy="select only one of them")
-    login = SshAccess(form["ssh_user"] or None, form.values.get("sudo_password") or None)
+    ssh_access = SshAccess(form["ssh_user"] or None, form.values.get("sudo_password") or None)
     return add_host_access(
-        access, login if project or here or form["ssh"] == "yes" else None, here=here, project=project
+        access, ssh_access if project or here or form["ssh"] == "yes" else None, here=here, project=project
     )
 
 

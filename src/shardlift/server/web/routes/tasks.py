@@ -150,7 +150,7 @@ async def _build_approval_context(visit: Visitor, state: ClusterState) -> dict[s
     fetch = partial(compare_canary, service.backend, cluster, node.name)
     comparison = await service.monitor.fetch_cached(("canary", task.id), fetch, FRESH_S)
     log = comparison.logs.get(node.name, ()) if comparison is not None and visit.can_run_tasks else ()
-    user_option = "" if get_cluster_type(cluster.driver).created else " --user NAME"
+    user_option = "" if get_cluster_type(cluster.driver).is_provisioned else " --user NAME"
     return {
         "node": node,
         "rows": list(compare_canary_metrics(state, node.name, comparison)),

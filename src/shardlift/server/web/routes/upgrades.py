@@ -57,7 +57,9 @@ def build_upgrade_form(cluster: Cluster, given: Mapping[str, str]) -> Form:
     canary checkbox, because there is no way to tell whether the user selected it or just left the default.
     """
     values = {name: given[name] for name in FIELDS if given.get(name)}
-    defaults = {"canary": "yes"} if get_cluster_type(cluster.driver).canary and "chosen" not in values else {}
+    defaults = (
+        {"canary": "yes"} if get_cluster_type(cluster.driver).has_canary_by_default and "chosen" not in values else {}
+    )
     values = {**defaults, **values, "chosen": "yes"}
     if values.get("downtime") == "yes":
         values.pop("canary", None)
