@@ -50,6 +50,5 @@ def make_remote_hosts(directory: Path, **responses: list[object]) -> tuple[FakeA
     """Return a fake agent with the given responses, and the hosts of `CLUSTER`, which all use that agent."""
     nodes = tuple(replace(node, image_id="opensearch:2.19.4") for node in CLUSTER.nodes)
     agent, units = FakeAgent(**responses), {node.name: "opensearch.service" for node in nodes}
-    return agent, SystemdMachineDriver(
-        nodes, units, lambda _address: agent, ImageCatalog(directory), ImageStore(directory)
-    )  # type: ignore[arg-type,return-value]
+    catalog, images = ImageCatalog(directory), ImageStore(directory)
+    return agent, SystemdMachineDriver(nodes, units, lambda _address: agent, catalog, images)  # type: ignore[arg-type,return-value]

@@ -41,8 +41,8 @@ def main() -> None:
     del sys.argv[1:4]
     session, interrupted = Session(), []
 
-    def interrupt(_backends: CompositeBackend, _cluster: Cluster, what: str, node: str, step: int) -> None:
-        if (what, step) != ("acted" if mode == "kill" else "begun", int(order)) or node == skipped_node or interrupted:
+    def interrupt(_backends: CompositeBackend, _cluster: Cluster, kind: str, node: str, step: int) -> None:
+        if (kind, step) != ("acted" if mode == "kill" else "begun", int(order)) or node == skipped_node or interrupted:
             return
         interrupted.append(node)
         print(node, flush=True)
