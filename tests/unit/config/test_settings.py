@@ -138,7 +138,7 @@ def test_internal_variables_are_not_reported_as_misspelled(capsys: pytest.Captur
     files = [
         file for directory in dirs for file in (ROOT / directory).rglob("*") if file.suffix in {".py", ".sh", ".env"}
     ]
-    names = {name for file in files for name in re.findall(r"SHARDLIFT_[A-Z]\w*[A-Z]\b", file.read_text("utf-8"))}
+    names = {name for file in files for name in re.findall(r"(?<!_)SHARDLIFT_[A-Z]\w*[A-Z]\b", file.read_text("utf-8"))}
     assert "SHARDLIFT_ACTION" in names
     warn_about_unknown_settings(names - {"SHARDLIFT_SECRET_LEAK"})  # made up by a test
     assert capsys.readouterr().err == ""
