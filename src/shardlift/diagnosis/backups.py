@@ -20,11 +20,11 @@ class BackupPlan:
     A repeated diagnosis continues the earlier backup, so that the data is copied only once.
     """
 
-    def __init__(self, node: NodeEvidence, decision: RecoveryDecision, prefix: str, stamp: str) -> None:
+    def __init__(self, node: NodeEvidence, decision: RecoveryDecision, prefix: str, backup_suffix: str) -> None:
         self._node = node
         earlier = find_reusable_backup(node)
-        self.directory = f"{prefix}-{earlier or stamp}"
-        self.config_archive = f"config-{stamp}.tar" if earlier else "config.tar"
+        self.directory = f"{prefix}-{earlier or backup_suffix}"
+        self.config_archive = f"config-{backup_suffix}.tar" if earlier else "config.tar"
         self._needs_data = _needs_data_copy(node, decision)
         self._has_data = earlier is not None and has_data_backup(node, earlier)
         self._size_kib = sum(path.size_kib or 0 for path in node.data_paths)

@@ -28,13 +28,13 @@ class ProjectEdits:
     """The planned changes to a Compose project, with one edit per file.
 
     `images` lists the images that the nodes need after the edits.
-    `built` lists the services whose images must be built instead of pulled.
+    `services_to_build` lists the services whose images must be built instead of pulled.
     `dashboards` lists the Kibana or Dashboards services whose version changes along with the nodes.
     """
 
     edits: tuple[FileEdit, ...] = ()
     images: tuple[str, ...] = ()
-    built: tuple[str, ...] = ()
+    services_to_build: tuple[str, ...] = ()
     dashboards: tuple[str, ...] = ()
 
 
@@ -63,7 +63,7 @@ async def plan_project_edits(project: ProjectFiles, targets: Targets) -> Project
         images=tuple(
             dict.fromkeys(change.new_image for change in changes.values() if change.new_image and not change.builds)
         ),
-        built=tuple(service for service, change in changes.items() if change.builds),
+        services_to_build=tuple(service for service, change in changes.items() if change.builds),
         dashboards=dashboards,
     )
 

@@ -36,14 +36,14 @@ _SHORT_ID = 12
 class ComposeRunbook:
     """Builds the recovery steps for the nodes of a Compose project that are down.
 
-    `stamp` is a suffix that makes backup names unique.
+    `backup_suffix` is a suffix that makes backup names unique.
     """
 
-    def __init__(self, services: Services, stamp: str) -> None:
+    def __init__(self, services: Services, backup_suffix: str) -> None:
         self._services = services
         self._project = services.docker.project
         self._sudo = "sudo " if self._project.sudo else ""
-        self._stamp = stamp
+        self._stamp = backup_suffix
         self._backups: dict[str, BackupPlan] = {}
 
     async def list_steps(self, decisions: Sequence[tuple[ContainerEvidence, RecoveryDecision]]) -> list[DiagnosisStep]:
@@ -109,7 +109,7 @@ class ComposeRunbook:
             yield from steps.iter_keystore_steps(node, target, *scripts)
             yield steps.make_manual_secrets_step(node, target, self._stamp)
         for old in list_unrestored_keystores(node, target):
-            yield steps.make_manual_secrets_step(node, target, old.stamp)
+            yield steps.make_manual_secrets_step(node, target, old.backup_suffix)
 
     def _iter_repair_steps(self, node: ContainerEvidence, target: EngineRelease) -> Iterator[DiagnosisStep]:
         yield from self._iter_keystore_steps(node, target)
@@ -164,8 +164,8 @@ class ComposeRunbook:
         """
         names = [node.service for node, _ in targets]
         commands = [*self._list_backup_checks(targets), command("cd {}", self._project.directory)]
-        if plan.built:
-            commands.append(self._format_compose_command("build", *plan.built))
+        if plan.services_to_build:
+            commands.append(self._format_compose_command("build", *plan.services_to_build))
         commands.append(self._format_compose_command("up", "--no-start", "--no-deps", *names, *plan.dashboards))
         commands.append(comment("Check the version and the data of each new container."))
         for node, target in targets:

@@ -41,12 +41,12 @@ class Keystore:
 
 @dataclass(frozen=True, slots=True)
 class SetAsideKeystore:
-    """A keystore that an earlier recovery has renamed, by appending its `stamp`.
+    """A keystore that an earlier recovery has renamed, by appending its `backup_suffix`.
 
     `is_larger` is true if it is larger than the current keystore, which then lacks some of its secure settings.
     """
 
-    stamp: str
+    backup_suffix: str
     header: Keystore
     is_larger: bool
 

@@ -27,13 +27,13 @@ from shardlift.model.access import ComposeProject
 class Examination:
     """A single diagnosis run.
 
-    `stamp` is a suffix that makes backup names unique. `images` lists the releases that a suggested upgrade path can
-    use.
+    `backup_suffix` is a suffix that makes backup names unique. `images` lists the releases that a suggested upgrade
+    path can use.
     """
 
     ssh_access: SshAccess
     scope: DiagnosisScope
-    stamp: str
+    backup_suffix: str
     images: Sequence[Image]
     settings: Settings = field(repr=False)
 
@@ -67,7 +67,9 @@ class Examination:
             raise errors[0]
         decisions = decide_recovery_for_all_nodes(nodes, self.scope)
         down = [(node, decision) for node, decision in zip(nodes, decisions, strict=True) if node.needs_recovery]
-        steps = [step for node, decision in down for step in UnitRunbook(node, decision, self.stamp).iter_steps()]
+        steps = [
+            step for node, decision in down for step in UnitRunbook(node, decision, self.backup_suffix).iter_steps()
+        ]
         return build_diagnosis(self.scope, list(map(NodeDiagnosis, nodes, decisions)), steps, self.images)
 
     async def diagnose_project(self, project: ComposeProject) -> Diagnosis:
@@ -84,7 +86,7 @@ class Examination:
             down = [
                 (node, decision) for node, decision in zip(examined, decisions, strict=False) if node.needs_recovery
             ]
-            steps = await ComposeRunbook(services, self.stamp).list_steps(down)
+            steps = await ComposeRunbook(services, self.backup_suffix).list_steps(down)
         finally:
             await connection.close()
         return build_diagnosis(self.scope, list(map(NodeDiagnosis, nodes, decisions)), steps, self.images)

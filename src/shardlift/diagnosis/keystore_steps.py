@@ -21,10 +21,10 @@ class KeystoreTransfer:
     A set-aside keystore has the stamp of its diagnosis as a suffix, and gets a second suffix once it is restored.
     """
 
-    def __init__(self, node: UnitEvidence, target: EngineRelease, stamp: str, backup_check: str) -> None:
+    def __init__(self, node: UnitEvidence, target: EngineRelease, backup_suffix: str, backup_check: str) -> None:
         self._node = node
         self._target = target
-        self._stamp = stamp
+        self._stamp = backup_suffix
         self._backup_check = backup_check
         self._keystore = command("keystore={}", f"{node.config}/{target.engine}.keystore")
         self._tool = f"{node.home}/bin/{target.engine}-keystore"
@@ -36,12 +36,12 @@ class KeystoreTransfer:
         for number, old in enumerate(list_unrestored_keystores(node, target)):
             is_readable = can_read_keystore(target.engine, target.version, old.header.format)
             if node.keystore is None and is_readable and not number:
-                move = f'as_editor mv -nT "$keystore.{old.stamp}" "$keystore"'
+                move = f'as_editor mv -nT "$keystore.{old.backup_suffix}" "$keystore"'
                 yield self._make_step(StepKind.KEYSTORE, "Restore the keystore that an earlier step set aside", move)
-            elif self._can_script and "secrets" in node.traces.backups.get(old.stamp, {}):
-                yield self._make_import_step(old.stamp)
+            elif self._can_script and "secrets" in node.traces.backups.get(old.backup_suffix, {}):
+                yield self._make_import_step(old.backup_suffix)
             else:
-                yield steps.make_manual_secrets_step(node, target, old.stamp)
+                yield steps.make_manual_secrets_step(node, target, old.backup_suffix)
 
     @property
     def _can_script(self) -> bool:
@@ -81,14 +81,14 @@ class KeystoreTransfer:
         )
         yield self._make_import_step(self._stamp)
 
-    def _make_import_step(self, stamp: str) -> DiagnosisStep:
+    def _make_import_step(self, backup_suffix: str) -> DiagnosisStep:
         return self._make_step(
             StepKind.CONFIGURE,
             "Add the secure settings to the new keystore",
             command("tool={}", self._tool),
-            f"old=$keystore.{stamp}",
+            f"old=$keystore.{backup_suffix}",
             'test ! -e "$old.restored" || exit 0',
-            command("cd {}", self._get_secrets_dir(stamp)),
+            command("cd {}", self._get_secrets_dir(backup_suffix)),
             'test -e "$keystore" || "$tool" create',
             comment("Keep any setting that was added since the export."),
             'present=$("$tool" list)',
@@ -100,8 +100,8 @@ class KeystoreTransfer:
             'mv "$old" "$old.restored"',
         )
 
-    def _get_secrets_dir(self, stamp: str) -> str:
-        return f"{self._node.backup_prefix}-{stamp}/secrets"
+    def _get_secrets_dir(self, backup_suffix: str) -> str:
+        return f"{self._node.backup_prefix}-{backup_suffix}/secrets"
 
     def _make_step(self, kind: StepKind, text: str, *commands: str, warning: str = "") -> DiagnosisStep:
         script = self._node.engine_service.build_script((self._backup_check, self._keystore, *commands))

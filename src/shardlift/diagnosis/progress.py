@@ -29,9 +29,9 @@ _STAMP = re.compile(r"[0-9]{8}-[0-9]{6}")
 def parse_traces(response: AgentResponse, engine: EngineKind) -> RecoveryTraces:
     backups: dict[str, dict[str, float]] = {}
     for path, time_s in _parse_times(response, "backup").items():
-        stamp, _, name = path.partition("/")
-        if _STAMP.fullmatch(stamp):
-            backups.setdefault(stamp, {})[name] = time_s
+        backup_suffix, _, name = path.partition("/")
+        if _STAMP.fullmatch(backup_suffix):
+            backups.setdefault(backup_suffix, {})[name] = time_s
     return RecoveryTraces(
         backups=backups,
         keystores=tuple(_parse_keystores(response, f"{engine}.keystore")),
@@ -44,8 +44,11 @@ def parse_traces(response: AgentResponse, engine: EngineKind) -> RecoveryTraces:
 def find_reusable_backup(node: NodeEvidence) -> str | None:
     """Return the stamp of an earlier backup that has the current data, or else of one that can be continued."""
     backups = _select_current_backups(node)
-    complete = [stamp for stamp in backups if has_data_backup(node, stamp)]
-    return max(complete or (stamp for stamp, files in backups.items() if DATA_MARKER not in files), default=None)
+    complete = [backup_suffix for backup_suffix in backups if has_data_backup(node, backup_suffix)]
+    return max(
+        complete or (backup_suffix for backup_suffix, files in backups.items() if DATA_MARKER not in files),
+        default=None,
+    )
 
 
 def fingerprint_data(node: NodeEvidence) -> str:
@@ -53,10 +56,10 @@ def fingerprint_data(node: NodeEvidence) -> str:
     return f"{zlib.crc32(repr([(path.path, path.written_at_s) for path in node.data_paths]).encode()):08x}"
 
 
-def has_data_backup(node: NodeEvidence, stamp: str) -> bool:
-    if node.traces.saved_data.get(stamp) not in {None, fingerprint_data(node)}:
+def has_data_backup(node: NodeEvidence, backup_suffix: str) -> bool:
+    if node.traces.saved_data.get(backup_suffix) not in {None, fingerprint_data(node)}:
         return False
-    files = _select_current_backups(node).get(stamp, {})
+    files = _select_current_backups(node).get(backup_suffix, {})
     prefixes = ((f"data-{number}.", f"data-{number}-") for number in range(1, len(node.data_paths) + 1))
     return DATA_MARKER in files and all(any(name.startswith(prefix) for name in files) for prefix in prefixes)
 
@@ -99,7 +102,11 @@ def list_unrestored_keystores(node: NodeEvidence, target: EngineRelease) -> list
 
 def _select_current_backups(node: NodeEvidence) -> dict[str, Mapping[str, float]]:
     written_at_s = get_written_at_s(node)
-    return {stamp: files for stamp, files in node.traces.backups.items() if min(files.values()) > written_at_s}
+    return {
+        backup_suffix: files
+        for backup_suffix, files in node.traces.backups.items()
+        if min(files.values()) > written_at_s
+    }
 
 
 def get_written_at_s(node: NodeEvidence) -> float:
@@ -114,7 +121,7 @@ def _parse_keystores(response: AgentResponse, name: str) -> Iterator[SetAsideKey
     rows = {decode_text(row[0]): row for row in response.get_rows("keystore_file")}
     sizes = {file: parse_decimal(row[1]) or 0 for file, row in rows.items()}
     for file in sorted(rows, reverse=True):
-        if _STAMP.fullmatch(stamp := file.removeprefix(f"{name}.")):
+        if _STAMP.fullmatch(backup_suffix := file.removeprefix(f"{name}.")):
             with suppress(FormatError):
                 header = parse_keystore_header(decode_content(rows[file][-1]), name)
-                yield SetAsideKeystore(stamp, header, is_larger=sizes[file] > sizes.get(name, 0))
+                yield SetAsideKeystore(backup_suffix, header, is_larger=sizes[file] > sizes.get(name, 0))

@@ -136,7 +136,7 @@ def _iter_notes(scope: DiagnosisScope, results: Sequence[NodeDiagnosis]) -> Iter
             if keystore.is_larger:
                 yield (
                     f"{node.name} may lack secure settings: its keystore is smaller than the one that was set aside as "
-                    f"*.keystore.{keystore.stamp}. To restore them, stop the node and repeat the diagnosis."
+                    f"*.keystore.{keystore.backup_suffix}. To restore them, stop the node and repeat the diagnosis."
                 )
         is_replaced = node.written_by and node.installed and node.installed != node.written_by
         if node.state is ServiceState.RUNNING and is_replaced and not node.is_upper_bound:

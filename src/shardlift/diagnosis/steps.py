@@ -114,10 +114,10 @@ def iter_keystore_steps(node: NodeEvidence, target: EngineRelease, listing: str,
     yield DiagnosisStep(StepKind.KEYSTORE, node.host, text, (move,), warning)
 
 
-def make_manual_secrets_step(node: NodeEvidence, target: EngineRelease, stamp: str) -> DiagnosisStep:
+def make_manual_secrets_step(node: NodeEvidence, target: EngineRelease, backup_suffix: str) -> DiagnosisStep:
     text = (
         f"Add the secure settings of {node.service} again, with the {target.engine}-keystore of {target}, and set "
-        f"the password if it had one. Then append .restored to the name of {target.engine}.keystore.{stamp}"
+        f"the password if it had one. Then append .restored to the name of {target.engine}.keystore.{backup_suffix}"
     )
     return DiagnosisStep(StepKind.CONFIGURE, node.host, text)
 

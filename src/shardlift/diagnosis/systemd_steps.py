@@ -38,14 +38,14 @@ _PROGRESS_CHECK = (
 class UnitRunbook:
     """Builds the recovery steps for a systemd unit that is down.
 
-    `stamp` is a suffix that makes backup names unique.
+    `backup_suffix` is a suffix that makes backup names unique.
     """
 
-    def __init__(self, node: UnitEvidence, decision: RecoveryDecision, stamp: str) -> None:
+    def __init__(self, node: UnitEvidence, decision: RecoveryDecision, backup_suffix: str) -> None:
         self._node = node
         self._decision = decision
-        self._stamp = stamp
-        self._backup = BackupPlan(node, decision, command("{}", node.backup_prefix), stamp)
+        self._stamp = backup_suffix
+        self._backup = BackupPlan(node, decision, command("{}", node.backup_prefix), backup_suffix)
 
     def iter_steps(self) -> Iterator[DiagnosisStep]:
         node = self._node
@@ -102,7 +102,7 @@ class UnitRunbook:
             may_lack_security_settings=node.traces.has_demo_guard or not has_security_setting,
             may_lack_bundled_plugins=node.may_lack_bundled_plugins or bool(resumed),
             may_use_demo_file_names=b"esnode" in node.settings_file,
-            resumed=resumed,
+            interrupted_directory=resumed,
             may_engine_own_home=node.may_engine_own_home or target != node.installed,
         )
 

@@ -234,7 +234,7 @@ def _parse_deprecation(group: str, subject: str, entry: Json) -> Deprecation:
         details=entry.get("details") or "",
         url=entry.get("url") or "",
         resolved_by_upgrade=bool(entry.get("resolve_during_rolling_upgrade")),
-        rebuild=bool(meta.get("reindex_required")),
+        needs_rebuild=bool(meta.get("reindex_required")),
         settings=tuple(
             name
             for action in meta.get("actions", ())

@@ -132,13 +132,13 @@ class RestEngine(RestSnapshots, Engine):
             at=at,
             health=health,
             nodes=_parse_response(calls.STATS, lambda body: parsers.add_load_stats(nodes, body), stats),
-            elected=elected,
+            elected_master=elected,
             shards=await asyncio.to_thread(parsers.add_shard_sizes, copies, ids, sizes),
             indices=indices,
             settings=settings,
             voting=_parse_response(state_call, parsers.parse_voting_config, metadata),
             running_snapshots=running,
-            snapshotted=None,
+            snapshotted_indices=None,
             running_operations=work,
             dangling=dangling,
             shutdown_nodes=frozenset(
@@ -146,7 +146,7 @@ class RestEngine(RestSnapshots, Engine):
                 for node_id in _parse_response(state_call, parsers.parse_node_shutdowns, metadata)
                 if node_id in node_names
             ),
-            jobs=_parse_response(state_call, parsers.parse_active_features, metadata)
+            active_features=_parse_response(state_call, parsers.parse_active_features, metadata)
             & _get_pausable_features(node.version for node in nodes),
             readiness=readiness_data,
             unresponsive=members.unresponsive_names,

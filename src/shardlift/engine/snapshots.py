@@ -88,13 +88,14 @@ MOUNTS = Call(
 class _RepositoryListing:
     """The snapshots read so far from one repository.
 
-    `fresh` contains the names of the snapshots whose details were just fetched, rather than loaded from the cache.
+    `fetched_names` contains the names of the snapshots whose details were just fetched, rather than loaded from the
+    cache.
     """
 
     name: str
     cluster_uuid: str | None
     snapshots: dict[str, ObservedSnapshot] = field(default_factory=dict)
-    fresh: set[str] = field(default_factory=set)
+    fetched_names: set[str] = field(default_factory=set)
     problem: str = ""
     location: str = ""
     abandoned: tuple[AbandonedHistory, ...] = ()
@@ -124,7 +125,7 @@ class _RepositoryListing:
         Those snapshots are returned without an end time.
         """
         return [
-            replace(snapshot, ended_at=None) if self.problem and snapshot.name not in self.fresh else snapshot
+            replace(snapshot, ended_at=None) if self.problem and snapshot.name not in self.fetched_names else snapshot
             for snapshot in self.annotate_snapshots()
         ]
 
@@ -134,7 +135,7 @@ class _RepositoryListing:
         A finished snapshot without details has lost its file and is marked as failed.
         """
         listed = self.snapshots[name]
-        self.fresh.add(name)
+        self.fetched_names.add(name)
         if details is None:
             state = listed.state if listed.state is SnapshotState.RUNNING else SnapshotState.FAILED
             details = replace(listed, state=state, started_at=None, ended_at=None)
@@ -302,7 +303,7 @@ class RestSnapshots(ABC):
                 await self._find_latest_snapshots(listing, observation, restored)
         except TimeoutError:
             detail = (
-                f"only {len(listing.fresh)} of its {pluralize(len(listing.snapshots), 'snapshot')}"
+                f"only {len(listing.fetched_names)} of its {pluralize(len(listing.snapshots), 'snapshot')}"
                 if listing.snapshots
                 else "nothing"
             )
@@ -332,12 +333,12 @@ class RestSnapshots(ABC):
             )
             pending = {
                 backup.snapshot for backup in evaluated.backups.values()
-            } - listing.fresh or unknown - listing.fresh
+            } - listing.fetched_names or unknown - listing.fetched_names
             if not pending:
                 break
             await self._fetch_details(listing, pending)
             if any(listing.snapshots[name].started_at is None for name in pending):  # the others may be gone too
-                await self._fetch_details(listing, finished - listing.fresh)
+                await self._fetch_details(listing, finished - listing.fetched_names)
         lost = sorted(name for name in finished if listing.snapshots[name].started_at is None)
         if lost:  # without ignore_unavailable, the engine reports why a snapshot is unreadable
             await self._query_repository(

@@ -123,7 +123,8 @@ def build_failure_report(error: ShardliftError, extra: Mapping[str, object]) -> 
 class ClusterContext:
     """Everything that the executor needs to operate on a cluster while it holds the cluster lease.
 
-    `relocated`: returns the cluster with the named node at the given address, on either its new or its old host.
+    `with_node_address`: returns the cluster with the named node at the given address, on either its new or its old
+    host.
     """
 
     journal: Journal
@@ -134,7 +135,7 @@ class ClusterContext:
     load_balancer: ClusterLoadBalancer
     settings: Settings
     clock: Clock
-    relocated: Callable[[Cluster, str, str, NewHost | None], Cluster]
+    with_node_address: Callable[[Cluster, str, str, NewHost | None], Cluster]
     claim: ClusterClaim
 
 

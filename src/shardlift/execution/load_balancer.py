@@ -32,7 +32,7 @@ class ClusterLoadBalancer:
 
     `hook`: None if the cluster has no traffic hook.
     `task_id`: the task that new undo log entries belong to.
-    `unreadable`: why the configured hook cannot be used.
+    `hook_error`: why the configured hook cannot be used.
     """
 
     cluster: Cluster
@@ -42,7 +42,7 @@ class ClusterLoadBalancer:
     engine: Engine
     clock: Clock
     task_id: str
-    unreadable: str | None = None
+    hook_error: str | None = None
     _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def remove_node(self, node: Node, *, downtime: bool = False) -> tuple[str, tuple[str, ...] | None]:
@@ -85,8 +85,8 @@ class ClusterLoadBalancer:
         changes = await self.journal.omit_canary_exclusions(await self._load_unreverted_changes())
         if not changes:
             return ()
-        if self.unreadable is not None:
-            return (f"nodes are out of the load balancer, and the traffic hook cannot be used: {self.unreadable}",)
+        if self.hook_error is not None:
+            return (f"nodes are out of the load balancer, and the traffic hook cannot be used: {self.hook_error}",)
         if self.client is None:  # the hook was deleted in the meantime, and the user was told which nodes were out
             for change in changes:
                 self.journal.lease.check()

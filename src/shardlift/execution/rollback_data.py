@@ -8,7 +8,7 @@ from shardlift.errors import DriverError
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.protocol import Hosts, RollbackDriver, require_capability
 from shardlift.model import Cluster, Node
-from shardlift.store.recovery_journal import RollbackJournal
+from shardlift.store.rollback_journal import RollbackJournal
 from shardlift.store.scheduling import ROLLBACK_DATA
 
 

@@ -21,7 +21,7 @@ from shardlift.execution.rejection.transition import start_canary_rejection
 from shardlift.execution.task_run import StopRun
 from shardlift.model import SubStep, TaskKind, TaskStatus, WaitKind, describe_partial_progress, is_window_open
 from shardlift.model.task import describe_failure
-from shardlift.store.recovery_journal import RollbackJournal
+from shardlift.store.rollback_journal import RollbackJournal
 
 
 class TaskFinisher:

@@ -165,7 +165,7 @@ class TaskRun:
 
     async def record_node_address(self, plan: NodePlan, address: str) -> None:
         cluster = replace(self.context.cluster, access=await self.context.journal.load_access())
-        moved = self.context.relocated(cluster, plan.name, address, plan.host)
+        moved = self.context.with_node_address(cluster, plan.name, address, plan.host)
         await self.context.journal.record_node_move(moved.get_node(plan.name), moved.access)
         self.relocated = True
 

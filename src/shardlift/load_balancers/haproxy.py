@@ -30,18 +30,21 @@ _POLL_MAX_S = 0.5
 
 @dataclass(frozen=True, slots=True)
 class HaproxyServer:
-    """One row of `show servers state`. `forced`: the state was set administratively, for example to `drain`."""
+    """One row of `show servers state`.
+
+    `has_forced_state`: the state was set administratively, for example to `drain`.
+    """
 
     backend: str
     name: str
     address: str
     port: int
-    running: bool
-    forced: bool
+    is_running: bool
+    has_forced_state: bool
 
     @property
     def is_serving(self) -> bool:
-        return self.running and not self.forced
+        return self.is_running and not self.has_forced_state
 
     @property
     def path(self) -> str:
@@ -65,7 +68,7 @@ class Haproxy:
             return tuple(
                 server.backend
                 for server in self._find_node_servers(node, await self._fetch_servers())
-                if not server.forced
+                if not server.has_forced_state
             )
 
     async def remove_node(self, node: Node, pools: tuple[str, ...] | None, *, downtime: bool = False) -> str:
@@ -82,7 +85,7 @@ class Haproxy:
                     )
             for server in servers:
                 await self._set_server_state(server, "drain")
-            await self._wait_for_state(servers, lambda server: server.forced)
+            await self._wait_for_state(servers, lambda server: server.has_forced_state)
             return f"HAProxy is draining {_format_server_names(servers)}"
 
     async def restore_node(self, node: Node, pools: tuple[str, ...] | None) -> str:
@@ -215,8 +218,8 @@ def _parse_server_states(response: str, backend: str) -> list[HaproxyServer]:
                 name=row["srv_name"],
                 address=row["srv_addr"],
                 port=int(row["srv_port"]),
-                running=int(row["srv_op_state"]) == _RUNNING,
-                forced=int(row["srv_admin_state"]) & _OUT_OF_TRAFFIC != 0,
+                is_running=int(row["srv_op_state"]) == _RUNNING,
+                has_forced_state=int(row["srv_admin_state"]) & _OUT_OF_TRAFFIC != 0,
             )
             for row in rows
         ]

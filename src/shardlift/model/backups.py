@@ -104,7 +104,7 @@ def add_backups(
             uncounted.setdefault(name, f"{snapshot.name} {problem or f'is {snapshot.state}'}")
     return replace(
         observation,
-        snapshotted=frozenset(backups),
+        snapshotted_indices=frozenset(backups),
         backups=backups,
         unusable_backups={name: reason for name, reason in uncounted.items() if name in remaining},
         repositories=tuple(replace(repo, unverified=repo.name in unverified) for repo in repositories),

@@ -356,12 +356,15 @@ class VotingConfig:
 
 @dataclass(frozen=True, slots=True)
 class ObservedBackup:
-    """The latest successful snapshot of an index. `partial` names a newer snapshot with missing shards, if any."""
+    """The latest successful snapshot of an index.
+
+    `partial_snapshot` names a newer snapshot with missing shards, if any.
+    """
 
     snapshot: str
     ended_at: datetime | None
     repository: str = ""
-    partial: str = ""
+    partial_snapshot: str = ""
 
 
 @dataclass(frozen=True)
@@ -371,13 +374,13 @@ class Observation:
     A field that could not be read is None, except `backups`, which omits the affected indices.
 
     `running_snapshots`: the number of snapshots in progress.
-    `snapshotted`: the indices in at least one successful snapshot.
+    `snapshotted_indices`: the indices in at least one successful snapshot.
     `backups`: the latest known snapshot of each index.
     `running_operations`: running operations that a restart would break (reindex, update by query, force merge, shrink,
     ...).
     `dangling`: indices found on a disk but not in the cluster state.
     `shutdown_nodes`: nodes registered for shutdown (Elasticsearch's `_nodes/shutdown`).
-    `jobs`: the features (`ml`, `transform`) with running jobs that upgrade mode has not paused.
+    `active_features`: the features (`ml`, `transform`) with running jobs that upgrade mode has not paused.
     `readiness`: None unless requested.
     `unusable_backups`: for an index without a backup, why a snapshot that lists it does not count.
     `missing_privileges`: the restore and rollback privileges that the account lacks, or None unless requested.
@@ -387,18 +390,18 @@ class Observation:
     at: datetime
     health: ObservedHealth
     nodes: tuple[ObservedNode, ...]
-    elected: str | None
+    elected_master: str | None
     shards: tuple[ShardCopy, ...]
     indices: tuple[ObservedIndex, ...]
     settings: ClusterSettings
     voting: VotingConfig | None
     running_snapshots: int | None
-    snapshotted: frozenset[str] | None
+    snapshotted_indices: frozenset[str] | None
     running_operations: tuple[str, ...] | None = ()
     dangling: tuple[str, ...] | None = ()
     backups: Mapping[str, ObservedBackup] = field(default_factory=dict)
     shutdown_nodes: frozenset[str] = frozenset()
-    jobs: frozenset[str] = frozenset()
+    active_features: frozenset[str] = frozenset()
     readiness: Readiness | None = None
     unusable_backups: Mapping[str, str] = field(default_factory=dict)
     repositories: tuple[ObservedRepository, ...] = ()

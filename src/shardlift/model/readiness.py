@@ -28,7 +28,7 @@ class Deprecation:
     `group`: the engine's category, such as `cluster_settings`.
     `subject`: the index, template or policy, or empty for the cluster and its nodes.
     `resolved_by_upgrade`: the rolling upgrade itself resolves the issue.
-    `rebuild`: the index is too old and must be rebuilt.
+    `needs_rebuild`: the index is too old and must be rebuilt.
     `settings`: the settings to remove to resolve the issue.
     """
 
@@ -39,7 +39,7 @@ class Deprecation:
     details: str
     url: str
     resolved_by_upgrade: bool = False
-    rebuild: bool = False
+    needs_rebuild: bool = False
     settings: tuple[str, ...] = ()
 
 

@@ -72,7 +72,7 @@ class TaskChangeFeed:
 
         def has_changed(now: Revisions) -> bool:
             nonlocal revisions
-            revisions = tuple(now.newest[cluster_id]) if cluster_id in now.newest else None
+            revisions = tuple(now.latest_tasks[cluster_id]) if cluster_id in now.latest_tasks else None
             return revisions is None or revisions != known_revisions
 
         await self._watcher.wait_until(has_changed, Subscription(cluster=cluster_id, token=token), timeout_s)

@@ -97,20 +97,20 @@ class Electorate:
     """The names of the nodes that take part in a master election.
 
     `electable`: the nodes that can become master, which excludes `voting_only` nodes.
-    `needed`: the number of votes required.
+    `quorum`: the number of votes required.
     `source`: where that number comes from, for use as evidence.
     """
 
     voters: frozenset[str]
     electable: frozenset[str]
-    needed: int
+    quorum: int
     source: str
 
     def find_quorum_problem(self, stopping: Collection[str]) -> str | None:
         """Return the reason why stopping the given nodes now would prevent a master election, or None."""
         staying = len(self.voters.difference(stopping))
-        if staying < self.needed:
-            votes = pluralize(self.needed, "vote is", "votes are")
+        if staying < self.quorum:
+            votes = pluralize(self.quorum, "vote is", "votes are")
             return f"{self.source}: {votes} required, but only {staying} would remain"
         if self.electable <= frozenset(stopping):
             return "the remaining nodes can vote, but none of them can be elected"
@@ -137,7 +137,7 @@ def build_electorate(
         voters=frozenset(node.name for node in nodes if node.id in config),
         # As in `nodeMayWinElection`: an exclusion counts once the node has lost its vote.
         electable=frozenset(node.name for node in full if node.id in config or node.name not in excluded),
-        needed=compute_majority(len(config)),
+        quorum=compute_majority(len(config)),
         source=f"the voting configuration has {pluralize(len(config), 'node')}",
     )
 

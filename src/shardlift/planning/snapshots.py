@@ -32,7 +32,7 @@ def summarize_snapshot_coverage(observation: Observation) -> SnapshotCoverage:
     """Summarize the snapshots that the cluster could be restored from."""
     names = {index.name for index in observation.indices}
     unread = any(repository.problem for repository in observation.repositories)
-    if observation.snapshotted is None or (unread and not names <= observation.snapshotted):
+    if observation.snapshotted_indices is None or (unread and not names <= observation.snapshotted_indices):
         return SnapshotCoverage(len(names), None)
     ended = [
         (backup.ended_at, name)
@@ -42,7 +42,7 @@ def summarize_snapshot_coverage(observation: Observation) -> SnapshotCoverage:
     at, oldest = min(ended, default=(None, None))
     return SnapshotCoverage(
         len(names),
-        tuple(sorted(names - observation.snapshotted)),
+        tuple(sorted(names - observation.snapshotted_indices)),
         oldest,
         at,
         unsafe=any(repository.unsafe for repository in observation.repositories),

@@ -56,11 +56,11 @@ class SafetySnapshotResult:
     """The result of taking a safety snapshot.
 
     `snapshot`: None if none was taken.
-    `unsaved`: the replaced indices that cannot be restored from it.
+    `unsaved_indices`: the replaced indices that cannot be restored from it.
     """
 
     snapshot: Snapshot | None = None
-    unsaved: tuple[str, ...] = ()
+    unsaved_indices: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -104,7 +104,7 @@ class OverwriteGuard:
                 remedy=f'send "confirm": "{self.target.name}"',
             )
         if not (indices := await self._select_snapshot_indices()) and not self.plan.feature_states:
-            return SafetySnapshotResult(unsaved=self.plan.replaced)
+            return SafetySnapshotResult(unsaved_indices=self.plan.replaced)
         name = f"before-restore-{self.clock.now():%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
         try:
             note = SnapshotNote("Taken before a restore replaced these indices or the global state")

@@ -213,7 +213,10 @@ class RestoreService:
             overwrite = OverwriteGuard(self._snapshots, clock, engine, lease, target, plan, existing_names, streams)
             confirm = target.name if into and options.confirm == into else options.confirm
             safety = await overwrite.prepare(confirm, deadline, warnings)
-            warnings += (*list_safety_snapshot_warnings(safety.snapshot), *warn_about_unsaved_indices(safety.unsaved))
+            warnings += (
+                *list_safety_snapshot_warnings(safety.snapshot),
+                *warn_about_unsaved_indices(safety.unsaved_indices),
+            )
             order = _build_restore_request(repository, snapshot.name, plan, renaming, contents)
             elsewhere = snapshot.foreign or saved is None or target.id != source.id
             completion = RestoreFinisher(engine, lease, target, snapshot.name, saved, oldest, elsewhere)
@@ -227,7 +230,7 @@ class RestoreService:
                 everything = indices in {"", "*", NO_INDICES} and not renaming.pattern
                 report = await completion.run(applied, contents, self._clock.now(), everything=everything)
                 report = replace(report, warnings=(*lockout, *warnings, *report.warnings))
-                return StartedRestore(snapshot.name, target, applied, report, safety_name, safety.unsaved)
+                return StartedRestore(snapshot.name, target, applied, report, safety_name, safety.unsaved_indices)
 
             return await _run_shielded(restore())
 

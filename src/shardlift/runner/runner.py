@@ -32,7 +32,7 @@ from shardlift.store.encryption import Encryption, EncryptionError
 from shardlift.store.hooks import HookStore
 from shardlift.store.journal import Journal
 from shardlift.store.leases import LateRenewalError, Lease, Leases, PendingWork
-from shardlift.store.recovery_journal import RollbackJournal
+from shardlift.store.rollback_journal import RollbackJournal
 from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 
@@ -325,7 +325,7 @@ class Runner:
             load_balancer=await self._open_load_balancer(cluster, journal, engine, task.id),
             settings=self.settings,
             clock=self.backend.get_clock(cluster, self.clock),
-            relocated=self.backend.replace_node_address,
+            with_node_address=self.backend.replace_node_address,
             claim=self._create_claim(cluster),
         )
 
@@ -388,5 +388,5 @@ class Runner:
             engine=engine,
             clock=self.backend.get_clock(cluster, self.clock),
             task_id=task_id,
-            unreadable=unreadable,
+            hook_error=unreadable,
         )

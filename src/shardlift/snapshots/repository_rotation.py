@@ -15,7 +15,7 @@ from shardlift.execution.undo_log import REPOSITORY, UndoLog
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name
 from shardlift.model.abandoned_history import Definition, get_repository_location
-from shardlift.store.recovery_journal import RollbackJournal
+from shardlift.store.rollback_journal import RollbackJournal
 
 _PATH_SETTING = {"fs": "location", "hdfs": "path", "s3": "base_path", "gcs": "base_path", "azure": "base_path"}
 

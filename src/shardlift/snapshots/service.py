@@ -63,7 +63,7 @@ from shardlift.snapshots.validation import (
 from shardlift.store.cluster_status import require_not_busy
 from shardlift.store.encryption import EncryptionError
 from shardlift.store.leases import Lease, LeaseAcquirer
-from shardlift.store.recovery_journal import RollbackJournal
+from shardlift.store.rollback_journal import RollbackJournal
 from shardlift.store.snapshot_objects import SnapshotObjectStore
 from shardlift.store.snapshots import AutomaticSnapshots, SnapshotNote, SnapshotStore
 from shardlift.store.store import Store

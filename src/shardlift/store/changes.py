@@ -60,19 +60,19 @@ class Revisions:
     """A point-in-time view of the database for the subscriptions in `subscriptions`.
 
     `revisions`: the revision of each existing task.
-    `newest`: the (ID, revision) pairs of each existing cluster's latest tasks, oldest first.
-    `tokens`: the expiry time of each token by digest, or None if it does not expire.
+    `latest_tasks`: the (ID, revision) pairs of each existing cluster's latest tasks, oldest first.
+    `token_expiries`: the expiry time of each token by digest, or None if it does not expire.
     """
 
     subscriptions: Collection[Subscription] = ()
     revisions: Mapping[str, int] = field(default_factory=dict)
-    newest: Mapping[str, Sequence[tuple[str, int]]] = field(default_factory=dict)
-    tokens: Mapping[str, datetime | None] = field(default_factory=dict)
+    latest_tasks: Mapping[str, Sequence[tuple[str, int]]] = field(default_factory=dict)
+    token_expiries: Mapping[str, datetime | None] = field(default_factory=dict)
 
     def is_token_valid(self, token: str, now: datetime) -> bool:
         if not token:
             return True
-        until = self.tokens.get(token, now)
+        until = self.token_expiries.get(token, now)
         return until is None or now < until
 
 

@@ -81,11 +81,11 @@ class PendingWork:
 class _LeaseObservation:
     """The last observed state of a lease.
 
-    `mark` is the lease's (owner, epoch, expiry) tuple. `since_s` is the local monotonic time at which this process
-    first saw that value.
+    `lease_state` is the lease's (owner, epoch, expiry) tuple. `since_s` is the local monotonic time at which this
+    process first saw that value.
     """
 
-    mark: tuple[str | None, int, float]
+    lease_state: tuple[str | None, int, float]
     since_s: float
 
 
@@ -277,7 +277,9 @@ class Leases:
         mark = (row.lease_owner, row.epoch, row.lease_until)
         before = self._observations.get(row.id)
         return (
-            before if before is not None and before.mark == mark else _LeaseObservation(mark, self._clock.elapsed_s())
+            before
+            if before is not None and before.lease_state == mark
+            else _LeaseObservation(mark, self._clock.elapsed_s())
         )
 
     def _is_claimable(self, row: Any) -> bool:
@@ -296,7 +298,7 @@ class Leases:
         observed = self._observations.get(row.id)
         if observed is None:
             return not self._database.shared and row.lease_until + self._lease_s < self._clock.now().timestamp()
-        same = observed.mark == (row.lease_owner, row.epoch, row.lease_until)
+        same = observed.lease_state == (row.lease_owner, row.epoch, row.lease_until)
         return same and self._clock.elapsed_s() - observed.since_s >= self._lease_s
 
     async def renew(self, *leases: Lease) -> None:

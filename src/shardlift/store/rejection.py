@@ -7,7 +7,7 @@ from sqlalchemy import ColumnElement, select, update
 from shardlift.model import StepStatus, SubStep, Task, TaskStatus
 from shardlift.store.database import Database, write_rows
 from shardlift.store.interruptions import add_failure, record_wait_interruption
-from shardlift.store.recovery_journal import RollbackJournal, insert_recovery_task
+from shardlift.store.rollback_journal import RollbackJournal, insert_recovery_task
 from shardlift.store.tables import node, setting_change, step, task
 
 

@@ -69,11 +69,11 @@ class ClusterState:
     `task`: the cluster's latest task, or an older one if `superseded` is set.
     `target`: the task's target release, or None if unknown.
     `path`: the running upgrade path, or the one that the task belongs to.
-    `newer`: the latest release that a single upgrade can reach.
+    `newer_image`: the latest release that a single upgrade can reach.
     `units`: each node's systemd unit, if found on the hosts.
     `reference`: the short name of `target`. Only set if the task ended early and the name resolves to the same image.
     `undone_by`: the task's latest rollback or rejection. Not loaded for cluster lists.
-    `undone`: the upgrade that the task undoes. Not loaded for cluster lists.
+    `undone_upgrade`: the upgrade that the task undoes. Not loaded for cluster lists.
     `unattended`: whether there is an unfinished task or upgrade path that no process is running.
     `snapshots`: the snapshot coverage of the indices. Only loaded while a canary is waiting for approval.
     """
@@ -84,13 +84,13 @@ class ClusterState:
     task: Task | None = None
     target: Image | None = None
     path: UpgradePath | None = None
-    newer: Image | None = None
+    newer_image: Image | None = None
     series: TimeSeries = field(default_factory=TimeSeries)
     superseded: bool = False
     units: Mapping[str, str] = field(default_factory=dict)
     reference: str = ""
     undone_by: Task | None = None
-    undone: Task | None = None
+    undone_upgrade: Task | None = None
     unattended: bool = False
     snapshots: SnapshotCoverage | None = None
 
@@ -156,7 +156,7 @@ class ClusterState:
             return _STATES[self.phase]
         if self.reading.health is None:
             return SummaryState.UNKNOWN
-        return SummaryState.OK if self.newer is None else SummaryState.UPGRADABLE
+        return SummaryState.OK if self.newer_image is None else SummaryState.UPGRADABLE
 
     @property
     def urgency(self) -> int:

@@ -50,7 +50,7 @@ def summarize_idle_cluster(cluster_state: ClusterState, *more: Fact) -> Summary:
     """Summarize a cluster that has no active task and no problem."""
     cluster = cluster_state.cluster
     health = cluster_state.reading.health
-    newer = cluster_state.newer
+    newer_image = cluster_state.newer_image
     if cluster_state.phase is Phase.INCOMPLETE:
         return _summarize_incomplete_cluster(cluster_state)
     if health is None:
@@ -90,10 +90,12 @@ def summarize_idle_cluster(cluster_state: ClusterState, *more: Fact) -> Summary:
             format_time(rollback_data.since, cluster_state.now),
         )
         return Summary(cluster_state.state, headline, join_text((failed, keeps)), (), facts)
-    if newer is None:
+    if newer_image is None:
         return Summary(cluster_state.state, text("{} {} and up to date", cluster.name, how), failed, (), facts)
-    headline = text("{} {}. {} is available", cluster.name, how, format_engine_version(newer.engine, newer.version))
-    plan = make_check_upgrade_action(cluster, "Show the plan", newer.reference)
+    headline = text(
+        "{} {}. {} is available", cluster.name, how, format_engine_version(newer_image.engine, newer_image.version)
+    )
+    plan = make_check_upgrade_action(cluster, "Show the plan", newer_image.reference)
     detail = join_text((failed, "Run a check to see whether it can be upgraded now. The check makes no changes."))
     return Summary(cluster_state.state, headline, detail, (plan,), facts)
 
@@ -313,8 +315,8 @@ def _suggest_new_upgrade(cluster_state: ClusterState, label: str) -> SummaryActi
         return make_check_upgrade_action(cluster_state.cluster, label, cluster_state.reference or task.image_id)
     return (
         None
-        if cluster_state.newer is None
-        else make_check_upgrade_action(cluster_state.cluster, label, cluster_state.newer.reference)
+        if cluster_state.newer_image is None
+        else make_check_upgrade_action(cluster_state.cluster, label, cluster_state.newer_image.reference)
     )
 
 

@@ -135,7 +135,7 @@ def _describe_success(cluster_state: ClusterState, task: Task) -> str:
     )
     details += (
         [f"down for {format_timespan(down_s)}"]
-        if (down_s := measure_downtime_s(task, cluster_state.undone)) is not None
+        if (down_s := measure_downtime_s(task, cluster_state.undone_upgrade)) is not None
         else []
     )
     details += [] if task.fail_message else ["all settings restored"]

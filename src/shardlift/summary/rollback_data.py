@@ -61,7 +61,7 @@ def build_rollback_data_fact(cluster_state: ClusterState) -> Fact | None:
 
 def explain_automatic_rollback(cluster_state: ClusterState) -> str:
     """Describe the failure that triggered an automatic rollback."""
-    row = find_first_failure(cluster_state.undone)
+    row = find_first_failure(cluster_state.undone_upgrade)
     where = (
         text(" at {}: {}", as_node_name(row.node), as_message(to_sentence(get_short_failure_cause(row))))
         if row

@@ -138,7 +138,7 @@ async def attach_recovery_task(service: Service, cluster_state: ClusterState) ->
     if task is None:
         return cluster_state
     if task.plan.undoes is not None:
-        return replace(cluster_state, undone=await service.load_task(task.plan.undoes))
+        return replace(cluster_state, undone_upgrade=await service.load_task(task.plan.undoes))
     if task.status is TaskStatus.RUNNING or not (task.plan.keeps or task.rejected):
         return cluster_state
     kind = TaskKind.REJECTING if task.rejected else TaskKind.ROLLING_BACK
@@ -171,7 +171,9 @@ def _build_cluster_state(
         reading = ClusterReading(service.clock.now())
     cluster = service.node_versions.apply_observed_versions(cluster, reading.nodes) if reading.nodes else cluster
     target = None if task is None else releases.find_by_id(cluster, task.image_id)
-    return ClusterState(cluster, reading, service.clock.now(), task, target, newer=releases.find_latest_target(cluster))
+    return ClusterState(
+        cluster, reading, service.clock.now(), task, target, newer_image=releases.find_latest_target(cluster)
+    )
 
 
 def _is_cached_status_stale(reading: ClusterReading, task: Task) -> bool:

@@ -142,4 +142,4 @@ def _describe_idle_cluster(cluster_state: ClusterState) -> str:
         return text("Has {}", rollback_note)
     if cluster_state.has_recent_auto_rollback:
         return f"The upgrade failed, and was rolled back to {cluster_state.cluster.version}"
-    return "Up to date" if cluster_state.newer is None else f"{cluster_state.newer.version} is available"
+    return "Up to date" if cluster_state.newer_image is None else f"{cluster_state.newer_image.version} is available"

@@ -92,4 +92,4 @@ def test_any_cluster_topology_turns_green_or_is_rejected(
     cluster, observation = factory.create(image, roles, zone_names)
     assert {member.name for member in observation.nodes} == {node.name for node in cluster.nodes}
     assert observation.health.status is Health.GREEN
-    assert observation.elected is not None
+    assert observation.elected_master is not None

@@ -57,7 +57,7 @@ async def _verify_observation(cluster: LocalEngineCluster) -> None:
     assert observation.health.status is Health.GREEN
     assert observation.health.is_stable
     assert [node.name for node in observation.nodes] == ["test-1", "test-2", "test-3"]
-    assert observation.elected in {node.name for node in cluster.nodes}
+    assert observation.elected_master in {node.name for node in cluster.nodes}
     for node in observation.nodes:
         _assert_node_fields_present(node, Version(2, 19, 4))
     indices = {index.name: index for index in observation.indices}
@@ -81,7 +81,7 @@ def _assert_cluster_fields_present(observation: Observation) -> None:
 
     None means that the engine rejected a call.
     """
-    assert (observation.running_snapshots, observation.snapshotted, observation.backups) == (0, frozenset(), {})
+    assert (observation.running_snapshots, observation.snapshotted_indices, observation.backups) == (0, frozenset(), {})
     assert (observation.running_operations, observation.dangling, observation.shutdown_nodes) == ((), (), frozenset())
     assert observation.settings.get_effective_value("cluster.routing.allocation.disk.watermark.low")
     assert observation.settings.get_effective_value("cluster.max_shards_per_node") == "1000"
@@ -241,7 +241,7 @@ async def test_shardlift_can_observe_each_major_version(reference: str) -> None:
         observation = await engine.observe(backups=True)
         assert observation.nodes[0].version == cluster.image.version
         assert observation.nodes[0].engine is cluster.image.engine
-        assert observation.elected == "test-1"
+        assert observation.elected_master == "test-1"
         assert observation.voting is not None
         _assert_cluster_fields_present(observation)
         await engine.flush()

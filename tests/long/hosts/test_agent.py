@@ -564,7 +564,9 @@ async def test_rpm_package_and_plugin_are_upgraded_and_reverted(rack, wording):
 
         for version in (NEW, OLD, NEW):
             await install_version(agent, "task-4", version)
-            proposed = "opensearch.yml.rpmnew" in (await agent.finish_configuration("task-4", UNIT)).proposed
+            proposed = (
+                "opensearch.yml.rpmnew" in (await agent.finish_configuration("task-4", UNIT)).packaged_config_files
+            )
             saved = await agent.read_backup_file("task-4", UNIT, "opensearch.yml.rpmnew")  # from the first installation
             restored = await agent.read_config_file(UNIT, "opensearch.yml.rpmnew") == saved
             assert (proposed, restored) == (version == NEW, version == OLD)

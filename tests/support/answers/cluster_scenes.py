@@ -79,7 +79,12 @@ async def scene_overview(stage: SceneContext) -> None:
         observed.settings.get_effective_value(RECOVERY_RATE),
     ) == ("rack", "50mb")
     assert observed.dangling == (("ghost",) if facts.is_at_least("7.9.0") else None)
-    assert (observed.running_snapshots, observed.running_operations, observed.shutdown_nodes, observed.jobs) == (
+    assert (
+        observed.running_snapshots,
+        observed.running_operations,
+        observed.shutdown_nodes,
+        observed.active_features,
+    ) == (
         0,
         (),
         frozenset(),
@@ -97,7 +102,7 @@ async def scene_data_mounts(stage: SceneContext) -> None:
 
 
 def _assert_nodes(stage: SceneContext, observed: Observation) -> None:
-    assert ({node.name for node in observed.nodes}, observed.elected) == ({stage.a, stage.b}, stage.a)
+    assert ({node.name for node in observed.nodes}, observed.elected_master) == ({stage.a, stage.b}, stage.a)
     for node in observed.nodes:
         assert (node.engine, node.version, node.is_prerelease) == (stage.facts.engine, stage.facts.version, False)
         assert len(node.id) == len(node.ephemeral_id) == 22

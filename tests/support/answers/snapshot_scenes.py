@@ -54,7 +54,7 @@ async def scene_backups(stage: SceneContext) -> None:
         "books": "a-new",
         "films": "z-old",
     }
-    assert _filter_user_indices(observation.snapshotted or ()) == ["books", "films"]
+    assert _filter_user_indices(observation.snapshotted_indices or ()) == ["books", "films"]
     snapshots = {snapshot.name: snapshot for snapshot in await stage.reader.list_snapshots("own")}
     new, old = snapshots["a-new"], snapshots["z-old"]
     assert (new.state, _filter_user_indices(new.indices), new.failed_shards) == (SnapshotState.SUCCESS, ["books"], 0)
@@ -87,7 +87,7 @@ async def scene_running_snapshot(stage: SceneContext) -> None:
     )
     assert await stage.upgrader.is_snapshot_running()
     observation = await stage.reader.observe(backups=True)
-    assert (observation.running_snapshots, observation.snapshotted, stage.reader.denied_requests) == (
+    assert (observation.running_snapshots, observation.snapshotted_indices, stage.reader.denied_requests) == (
         1,
         frozenset(),
         [],

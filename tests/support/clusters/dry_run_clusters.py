@@ -71,7 +71,7 @@ def make_large_cluster(*, nodes: int, copies: int, kind: str, strategy: Strategy
     )
     observed = make_observation(
         nodes=members,
-        elected=names[-1],
+        elected_master=names[-1],
         shards=shards,
         indices=indices,
         settings=ClusterSettings(persistent=AWARE if kind == "aware" else {}),

@@ -103,13 +103,13 @@ def make_observation(**more: object) -> Observation:
         at=datetime.now(UTC),
         health=ObservedHealth(Health.GREEN, 3, 2, 0, 0, 0, 0, timed_out=False),
         nodes=tuple(make_observed_node(name) for name in NAMES),
-        elected=NAMES[0],
+        elected_master=NAMES[0],
         shards=(make_shard_copy(NAMES[0], primary=True), make_shard_copy(NAMES[1], primary=False)),
         indices=(make_observed_index(),),
         settings=ClusterSettings(),
         voting=None,
         running_snapshots=0,
-        snapshotted=frozenset(),
+        snapshotted_indices=frozenset(),
     )
     observation = replace(healthy, **more)  # type: ignore[arg-type]
     if "voting" in more:

@@ -36,13 +36,13 @@ async def test_observe_returns_complete_cluster_state(cluster: str) -> None:
     assert observation.health.status is Health.YELLOW
     assert [node.name for node in observation.nodes] == ["n1", "n2"]
     assert all(node.disk_total_bytes and node.processors for node in observation.nodes)
-    assert observation.elected in {"n1", "n2"}
+    assert observation.elected_master in {"n1", "n2"}
     assert {copy.index for copy in observation.shards} >= {"books", ".dotted-x", "lonely"}
     assert all(copy.size_bytes for copy in observation.shards if copy.index == "books")
     assert {index.name for index in observation.indices} >= {"books", "shut"}
     assert observation.settings.get_effective_value("cluster.routing.allocation.exclude._name") == "zz,yy"
     assert (observation.voting is None) == cluster.startswith("elasticsearch-6")
-    assert (observation.running_snapshots, observation.snapshotted) == (0, {"books", ".dotted-x"})
+    assert (observation.running_snapshots, observation.snapshotted_indices) == (0, {"books", ".dotted-x"})
     assert observation.backups["books"] == ObservedBackup("s1", datetime.fromtimestamp(LATER_MS / 1000, UTC), "r1")
     assert observation.settings.get_effective_value("cluster.routing.allocation.disk.watermark.low") == "85%"
     assert observation.settings.get_effective_value("cluster.routing.allocation.awareness.attributes") == ""
@@ -78,7 +78,7 @@ async def test_failed_optional_requests_leave_observation_fields_unset() -> None
         observation = await engine.observe(backups=True)
     assert {(node.disk_total_bytes, node.write_queue) for node in observation.nodes} == {(None, None)}
     assert {copy.size_bytes for copy in observation.shards} == {None}
-    assert (observation.running_snapshots, observation.snapshotted) == (None, None)
+    assert (observation.running_snapshots, observation.snapshotted_indices) == (None, None)
     assert (observation.running_operations, observation.dangling, observation.backups) == (None, None, {})
 
 
@@ -190,7 +190,7 @@ async def test_observe_upgrade_readiness_on_elasticsearch() -> None:
     assert readiness.deprecations is not None
     transient, old = readiness.deprecations
     assert (transient.group, transient.critical, transient.settings) == ("cluster_settings", False, ("a.b",))
-    assert (old.subject, old.critical, old.rebuild, old.resolved_by_upgrade) == ("books", True, True, False)
+    assert (old.subject, old.critical, old.needs_rebuild, old.resolved_by_upgrade) == ("books", True, True, False)
     assert readiness.certificate_expiry == {"certs/node-1.pem": datetime(2027, 3, 18, 16, 31, 28, tzinfo=UTC)}
     assert readiness.user_agents == {"python-httpx/0.28.1"}
     assert list(readiness.read_errors) == ["/_nodes/settings,jvm"]
@@ -219,7 +219,7 @@ async def test_polled_settings_exclude_defaults() -> None:
 
 async def test_no_index_is_reported_as_backed_up_without_snapshot_repository() -> None:
     async with open_recorded_engine(overrides={"GET /_snapshot/_all": FakeResponse(200, {})}) as (engine, _node):
-        assert (await engine.observe(backups=True)).snapshotted == frozenset()
+        assert (await engine.observe(backups=True)).snapshotted_indices == frozenset()
 
 
 @pytest.mark.parametrize(

@@ -120,7 +120,7 @@ async def test_unusable_snapshot_does_not_count_as_backup(unusable: dict[str, An
         observation = await observe_backups(
             a=FakeRepository([unusable]), b=FakeRepository([make_snapshot("s2")], {"readonly": "true"})
         )
-        assert (observation.snapshotted, observation.unusable_backups) == (
+        assert (observation.snapshotted_indices, observation.unusable_backups) == (
             frozenset(),
             {"books": wording(name="reason")},
         )
@@ -132,7 +132,10 @@ async def test_broken_repository_is_queried_once_and_others_are_still_read() -> 
         node,
     ):
         observation = await engine.observe(backups=True)
-    assert (observation.snapshotted, "has been disabled" in observation.repositories[1].problem) == ({"books"}, True)
+    assert (observation.snapshotted_indices, "has been disabled" in observation.repositories[1].problem) == (
+        {"books"},
+        True,
+    )
     assert [request.path for request in node.requests].count("/_snapshot/b/_all") == 1
     assert summarize_snapshot_coverage(observation).missing is None, "the other indices may be in there"
 
@@ -141,15 +144,15 @@ async def test_hanging_repository_times_out(wording) -> None:
     async with open_fake_engine(slow=FakeRepository([], reply=HANG)) as (engine, _):
         engine.repository_s = 0.05
         observation = await engine.observe(backups=True)
-    assert (observation.snapshotted, observation.repositories[0].problem) == (frozenset(), wording)
+    assert (observation.snapshotted_indices, observation.repositories[0].problem) == (frozenset(), wording)
 
 
 async def test_snapshot_with_missing_files_does_not_count_as_backup() -> None:
     repository = FakeRepository([make_snapshot("s1"), make_snapshot("s2", 1)])
-    assert (await observe_backups(a=repository)).snapshotted == {"books"}
+    assert (await observe_backups(a=repository)).snapshotted_indices == {"books"}
     repository.gone = True
     observation = await observe_backups(a=repository)
-    assert (observation.snapshotted, "snapshot_missing_exception" in observation.repositories[0].problem) == (
+    assert (observation.snapshotted_indices, "snapshot_missing_exception" in observation.repositories[0].problem) == (
         frozenset(),
         True,
     )

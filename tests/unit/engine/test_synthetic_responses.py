@@ -98,7 +98,7 @@ def test_deprecations_are_parsed() -> None:
         "d",
     )
     assert (node.subject, node.critical, node.resolved_by_upgrade, node.message, node.url) == ("", True, True, "m", "u")
-    assert (index.subject, index.critical, index.rebuild, index.resolved_by_upgrade) == (
+    assert (index.subject, index.critical, index.needs_rebuild, index.resolved_by_upgrade) == (
         "logs-2020.01",
         True,
         True,

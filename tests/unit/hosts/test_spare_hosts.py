@@ -266,9 +266,9 @@ async def test_large_plugin_is_transferred_once_in_chunks(tmp_path: Path) -> Non
 )
 async def test_host_name_is_replaced_by_resolvable_name_or_address(tmp_path: Path, resolved, short, long) -> None:
     new = SpareHostReport(
-        "10.0.0.4", ("h4", "h4.net"), resolves=frozenset({("alias.net", "10.0.0.1"), ("h2", "10.0.0.2")})
+        "10.0.0.4", ("h4", "h4.net"), resolved_addresses=frozenset({("alias.net", "10.0.0.1"), ("h2", "10.0.0.2")})
     )
-    old = SpareHostReport("10.0.0.1", ("h1",), resolves=frozenset((name, "10.0.0.4") for name in resolved))
+    old = SpareHostReport("10.0.0.1", ("h1",), resolved_addresses=frozenset((name, "10.0.0.4") for name in resolved))
     _, hosts = make_remote_hosts(
         tmp_path, PLAIN, list_data_dirs=("/",), inspect_spare_host=lambda peer, *_: old if peer == new.address else new
     )

@@ -35,7 +35,7 @@ async def test_unreachable_host_is_retried_and_not_treated_as_stopped(tmp_path: 
         HostAgent(FakeAgent(run_as_root=[response, lost, lost, response, lost])),
         make_remote_hosts(tmp_path),
     )
-    nodes.agent_of = lambda _address: agent
+    nodes.get_host_agent = lambda _address: agent
     assert await nodes.find_process(NODE) == EngineProcess(42, 1.5)
     with pytest.raises(HostUnreachableError):
         await nodes.find_process(NODE)

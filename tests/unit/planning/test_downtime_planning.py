@@ -122,7 +122,7 @@ def test_upgrade_without_rollback_data_warns_and_requires_snapshot(change: dict[
     plan, _, (warning, refusal) = plan_and_forecast(make_full_restart_input(**change))
     assert (plan, refusal.severity) == (None, BLOCK)
     assert warning.evidence == wording
-    for options in ({"snapshotted": SAVED}, {"snapshot_first": True}):
+    for options in ({"snapshotted_indices": SAVED}, {"snapshot_first": True}):
         plan, _, findings = plan_and_forecast(make_full_restart_input(**change, **options))
         assert plan is not None
         assert (plan.keeps, len(plan.nodes), findings) == (None, 2, (warning,))
@@ -248,8 +248,8 @@ def test_check_lists_only_available_recovery_options(wording) -> None:
     assert list_recovery_options(replace(canary, strategy=Strategy.SURGE)) == [restore]
     assert list_recovery_options(canary) == wording(name="canary_can_be_rejected")
     assert list_recovery_options(replace(canary, hosts=no_package)) == wording(name="no_old_package")
-    assert list_recovery_options(make_full_restart_input(snapshotted=None)) == wording(name="rollback_data")
-    snapshot_only = make_full_restart_input(rollback_data_problems=None, snapshotted=SAVED)
+    assert list_recovery_options(make_full_restart_input(snapshotted_indices=None)) == wording(name="rollback_data")
+    snapshot_only = make_full_restart_input(rollback_data_problems=None, snapshotted_indices=SAVED)
     assert list_recovery_options(snapshot_only) == wording(name="snapshot_only")
 
 
@@ -265,7 +265,7 @@ def test_manual_instructions_stop_all_nodes_before_starting_any(wording) -> None
 
 def test_runbook_downloads_packages_before_stopping_nodes_and_starts_master_first() -> None:
     nodes = tuple(make_observed_node(name, **PACKAGED) for name in NAMES[:2])
-    inputs = make_full_restart_input(nodes=nodes, rollback_data_problems=None, snapshotted=SAVED)
+    inputs = make_full_restart_input(nodes=nodes, rollback_data_problems=None, snapshotted_indices=SAVED)
     plan = plan_and_forecast(inputs)[0]
     assert plan is not None
     on_hosts = [

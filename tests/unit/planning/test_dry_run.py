@@ -79,7 +79,7 @@ def draw_cluster(draw: st.DrawFn) -> RuleInput:
     observed = replace(
         make_rule_input().observation,
         nodes=members,
-        elected=names[-1],
+        elected_master=names[-1],
         shards=tuple(shards),
         indices=tuple(indices),
         settings=aware,
@@ -164,7 +164,7 @@ def test_shards_per_node_limit_applies_after_node_takes_over_spare_node_data():
         Strategy.SURGE,
         cluster=replace(CLUSTER, nodes=nodes),
         nodes=members,
-        elected="node-0",
+        elected_master="node-0",
         indices=(limited,),
         shards=shards,
         settings=ClusterSettings(persistent=AWARE),
@@ -343,7 +343,11 @@ def test_id_filter_no_longer_matches_upgraded_node():
         make_shard_copy("node-c", primary=True, index="other", size_bytes=50),
     )
     result, severities, text = perform_dry_run(
-        cluster=replace(CLUSTER, nodes=nodes), nodes=members, elected="node-a", indices=(bound, other), shards=shards
+        cluster=replace(CLUSTER, nodes=nodes),
+        nodes=members,
+        elected_master="node-a",
+        indices=(bound, other),
+        shards=shards,
     )
     assert [(node.name, node.copies, node.held) for node in result.nodes] == [
         ("node-b", 1, 0),

@@ -33,7 +33,7 @@ def test_check_reports_missing_indices_and_snapshot_age(held: set[str] | None, w
     }
     observation = make_rule_input(
         indices=(make_observed_index("a"), make_observed_index("b")),
-        snapshotted=None if held is None else frozenset(held),
+        snapshotted_indices=None if held is None else frozenset(held),
         backups=backups,
     ).observation
     fact = describe_restore_option(summarize_snapshot_coverage(observation), NOW)

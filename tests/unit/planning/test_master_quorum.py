@@ -48,7 +48,7 @@ def make_input_with_roles(
     )
     defaults: dict[str, object] = {
         "nodes": nodes,
-        "elected": nodes[elected].name,
+        "elected_master": nodes[elected].name,
         "shards": (),
         "indices": (),
         "cluster": cluster,
@@ -183,10 +183,10 @@ def test_six_nodes_in_three_zones_are_batched_in_pairs(elected: int) -> None:
     inputs = make_input_with_roles(*[PLAIN] * 6, elected=elected, batch_size=2)
     batches = plan_batch_names(inputs)
     assert [len(batch) for batch in batches] == [2, 2, 2]
-    assert inputs.observation.elected in batches[-1]
+    assert inputs.observation.elected_master in batches[-1]
     plan, _ = plan_upgrade(inputs)
     assert plan is not None
-    assert plan.nodes[-1].name == inputs.observation.elected
+    assert plan.nodes[-1].name == inputs.observation.elected_master
 
 
 @pytest.mark.parametrize(
@@ -241,7 +241,7 @@ def draw_cluster(draw: st.DrawFn) -> RuleInput:
     return make_rule_input(
         Strategy.IN_PLACE,
         nodes=seen,
-        elected=elected,
+        elected_master=elected,
         shards=(),
         indices=(),
         cluster=cluster,
@@ -267,8 +267,8 @@ def test_every_planned_batch_preserves_quorum(rule_input: RuleInput) -> None:
             continue
         assert 2 * (size - len(stopping)) > size, "in the worst case, each of them has a vote"
         assert len(electable - stopping) >= 3
-    if rule_input.observation.elected is not None:
-        assert batches[-1][-1].name == rule_input.observation.elected, "the elected master changes once"
+    if rule_input.observation.elected_master is not None:
+        assert batches[-1][-1].name == rule_input.observation.elected_master, "the elected master changes once"
     stopped = [node.name for batch in batches for node in batch]
     assert sorted(stopped) == sorted(node.name for node in rule_input.cluster.nodes), "each node stops exactly once"
 

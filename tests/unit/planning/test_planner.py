@@ -61,7 +61,7 @@ def test_nodes_are_ordered_by_availability_role_tier_and_zone(case: Case) -> Non
     members = tuple(
         make_observed_node(node.name, roles=frozenset(roles[node.name])) for node in nodes if node.name not in missing
     )
-    ordered = order_nodes(nodes, make_observation(nodes=members, elected=elected))
+    ordered = order_nodes(nodes, make_observation(nodes=members, elected_master=elected))
     assert sorted(node.id for node in ordered) == sorted(node.id for node in nodes), "each node appears once"
     assert {node.name for node in ordered[: len(missing)]} == missing, "missing nodes come first"
     healthy = [node for node in ordered if node.name not in missing]

@@ -207,10 +207,10 @@ def test_unsafe_batch_order_triggers_only_its_rule(rule: str) -> None:
     [
         ({"nodes": tuple(make_observed_node(n, disk_total_bytes=None) for n in NAMES)}, "disk_room"),
         ({"nodes": tuple(make_observed_node(n, disk_total_bytes=None) for n in NAMES)}, "disk_watermarks"),
-        ({"elected": None}, "master_quorum"),
+        ({"elected_master": None}, "master_quorum"),
         ({"indices": (make_observed_index(created_on=None, created_by=None),)}, "index_compatible"),
         ({"load_check": True, "nodes": tuple(make_observed_node(n, load_1m=None) for n in NAMES)}, "load_low"),
-        ({"backup_check": True, "snapshotted": None}, "indices_backed_up"),
+        ({"backup_check": True, "snapshotted_indices": None}, "indices_backed_up"),
         ({"running_snapshots": None}, "no_running_snapshot"),
         ({"running_operations": None}, "no_running_work"),
         ({"settings": ClusterSettings({"cluster.max_shards_per_node": "many"})}, "shard_limit_room"),
@@ -317,13 +317,15 @@ def test_externally_excluded_node_cannot_stop() -> None:
 def test_old_or_incomplete_backup_warns() -> None:
     snapshotted = frozenset({"books"})
     now = make_observation().at
-    for backup in (ObservedBackup("s1", now - timedelta(days=3)), ObservedBackup("s1", now, partial="s2")):
-        inputs = make_rule_input(backup_check=True, snapshotted=snapshotted, backups={"books": backup})
+    for backup in (ObservedBackup("s1", now - timedelta(days=3)), ObservedBackup("s1", now, partial_snapshot="s2")):
+        inputs = make_rule_input(backup_check=True, snapshotted_indices=snapshotted, backups={"books": backup})
         (finding,) = check_plan(inputs)
         assert (finding.rule, finding.severity, finding.subject) == ("indices_backed_up", Severity.WARN, "books")
         assert "s1" in finding.evidence
     fresh = ObservedBackup("s1", now - timedelta(hours=3))
-    assert check_plan(make_rule_input(backup_check=True, snapshotted=snapshotted, backups={"books": fresh})) == ()
+    assert (
+        check_plan(make_rule_input(backup_check=True, snapshotted_indices=snapshotted, backups={"books": fresh})) == ()
+    )
 
 
 @pytest.mark.parametrize(

@@ -206,7 +206,7 @@ def test_single_node_check_also_lists_full_restart_blockers() -> None:
 
 def test_removed_gateway_setting_blocks_only_if_rollback_is_planned() -> None:
     host = ObservedHost(NAMES[0], {"gateway.recover_after_nodes": "3"}, 21, has_custom_java=False)
-    inputs = make_full_restart_input(readiness=Readiness(hosts=(host,)), snapshotted=frozenset({"books"}))
+    inputs = make_full_restart_input(readiness=Readiness(hosts=(host,)), snapshotted_indices=frozenset({"books"}))
     assert "cluster_can_form" in get_rule_ids(check_plan(inputs), BLOCK)
     assert "cluster_can_form" not in get_rule_ids(check_plan(replace(inputs, rollback_data_problems=None)))
 

@@ -240,7 +240,7 @@ def check_upgrade_from_6(settings, count=1, source="6.8.23", **more):
     rule_input = make_input(settings, running=settings, addresses=ADDRESSES[:count])
     nodes = tuple(replace(node, engine=ES, version=Version.parse(source)) for node in rule_input.observation.nodes)
     image = replace(NEW, engine=ES, version=Version(7, 17, 28))
-    observation = replace(rule_input.observation, nodes=nodes, elected=NAMES[0])
+    observation = replace(rule_input.observation, nodes=nodes, elected_master=NAMES[0])
     return find(
         replace(rule_input, observation=observation, image=image, **{"downtime": True} | more), "cluster_can_form"
     )

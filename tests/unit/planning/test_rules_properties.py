@@ -56,7 +56,7 @@ def assert_last_copy_blocks_stop(inputs: RuleInput) -> None:
 
 
 def assert_missing_data_blocks_plan(inputs: RuleInput) -> None:
-    for unknown in ("elected", "running_snapshots", "running_operations", "snapshotted"):
+    for unknown in ("elected_master", "running_snapshots", "running_operations", "snapshotted_indices"):
         incomplete = replace(inputs, backup_check=True, observation=replace(inputs.observation, **{unknown: None}))
         assert any(finding.severity is Severity.BLOCK for finding in check_plan(incomplete)), unknown
 

@@ -65,7 +65,7 @@ def test_deprecation_level_determines_finding_severity(wording) -> None:
         make_deprecation(subject="films", settings=("index.a",)),
         make_deprecation("templates", "t", message="later", resolved_by_upgrade=True),
         make_deprecation("cluster_settings", "", message="warned", critical=False, settings=("b.c",)),
-        make_deprecation(subject="old", message="too old", rebuild=True),
+        make_deprecation(subject="old", message="too old", needs_rebuild=True),
         make_deprecation("node_settings", "", message="in a file"),
     )
     inputs = make_elasticsearch_9_input(*deprecations, settings=ClusterSettings(transient={"b.c": "1"}))

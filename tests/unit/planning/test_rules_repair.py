@@ -92,7 +92,7 @@ def test_unassigned_replica_blocks_if_no_node_is_missing() -> None:
 
 def test_two_missing_nodes_block_new_plan_but_not_repair() -> None:
     members = tuple(make_observed_node(node.name) for node in FIVE.nodes[:3])
-    inputs = make_rule_input(cluster=FIVE, nodes=members, elected=members[0].name, shards=(), indices=())
+    inputs = make_rule_input(cluster=FIVE, nodes=members, elected_master=members[0].name, shards=(), indices=())
     assert get_rule_ids(check_plan(inputs), BLOCK) == {"unavailable_budget"}
     assert get_rule_ids(check_node(replace(inputs, node=FIVE.nodes[4])), BLOCK) == set()
     assert get_rule_ids(check_node(replace(inputs, node=FIVE.nodes[4])), WARN) == {"nodes_present"}

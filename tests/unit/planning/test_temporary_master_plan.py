@@ -29,7 +29,7 @@ def make_migration_input(
     names = [node.name for node in nodes]
     defaults: dict[str, object] = {
         "nodes": nodes,
-        "elected": names[-1],
+        "elected_master": names[-1],
         "shards": (),
         "indices": (),
         "cluster": cluster,

@@ -82,9 +82,9 @@ async def test_each_requirement_is_checked_for_renamed_security_index(lab: Simul
     nodes = tuple(
         replace(node, plugins=(ObservedPlugin("opensearch-security", "2.19.4.0"),)) for node in observation.nodes
     )
-    observation = replace(observation, nodes=nodes, snapshotted=frozenset({index.name}))
+    observation = replace(observation, nodes=nodes, snapshotted_indices=frozenset({index.name}))
     settings = {node.name: StartupSettings() for node in nodes}
-    facts = RebuildFacts(lab.cluster, observation, unrestricted=True, settings=settings)
+    facts = RebuildFacts(lab.cluster, observation, has_unrestricted_access=True, settings=settings)
     large = tuple(replace(copy, size_bytes=SIZE_MAX_BYTES + 1) for copy in observation.shards)
     without_access = await lab.service.backend.get_cluster_driver(lab.cluster).read_startup_settings(
         lab.cluster.nodes[0]
@@ -92,14 +92,14 @@ async def test_each_requirement_is_checked_for_renamed_security_index(lab: Simul
 
     assert find_unmet_requirements(facts, index) == {}
     for requirement, change in (
-        (Requirement.ADMIN_CERTIFICATE, {"unrestricted": False}),
+        (Requirement.ADMIN_CERTIFICATE, {"has_unrestricted_access": False}),
         (Requirement.ALL_NODES, {"observation": replace(observation, nodes=nodes[1:])}),
         (
             Requirement.ALL_PRIMARIES,
             {"observation": replace(observation, health=replace(observation.health, status=Health.RED))},
         ),
         (Requirement.SIZE, {"observation": replace(observation, shards=large)}),
-        (Requirement.SNAPSHOT, {"observation": replace(observation, snapshotted=None)}),
+        (Requirement.SNAPSHOT, {"observation": replace(observation, snapshotted_indices=None)}),
         (Requirement.NO_DEFAULT_INIT, {"settings": {nodes[0].name: StartupSettings()}}),
         (Requirement.NO_DEFAULT_INIT, {"settings": settings | {nodes[-1].name: without_access}}),
     ):

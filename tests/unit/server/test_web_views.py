@@ -328,15 +328,17 @@ def test_overview_lists_unreachable_cluster_first_and_groups_others(wording) -> 
     def named(name: str, **changes) -> ClusterState:
         return replace(make_cluster_state(), cluster=replace(CLUSTER, name=name, id=name), **changes)
 
-    others = [named(f"c-{at:03}", newer=IMAGE if at % 2 else None) for at in range(198)]
+    others = [named(f"c-{at:03}", newer_image=IMAGE if at % 2 else None) for at in range(198)]
     dead = named("shop", reading=ClusterReading(START, problem="refused", since=START))
-    half = replace(named("half"), cluster=replace(CLUSTER, name="half", status=ClusterStatus.CREATING), newer=IMAGE)
+    half = replace(
+        named("half"), cluster=replace(CLUSTER, name="half", status=ClusterStatus.CREATING), newer_image=IMAGE
+    )
     overview = build_overview([*others, half, dead], {}, may_act=True)
     assert overview.state is SummaryState.TROUBLE
     assert overview.headline == wording
     assert [row.cluster_state.cluster.name for row in overview.rows] == ["shop", "half"]
     assert [row.action_label for row in overview.rows] == wording
-    assert [(len(group.members), group.newer) for group in overview.groups] == [(99, IMAGE), (99, None)]
+    assert [(len(group.members), group.newer_image) for group in overview.groups] == [(99, IMAGE), (99, None)]
     assert len(build_overview([*others, half, dead], {"filter": "failed"}, may_act=True).rows) == 1
 
 

@@ -217,7 +217,7 @@ async def test_partial_snapshot_does_not_count_as_backup(fast_home: Path, wordin
         assert snapshot.observed.failed_shards > 0
         engine = SimEngine(lab.world)
         observation = await engine.observe()
-        assert observation.snapshotted == frozenset()
+        assert observation.snapshotted_indices == frozenset()
         assert observation.backups == {}
         assert sorted(set(observation.unusable_backups.values())) == wording
         await engine.delete_snapshot(REPOSITORY, "by-hand")

@@ -179,7 +179,7 @@ async def test_waiting_clients_reload_only_changed_rows(lab: SimulationLab) -> N
         database, [Subscription(task=task.id), Subscription(cluster=lab.cluster.id), Subscription(token=token)]
     )
     assert revisions.revisions == {task.id: task.revision}
-    assert revisions.newest == {lab.cluster.id: [(task.id, task.revision)]}
+    assert revisions.latest_tasks == {lab.cluster.id: [(task.id, task.revision)]}
     assert [revisions.is_token_valid(candidate, lab.clock.now()) for candidate in (token, "0" * 64)] == [True, False]
     lease = await lab.service.leases.claim(lab.cluster.id)
     assert lease is not None

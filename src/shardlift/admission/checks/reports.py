@@ -75,7 +75,7 @@ class CheckReport:
                 {(node.engine, node.version) for node in observation.nodes}, rule_input.image
             ),
             rules_held=list_passed_rules(rule_input, findings),
-            elected_master=observation.elected,
+            elected_master=observation.elected_master,
             downtime=rule_input.downtime,
             recovery_method=choose_recovery_method(rule_input, findings, forecast),
         )

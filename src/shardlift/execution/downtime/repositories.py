@@ -14,7 +14,7 @@ from shardlift.messages.quoting import quote_name
 from shardlift.model import ObservedSnapshot
 from shardlift.model.abandoned_history import find_unsafe_period_start, get_repository_location, list_snapshots_since
 from shardlift.planning.rules.backups import advise_repository_rotation
-from shardlift.store.recovery_journal import RollbackJournal
+from shardlift.store.rollback_journal import RollbackJournal
 from shardlift.timing.deadlines import active_timeout
 
 _INSPECTION_TIMEOUT_S = 15.0

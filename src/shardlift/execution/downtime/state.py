@@ -11,7 +11,7 @@ from shardlift.execution.context import ClusterContext
 from shardlift.execution.last_step import Rows
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.model import Node, StepStatus, SubStep, Task, TaskKind
-from shardlift.store.recovery_journal import RollbackJournal
+from shardlift.store.rollback_journal import RollbackJournal
 
 UNREPAIRED = "unrepaired"
 

@@ -37,7 +37,9 @@ async def run_safety_check(ctx: StepContext) -> StepResult:
     state, findings = await _wait_for_safety_checks_to_pass(ctx)
     notes = *notes, *(str(finding) for finding in findings)
     noted = f" Note: {'; '.join(notes)}." if notes else ""
-    outcome = f"All checks passed: the cluster is {state.health.status}, and its master is {state.elected}.{noted}"
+    outcome = (
+        f"All checks passed: the cluster is {state.health.status}, and its master is {state.elected_master}.{noted}"
+    )
     member = state.find_node(ctx.node.name)
     if member is None:
         hung = (await ctx.engine.fetch_members()).by_name.get(ctx.node.name) if state.unresponsive else None

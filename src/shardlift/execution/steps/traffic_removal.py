@@ -24,9 +24,9 @@ async def drain_client_traffic(ctx: StepContext) -> StepResult:
     a second removal changes nothing.
     """
     hook = ctx.load_balancer.hook
-    if ctx.load_balancer.unreadable is not None:
+    if ctx.load_balancer.hook_error is not None:
         raise StepFailedError(
-            f"the traffic hook cannot be used, so the node was not stopped: {ctx.load_balancer.unreadable}",
+            f"the traffic hook cannot be used, so the node was not stopped: {ctx.load_balancer.hook_error}",
             remedy=advise("fix the cause, or set the hook again with `shardlift cluster hook`, then try again"),
         )
     if hook is None:

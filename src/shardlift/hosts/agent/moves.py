@@ -77,7 +77,7 @@ class SpareHostReport:
     `address`: its address as seen by the other nodes. `engines`: the units of running engines.
 
     The last four fields hold the results of the survey queries. `certificates`: base64 certificates by path, empty if
-    password-protected. `resolves`: (host name, address) pairs.
+    password-protected. `resolved_addresses`: (host name, address) pairs.
     """
 
     address: str
@@ -89,7 +89,7 @@ class SpareHostReport:
     paths: Mapping[str, PathStatus] = field(default_factory=dict)
     certificates: Mapping[str, str] = field(default_factory=dict)
     missing_accounts: tuple[tuple[str, str], ...] = ()
-    resolves: frozenset[tuple[str, str]] = frozenset()
+    resolved_addresses: frozenset[tuple[str, str]] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,7 +143,7 @@ class MoveAgent(NodeAgent):
             },
             certificates={path: certificate for path, certificate in response.get_rows("certificate")},  # noqa: C416  (rows are lists)
             missing_accounts=tuple((kind, name) for kind, name in response.get_rows("lacks")),
-            resolves=frozenset((name, address) for name, address in response.get_rows("resolves")),
+            resolved_addresses=frozenset((name, address) for name, address in response.get_rows("resolves")),
         )
 
     async def pack_node_files(self, task_id: str, unit: str) -> tuple[tuple[Row, ...], tuple[NodeArchive, ...]]:

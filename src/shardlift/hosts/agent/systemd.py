@@ -103,11 +103,11 @@ class Installation:
 class InstallationOutcome:
     """What an installation did with the operator's files.
 
-    `proposed`: the package's own versions of edited configuration files, which it has placed next to them.
+    `packaged_config_files`: the package's own versions of edited configuration files, which it has placed next to them.
     `notes`: messages about the files in the engine's home directory.
     """
 
-    proposed: tuple[str, ...] = ()
+    packaged_config_files: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
 
 

@@ -47,15 +47,15 @@ class TlsPeers:
     """The peers that connect to a node, and how they verify its certificate.
 
     `names`: maps the old host's address and names to the new ones.
-    `checked`: the old names that Shardlift itself connects to, if it verifies host names.
-    `pinned`: the only certificate that Shardlift trusts, if one is pinned.
+    `verified_names`: the old names that Shardlift itself connects to, if it verifies host names.
+    `pinned_certificate`: the only certificate that Shardlift trusts, if one is pinned.
     `settings`: the settings of the moving node.
     `nodes`: the settings of all nodes, by name.
     """
 
     names: Mapping[str, str]
-    checked: Collection[str]
-    pinned: x509.Certificate | None
+    verified_names: Collection[str]
+    pinned_certificate: x509.Certificate | None
     settings: SettingsFile
     nodes: Mapping[str, SettingsFile]
 
@@ -126,7 +126,7 @@ def _check_tls_certificate(
         yield from _check_nodes_dn(host, served, peers, advice)
     if old is None or old == new:
         return
-    if served.layer == HTTP and peers.pinned == old:
+    if served.layer == HTTP and peers.pinned_certificate == old:
         yield make_blocker(
             host,
             f"Shardlift would reject the certificate in {path}",
@@ -157,7 +157,7 @@ def _check_host_names(
     wanted = list(dict.fromkeys(names[name] for name in before))
     missing = [name for name in wanted if not is_name_covered(has, name)]
     if served.layer == HTTP:
-        refused = any(names[name] in missing for name in before if name in peers.checked)
+        refused = any(names[name] in missing for name in before if name in peers.verified_names)
         who = "Shardlift and clients"
     elif _has_hostname_verification(peers.settings):
         refused, who = missing == wanted, "the other nodes"

@@ -88,9 +88,9 @@ async def map_host_names(
     witness_report = await hosts.get_agent(witness).inspect_spare_host(
         new, "/", (("name", name) for name in new_report.names)
     )
-    old_names = {name for name, address in new_report.resolves if address == old}
+    old_names = {name for name, address in new_report.resolved_addresses if address == old}
     old_names |= {*witness_report.names} - {"localhost", *new_report.names} if witness.address == old else set()
-    known = [name for name in new_report.names if (name, new) in witness_report.resolves]
+    known = [name for name in new_report.names if (name, new) in witness_report.resolved_addresses]
 
     def choose_new_name(name: str) -> str:
         return min(known, key=lambda candidate: ("." in candidate) != ("." in name), default=new)

@@ -70,17 +70,17 @@ class SystemdMachineDriver(SystemdDriver, MachineDriver):
                 remedy=advise_reinstall_or_upgrade(node.cluster_id, release.engine, release.version, version),
             )
         await self.get_agent(source_node).require_programs(Purpose.MOVE_OUT, installed.kind)
-        await self.agent_of(host).require_programs(Purpose.MOVE_IN | Purpose.INSTALL)
+        await self.get_host_agent(host).require_programs(Purpose.MOVE_IN | Purpose.INSTALL)
         (data_dir, *_) = await self.get_agent(source_node).list_data_dirs(unit)
-        report = await self.agent_of(host).inspect_spare_host(
+        report = await self.get_host_agent(host).inspect_spare_host(
             source_node.address, data_dir
         )  # no retries: the operator is waiting
         for address in (host, source_node.address):
-            await self.agent_of(address).require_safe_protocol("move a node safely")
+            await self.get_host_agent(address).require_safe_protocol("move a node safely")
         if problem := _find_host_problem(report, str(release.engine), str(release.version)):
             raise DriverError(f"{node.name} cannot move to {host}: {problem[0]}", remedy=problem[1])
         if report.address != host:  # from now on, Shardlift connects there by the address
-            await self.agent_of(report.address).inspect_spare_host(source_node.address, data_dir)
+            await self.get_host_agent(report.address).inspect_spare_host(source_node.address, data_dir)
         names = await map_host_names(self, node.address, report.address, source_node, list_url_hosts(self.access))
         source_name = "" if source_node is node else source_node.name
         return NewHost(host, node.address, report.address, report.free_bytes, source_name, names=tuple(names.items()))
@@ -93,7 +93,7 @@ class SystemdMachineDriver(SystemdDriver, MachineDriver):
         problem: DriverError | None = None
         for candidate in (node, *sorted(self._list_other_nodes(node), key=lambda other: other.roles != node.roles)):
             try:
-                await self.agent_of(candidate.address).fetch_installed_package(self.get_unit(candidate))
+                await self.get_host_agent(candidate.address).fetch_installed_package(self.get_unit(candidate))
             except DriverError as error:
                 problem = problem or error
             else:
@@ -236,7 +236,7 @@ class SystemdMachineDriver(SystemdDriver, MachineDriver):
         deadline = Deadline(timeout_s)
         while True:
             with suppress(HostUnreachableError):
-                if await self.agent_of(node.address).reboot(task_id, unit):
+                if await self.get_host_agent(node.address).reboot(task_id, unit):
                     return
             if deadline.has_expired():
                 break

@@ -42,12 +42,12 @@ class UnitInspector:
 
         async def inspect_node(node: Node) -> HostReport:
             with track_activity(node.name, "reading its installation and package repositories"):
-                host_report = await self._driver.agent_of(node.address).inspect_host(self._driver.get_unit(node))
+                host_report = await self._driver.get_host_agent(node.address).inspect_host(self._driver.get_unit(node))
                 host_report = replace(
                     host_report,
                     uploadable_files=self._images.extras.list_files(str(self._driver.get_release(node).engine)),
                 )
-                changes = await self._originals.find_changes(self._driver.agent_of(node.address), host_report)
+                changes = await self._originals.find_changes(self._driver.get_host_agent(node.address), host_report)
             report = replace(host_report, home_changes=changes)
             if self._driver.is_version_replaced(node, report.installed):
                 async with host_locks[node.address]:
@@ -105,7 +105,7 @@ class UnitInspector:
 
     async def inspect_startup(self, nodes: Collection[Node]) -> Mapping[str, HostReport]:
         async def inspect_node(node: Node) -> HostReport:
-            agent = self._driver.agent_of(node.address)  # no retries, because the host may be down
+            agent = self._driver.get_host_agent(node.address)  # no retries, because the host may be down
             try:
                 with track_activity(node.name, "checking the requirements for its next start"):
                     report = await agent.inspect_startup(self._driver.get_unit(node))

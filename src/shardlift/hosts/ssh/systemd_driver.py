@@ -61,14 +61,14 @@ _NEW_CONFIG_SUFFIXES = (".dpkg-dist", ".rpmnew")
 class SystemdDriver(AgentRollbackDriver, RevertDriver):
     """A driver for nodes that run as systemd units.
 
-    `_units`: each node's unit, by node name. `agent_of` returns the agent for a host address.
+    `_units`: each node's unit, by node name. `get_host_agent` returns the agent for a host address.
     """
 
     inspects = True
 
     _nodes: Collection[Node]
     _units: Mapping[str, str]
-    agent_of: Callable[[str], HostAgent]
+    get_host_agent: Callable[[str], HostAgent]
     _catalog: ImageCatalog
     _images: ImageStore
 
@@ -89,11 +89,11 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
 
     async def read_discovery_config(self, node: Node) -> DiscoveryConfig:
         return await read_unit_discovery(
-            self.agent_of(node.address), self.get_unit(node), *self.list_settings_files(node)
+            self.get_host_agent(node.address), self.get_unit(node), *self.list_settings_files(node)
         )
 
     async def read_startup_settings(self, node: Node) -> StartupSettings:
-        return await read_unit_settings(self.agent_of(node.address), self.get_unit(node))
+        return await read_unit_settings(self.get_host_agent(node.address), self.get_unit(node))
 
     def make_rehearser(self, node: Node) -> UnitRehearser:
         return UnitRehearser(self.get_agent(node), *self.list_settings_files(node), node.roles)
@@ -108,7 +108,7 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
                 ).items()
             }
 
-        return UnitSandbox(self.agent_of(node.address), self.get_unit(node), job_id, stage_release)
+        return UnitSandbox(self.get_host_agent(node.address), self.get_unit(node), job_id, stage_release)
 
     async def prepare_image(self, image: Image) -> None:
         """Stage the release and plugins on all hosts, so that nothing is missing after a node has stopped.
@@ -147,7 +147,7 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
     async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> EngineProcess:
         unit = self.get_unit(node)
         with suppress(DriverError):  # systemd starts no unit twice, so a failed query must not keep the node down
-            if (process := (await self.agent_of(node.address).fetch_process(unit)).running_process) is not None:
+            if (process := (await self.get_host_agent(node.address).fetch_process(unit)).running_process) is not None:
                 return process
         await self.get_agent(node).start(unit)
         start_s = get_loop_time()
@@ -258,7 +258,10 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         finally:  # also if a file needs the operator's decision, because they must be able to start the engine
             outcome = await self.get_agent(node).finish_configuration(task_id, self.get_unit(node))
         preserved_files = tuple(
-            name.removesuffix(end) for name in outcome.proposed for end in _NEW_CONFIG_SUFFIXES if name.endswith(end)
+            name.removesuffix(end)
+            for name in outcome.packaged_config_files
+            for end in _NEW_CONFIG_SUFFIXES
+            if name.endswith(end)
         )
         return replace(summarize_changes(changes, preserved_files), notes=outcome.notes)
 
@@ -349,7 +352,7 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
                     )
             finally:
                 with suppress(DriverError):
-                    await self.agent_of(node.address).clean_up("no-task")
+                    await self.get_host_agent(node.address).clean_up("no-task")
 
     def _require_package(self, response: AgentResponse) -> None:
         for kind, package, version in response.get_rows("lacks"):
@@ -410,11 +413,11 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         for address in {*hosts} - {*self._hosts}:
             # The host may be gone for good. No engine starts there until it has been cleaned up.
             with suppress(HostUnreachableError, OutdatedAgentError):
-                await self.agent_of(address).require_safe_protocol("clean up a spare host safely")
-                await self.agent_of(address).clean_up(task_id)
+                await self.get_host_agent(address).require_safe_protocol("clean up a spare host safely")
+                await self.get_host_agent(address).clean_up(task_id)
 
     def get_agent(self, node: Node) -> HostAgent:
-        return self.agent_of(node.address).retrying_agent
+        return self.get_host_agent(node.address).retrying_agent
 
     def list_settings_files(self, node: Node) -> tuple[str]:
         return (f"{self.get_release(node).engine}.yml",)

@@ -89,8 +89,8 @@ class PackageInstallation:
     """The installation of a release from the vendor's deb or rpm package.
 
     The flags that start with `may` can be turned off if the host has been examined, which shortens the commands.
-    A directory in /var/cache exists until the installation is complete. `resumed` is the name of such a directory from
-    an interrupted installation, possibly of a different release.
+    A directory in /var/cache exists until the installation is complete. `interrupted_directory` is the name of such a
+    directory from an interrupted installation, possibly of a different release.
     """
 
     service: EngineService
@@ -102,7 +102,7 @@ class PackageInstallation:
     may_lack_bundled_plugins: bool = True
     may_engine_own_home: bool = True
     may_use_demo_file_names: bool = True
-    resumed: str = ""
+    interrupted_directory: str = ""
 
     def get_plugin_file(self, name: str) -> str:
         return f"/var/cache/{name}-{self.image.version}.zip"
@@ -146,7 +146,10 @@ class PackageInstallation:
         if guards_settings:
             yield from self._iter_demo_guard()
         yield comment("Record what the package resets, in case this is interrupted.")
-        yield command("progress=/var/cache/{}", self.resumed or f"{self.image.engine}-{self.image.version}.installing")
+        yield command(
+            "progress=/var/cache/{}",
+            self.interrupted_directory or f"{self.image.engine}-{self.image.version}.installing",
+        )
         yield "mkdir -p $progress"
         if self.kind == "deb":
             yield command("apt-mark showhold {} >>$progress/held", self.package)

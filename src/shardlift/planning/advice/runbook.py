@@ -147,7 +147,7 @@ def _iter_full_restart_actions(rule_input: RuleInput, plan: Plan) -> Iterator[Ru
 
 
 def _iter_upgrade_mode_actions(rule_input: RuleInput, name: str, *, enabled: bool) -> Iterator[RunbookAction]:
-    for feature in sorted(rule_input.observation.jobs, reverse=not enabled):
+    for feature in sorted(rule_input.observation.active_features, reverse=not enabled):
         yield RunbookAction(
             name, "cluster", request("POST _{}/set_upgrade_mode?enabled={}", feature, str(enabled).lower())
         )
@@ -169,7 +169,7 @@ def _iter_node_actions(rule_input: RuleInput, plan: Plan, node: NodePlan, *, pau
         yield _build_setting_action(rule_input, name, EXCLUDE_ID, member.id, until=empty)
     elif node.moves_last_copies and member is not None:
         yield from _iter_last_copy_actions(rule_input, name, member.id)
-    if observation.elected == name:
+    if observation.elected_master == name:
         yield RunbookAction(
             name,
             "cluster",

@@ -35,10 +35,10 @@ def data_role(_state: AllocationState, constraints: Constraints, node: Allocatio
     OpenSearch mounts snapshots on nodes with the `search` role (3.x: `warm`). Elasticsearch mounts partial ones on
     `data_frozen` nodes.
     """
-    if constraints.mounted == "remote_snapshot":
+    if constraints.mount_type == "remote_snapshot":
         fits = not node.roles.isdisjoint(_SNAPSHOT_ROLES)
         needed = "search or warm"
-    elif constraints.mounted == "partial":
+    elif constraints.mount_type == "partial":
         fits, needed = "data_frozen" in node.roles, "data_frozen"
     else:
         fits, needed = node.holds_data, "data"
@@ -170,10 +170,9 @@ def awareness(state: AllocationState, copy: AllocationCopy, node: AllocationNode
 def shards_limit(state: AllocationState, copy: AllocationCopy, node: AllocationNode) -> Objection:
     """Enforce the index-level and cluster-level `total_shards_per_node` limits."""
     index = copy.group.index
-    if index.limit and node.copies_by_index.get(index.name, 0) >= index.limit:
-        return (
-            f"too many shards of this index on the node [index.routing.allocation.total_shards_per_node={index.limit}]"
-        )
+    limit = index.copies_per_node_max
+    if limit and node.copies_by_index.get(index.name, 0) >= limit:
+        return f"too many shards of this index on the node [index.routing.allocation.total_shards_per_node={limit}]"
     if state.node_limit and len(node.copies) >= state.node_limit:
         return f"too many shards on the node [cluster.routing.allocation.total_shards_per_node={state.node_limit}]"
     return None
@@ -217,7 +216,7 @@ def select_deciders(state: AllocationState, index: AllocationIndex, *, located: 
         same_shard,
         node_version,
         *((disk_threshold,) if bounded else ()),
-        *((shards_limit,) if index.limit or state.node_limit else ()),
+        *((shards_limit,) if index.copies_per_node_max or state.node_limit else ()),
         *((awareness,) if state.attributes and not located else ()),
     )
 

@@ -111,7 +111,12 @@ def _retry_allocation(
 def _get_move_priority(copy: AllocationCopy) -> tuple[bool, bool, int, str, int]:
     group = copy.group
     index = group.index
-    free = not (index.limit or index.constraints.filters or index.constraints.tiers or index.constraints.mounted)
+    free = not (
+        index.copies_per_node_max
+        or index.constraints.filters
+        or index.constraints.tiers
+        or index.constraints.mount_type
+    )
     return free, group.primary is not copy, -copy.size_bytes, index.name, group.shard
 
 

@@ -56,11 +56,11 @@ class PlannedRejoin:
 
 @dataclass(frozen=True, slots=True)
 class UnassignableCopy:
-    """A shard copy that no node accepts. `objection` is the reason why its own node rejects it."""
+    """A shard copy that no node accepts. `own_node_decision` is the reason why its own node rejects it."""
 
     index: str
     shard: int
-    objection: Decision
+    own_node_decision: Decision
 
 
 def find_unassignable_copies(
@@ -119,7 +119,7 @@ def _needs_simulation(
             return True
         indices = [bare.indices[name] for name in counts]
         if any(
-            0 < index.limit < counts[index.name] or (index.enable != "all" and "enable" in deciders)
+            0 < index.copies_per_node_max < counts[index.name] or (index.enable != "all" and "enable" in deciders)
             for index in indices
         ):
             return True
@@ -256,7 +256,7 @@ def _check_watermarks(
     Like the engine, this compares the current usage with the low watermark, and the usage after adding the copy with
     the high watermark.
     """
-    if node.max_bytes is None or node.total_bytes is None or copy.group.index.constraints.mounted:
+    if node.max_bytes is None or node.total_bytes is None or copy.group.index.constraints.mount_type:
         return None
     if used_bytes > node.max_bytes:
         return "the disk is above the low watermark"

@@ -84,7 +84,7 @@ class Constraints:
 
     filters: tuple[AllocationFilter, ...]
     tiers: TierFilters
-    mounted: str
+    mount_type: str
 
     @property
     def has_id_filter(self) -> bool:
@@ -95,7 +95,7 @@ class Constraints:
 class AllocationIndex:
     """An index in the allocation model.
 
-    `limit`: the maximum number of copies per node, or 0 for no limit.
+    `copies_per_node_max`: the maximum number of copies per node, or 0 for no limit.
     `enable`: which copies may be allocated.
     `auto_expand_bounds`: the bounds of `auto_expand_replicas`, if set. An upper bound of None means a copy on every
     node.
@@ -104,7 +104,7 @@ class AllocationIndex:
     name: str
     constraints: Constraints
     copies_per_shard: int
-    limit: int
+    copies_per_node_max: int
     enable: str
     has_segment_replication: bool
     fixed: bool
@@ -187,7 +187,7 @@ class AllocationState:
             del source.copies[copy]
             source.load -= weight
             source.used_bytes -= copy.size_bytes
-            if copy.group.index.limit:
+            if copy.group.index.copies_per_node_max:
                 source.copies_by_index[copy.group.index.name] -= 1
         elif node is not None:
             self.unassigned.pop(copy, None)
@@ -201,7 +201,7 @@ class AllocationState:
         node.used_bytes += copy.size_bytes
         if node.used_bytes > node.peak_bytes:  # noqa: PLR1730 - `max` would take a third of this function's time
             node.peak_bytes = node.used_bytes
-        if copy.group.index.limit:
+        if copy.group.index.copies_per_node_max:
             node.copies_by_index[copy.group.index.name] = node.copies_by_index.get(copy.group.index.name, 0) + 1
 
     def is_node_full(self, node: AllocationNode) -> bool:
@@ -365,7 +365,7 @@ def _build_index(observed: ObservedIndex, constraints: Constraints, enable: str)
         name=observed.name,
         constraints=constraints,
         copies_per_shard=observed.replicas + 1,
-        limit=parse_limit_setting(observed.settings.get(f"{allocation}total_shards_per_node")),
+        copies_per_node_max=parse_limit_setting(observed.settings.get(f"{allocation}total_shards_per_node")),
         enable=(observed.settings.get(f"{allocation}enable") or enable).lower(),
         has_segment_replication=observed.has_segment_replication,
         fixed=observed.closed and observed.settings.get("index.verified_before_close") != "true",

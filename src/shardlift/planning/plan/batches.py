@@ -26,7 +26,7 @@ def order_nodes(nodes: Iterable[Node], observation: Observation) -> tuple[Node, 
     upgraded nodes, which can take the replicas that older nodes cannot hold.
     """
     nodes = tuple(nodes)
-    elected = next((node for node in nodes if node.name == observation.elected), None)
+    elected = next((node for node in nodes if node.name == observation.elected_master), None)
     zones = _order_zones(nodes, elected)
 
     def rank_node(node: Node) -> tuple[bool, bool, bool, int, int]:
@@ -116,7 +116,7 @@ def _order_for_batching(rule_input: RuleInput) -> list[Node]:
     """
     observation = rule_input.observation
     nodes = rule_input.nodes_to_stop
-    elected = next((node for node in nodes if node.name == observation.elected), None)
+    elected = next((node for node in nodes if node.name == observation.elected_master), None)
     zones = _order_zones(nodes, elected)
     places = {node.name: _classify_node(rule_input, node) for node in nodes}
     warmest = max((tier for can_lead, tier, _ in places.values() if can_lead), default=0)

@@ -27,7 +27,7 @@ def move_non_ml_node_first(ordered: Sequence[Node], rule_input: RuleInput) -> Se
         return (
             is_master_eligible(node, observation.find_node(node.name)),
             get_tier_rank(node, observation.find_node(node.name)),
-            node.name == observation.elected,
+            node.name == observation.elected_master,
         )
 
     peers = (
@@ -75,6 +75,6 @@ def _can_run_ml_jobs(node: Node, rule_input: RuleInput) -> bool:
     if not rule_input.canary or rule_input.kind is not TaskKind.UPGRADING or member is None:
         return False
     # Elasticsearch 6 has no `ml` role, and marks these nodes only with attributes.
-    return "ml" in rule_input.observation.jobs and (
+    return "ml" in rule_input.observation.active_features and (
         "ml" in get_node_roles(node, member) or "ml.max_open_jobs" in member.attributes
     )

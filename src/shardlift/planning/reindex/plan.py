@@ -109,8 +109,8 @@ def list_indices_without_snapshot(names: Iterable[str], observation: Observation
     """Return the given indices that have no backup, or None if the snapshots could not be read."""
     return (
         None
-        if observation.snapshotted is None
-        else tuple(name for name in names if name not in observation.snapshotted)
+        if observation.snapshotted_indices is None
+        else tuple(name for name in names if name not in observation.snapshotted_indices)
     )
 
 

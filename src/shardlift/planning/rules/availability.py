@@ -193,7 +193,7 @@ def master_quorum(rule_input: RuleInput) -> Iterator[Finding]:
     nodes, one holds the only vote, and stopping it halts the cluster. `surge` adds a third, and `--downtime` stops all
     nodes together. The rule warns if dedicated masters on Elasticsearch 6.8 change zones without a temporary master.
     """
-    if rule_input.observation.elected is None:
+    if rule_input.observation.elected_master is None:
         yield blocks(
             reason="the cluster has no elected master",
             evidence="the cluster state lists none",

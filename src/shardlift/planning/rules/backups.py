@@ -45,7 +45,7 @@ def check_snapshot_coverage(rule_input: RuleInput, alternative: str) -> Iterator
     `alternative` is another remedy to offer, or an empty string.
     """
     observation = rule_input.observation
-    if observation.snapshotted is None:
+    if observation.snapshotted_indices is None:
         yield blocks(
             reason="Shardlift cannot determine whether the indices are in a snapshot",
             evidence="GET _snapshot/_all failed",
@@ -53,7 +53,7 @@ def check_snapshot_coverage(rule_input: RuleInput, alternative: str) -> Iterator
             f"again{alternative and f'; or {alternative}'}",
         )
         return
-    missing = sorted(index.name for index in observation.indices if index.name not in observation.snapshotted)
+    missing = sorted(index.name for index in observation.indices if index.name not in observation.snapshotted_indices)
     if missing:
         yield blocks(
             format_names(missing),
@@ -64,9 +64,10 @@ def check_snapshot_coverage(rule_input: RuleInput, alternative: str) -> Iterator
         )
     stale = {
         name: f"{name}: {backup.snapshot} finished at {backup.ended_at:%Y-%m-%d %H:%M} UTC"
-        + (f", and the newer {backup.partial} is missing shards" if backup.partial else "")
+        + (f", and the newer {backup.partial_snapshot} is missing shards" if backup.partial_snapshot else "")
         for name, backup in sorted(observation.backups.items())
-        if backup.ended_at is not None and (observation.at - backup.ended_at > _BACKUP_AGE_MAX or backup.partial)
+        if backup.ended_at is not None
+        and (observation.at - backup.ended_at > _BACKUP_AGE_MAX or backup.partial_snapshot)
     }
     if stale:
         yield warns(
@@ -160,8 +161,8 @@ def way_back_permitted(rule_input: RuleInput) -> Iterator[Finding]:
 
 def _explain_missing_backups(observation: Observation, missing: list[str]) -> str:
     parts = [
-        f"{pluralize(len(observation.snapshotted), 'index is', 'indices are')} in a snapshot"
-        if observation.snapshotted
+        f"{pluralize(len(observation.snapshotted_indices), 'index is', 'indices are')} in a snapshot"
+        if observation.snapshotted_indices
         else "no index is in a snapshot"
     ]
     if uncounted := list(

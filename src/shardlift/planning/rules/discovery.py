@@ -98,7 +98,7 @@ def bootstrap_over(rule_input: RuleInput) -> Iterator[Finding]:
 
 def check_first_election(rule_input: RuleInput, *, can_roll: bool) -> Iterator[Finding]:
     """Yield a finding if an adopted cluster would elect no master after a full-cluster restart from Elasticsearch 6."""
-    master = rule_input.observation.find_node(rule_input.observation.elected or "")
+    master = rule_input.observation.find_node(rule_input.observation.elected_master or "")
     target = rule_input.image
     is_upgrade = rule_input.kind is TaskKind.UPGRADING
     if not (is_upgrade and _is_checked(rule_input) and master and needs_first_election(master, target)):
@@ -254,7 +254,9 @@ class _DiscoveryCheck:
         running = self._running.get(node.name)
         if running is None or running is config:
             return
-        master = self.configs.get(self._input.observation.elected or "", running) if self._input.downtime else running
+        master = (
+            self.configs.get(self._input.observation.elected_master or "", running) if self._input.downtime else running
+        )
         name, expected = (source.settings.get("cluster.name", str(node.engine)) for source in (config, master))
         if name != expected and "$" not in name + expected:
             yield blocks(

@@ -97,7 +97,7 @@ def tier_order(rule_input: RuleInput) -> Iterator[Finding]:
     placed = {
         node.name: (is_master_eligible(node, member), get_tier_rank(node, member))
         for node in rule_input.pending_nodes
-        if (member := observation.find_node(node.name)) is not None and node.name != observation.elected
+        if (member := observation.find_node(node.name)) is not None and node.name != observation.elected_master
     }
     remaining = Counter(placed.values())
     for batch in _iter_batches(rule_input):

@@ -166,7 +166,7 @@ def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
     too_old = {index.name for index in rule_input.observation.indices if find_index_incompatibility(target, index)}
     for deprecation in readiness.deprecations:
         # `index_compatible` reports old indices.
-        is_old = deprecation.rebuild or (deprecation.group == "index_settings" and deprecation.subject in too_old)
+        is_old = deprecation.needs_rebuild or (deprecation.group == "index_settings" and deprecation.subject in too_old)
         is_own = (
             deprecation.group == "node_settings" and not rule_input.has_operator_installation
         )  # Shardlift wrote these files

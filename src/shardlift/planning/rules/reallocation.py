@@ -37,21 +37,21 @@ def copies_can_return(rule_input: RuleInput) -> Iterator[Finding]:
     by_cause: dict[tuple[str, str], list[UnassignableCopy]] = {}
     remedies: dict[tuple[str, str], str] = {}
     for copy in unassignable:
-        decider = copy.objection.decider
+        decider = copy.own_node_decision.decider
         if (copy.index, decider) not in remedies:
             remedies[copy.index, decider] = (
-                suggest_reallocation_remedy(rule_input, copy.index, decider, copy.objection.node or "") or ""
+                suggest_reallocation_remedy(rule_input, copy.index, decider, copy.own_node_decision.node or "") or ""
             )
         by_cause.setdefault((decider, remedies[copy.index, decider]), []).append(copy)
     minors = {(node.engine, node.version.major, node.version.minor) for node in rule_input.observation.nodes}
     for (decider, fix), copies in islice(by_cause.items(), _FINDINGS_MAX):
         at_least = "at least " if len(unassignable) == _COPIES_MAX else ""
-        objection = copies[0].objection
+        own_node_decision = copies[0].own_node_decision
         yield (warns if decider == "node_version" and len(minors) == 1 else blocks)(
-            format_names([f"{entry.index}[{entry.shard}] on {entry.objection.node}" for entry in copies]),
+            format_names([f"{entry.index}[{entry.shard}] on {entry.own_node_decision.node}" for entry in copies]),
             reason=f"{at_least}{pluralize(len(copies), 'shard copy', 'shard copies')} would stay unassigned "
             f"after {'its' if len(copies) == 1 else 'their'} node restarts ({decider})",
-            evidence=f"{objection.node}: {objection.explanation}; no other node accepts the copy",
+            evidence=f"{own_node_decision.node}: {own_node_decision.explanation}; no other node accepts the copy",
             remedy=fix,
         )
 

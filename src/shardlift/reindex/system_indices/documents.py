@@ -22,7 +22,7 @@ class DocumentTransfer:
     indices: IndicesApi
     api: SystemIndicesApi
     journal: SavedIndexJournal
-    report: ProgressCallback
+    report_progress: ProgressCallback
 
     async def save(self, index: IndexBody, saved: SavedIndex) -> DocumentSet:
         """Save the documents of a write-blocked index to the encrypted store, and verify them.
@@ -66,7 +66,7 @@ class DocumentTransfer:
             self.journal.lease.check()
             rejected |= await self.api.create_documents(name, page)
             done += len(page)
-            self.report(done, documents.count)
+            self.report_progress(done, documents.count)
         return rejected
 
     async def list_differences(self, name: str, documents: DocumentSet) -> list[str]:

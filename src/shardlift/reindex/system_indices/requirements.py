@@ -40,13 +40,13 @@ class RebuildFacts:
     """The information needed to check whether a system index can be rebuilt.
 
     `observation`: a cluster observation that includes backups.
-    `unrestricted`: whether the client has the admin certificate, or the cluster has no security.
+    `has_unrestricted_access`: whether the client has the admin certificate, or the cluster has no security.
     `settings`: the startup settings by node name, which are needed only for the security index.
     """
 
     cluster: Cluster
     observation: Observation
-    unrestricted: bool
+    has_unrestricted_access: bool
     settings: Mapping[str, StartupSettings]
 
 
@@ -79,7 +79,7 @@ def find_unmet_requirements(facts: RebuildFacts, index: IndexBody) -> dict[Requi
 
 def _check_cluster(facts: RebuildFacts) -> _Unmet:
     observation = facts.observation
-    if not facts.unrestricted:
+    if not facts.has_unrestricted_access:
         yield Requirement.ADMIN_CERTIFICATE, build_certificate_obstacle()
     if missing := sorted({node.name for node in facts.cluster.nodes} - {node.name for node in observation.nodes}):
         remedy = "start these nodes, or adopt the cluster again if they were removed"
@@ -100,9 +100,11 @@ def _check_index(facts: RebuildFacts, name: str) -> _Unmet:
         evidence = f"its primaries have {format_size(size_bytes)}, and the limit is {format_size(SIZE_MAX_BYTES)}"
         remedy = "delete old documents with the plugin that owns the index, then force merge it"
         yield Requirement.SIZE, CopyObstacle("it is too large to save in Shardlift's database", evidence, remedy)
-    if name not in (observation.snapshotted or ()):
+    if name not in (observation.snapshotted_indices or ()):
         evidence = (
-            "the snapshots could not be read" if observation.snapshotted is None else "no usable snapshot contains it"
+            "the snapshots could not be read"
+            if observation.snapshotted_indices is None
+            else "no usable snapshot contains it"
         )
         remedy = advise("run `shardlift snapshot create {}`", facts.cluster.name)
         yield Requirement.SNAPSHOT, CopyObstacle("a system index requires a snapshot", evidence, remedy)

@@ -169,7 +169,7 @@ class Comparisons:
             await _require_readable_indices(cluster, observation, engine.samples, request.indices)
         source = f"{oldest.engine}:{oldest.version}"
         candidates = [node for node, member in members.items() if member.release == oldest.release]
-        candidates.sort(key=lambda node: (not members[node].is_data_node, node.name == observation.elected))
+        candidates.sort(key=lambda node: (not members[node].is_data_node, node.name == observation.elected_master))
         return replace(
             comparison,
             source=source,

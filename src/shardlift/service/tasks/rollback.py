@@ -31,7 +31,7 @@ from shardlift.service.tasks.rollback_rehearsal import rehearse_rollback
 from shardlift.store.cluster_status import require_not_busy
 from shardlift.store.jobs import JobStore
 from shardlift.store.leases import LeaseAcquirer, retry_on_late_renewal
-from shardlift.store.recovery_journal import RollbackJournal, add_recovery_task
+from shardlift.store.rollback_journal import RollbackJournal, add_recovery_task
 from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 

@@ -127,7 +127,7 @@ class ActiveTaskSummarizer(TaskSummarizer):
             )
         expected = "" if task.plan.downtime_s is None else text("{} expected", format_timespan(task.plan.downtime_s))
         since = find_downtime_start(task)
-        took_s = measure_downtime_s(task, cluster_state.undone)
+        took_s = measure_downtime_s(task, cluster_state.undone_upgrade)
         so_far = "Not yet" if since is None else text("Since {}", format_time(since, cluster_state.now))
         phase_fact = Fact("Downtime", so_far if took_s is None else format_timespan(took_s), expected)
         return self._build_summary(

@@ -179,7 +179,7 @@ class EndedTaskSummarizer(TaskSummarizer):
         nodes = format_count(len(task.total), "node")
         total = series.total
         result = self._wording.result
-        down_s = measure_downtime_s(task, cluster_state.undone)
+        down_s = measure_downtime_s(task, cluster_state.undone_upgrade)
         refused = total.refused if total is not None and total != LoadCounters() and down_s is None else None
         result += "" if down_s is None else f". It was down for {format_timespan(down_s)}"
         if refused is not None and (refused or series.is_complete):

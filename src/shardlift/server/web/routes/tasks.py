@@ -105,7 +105,7 @@ async def _build_follow_up_links(visit: Visitor, state: ClusterState) -> list[Bu
     assert task is not None, "only called for a finished task"
     buttons = [Button("Download the report", f"/tasks/{task.id}/report")]
     hop = path.find_hop_number(task.id) if path is not None else None
-    if (other := state.undone_by or state.undone) is not None:
+    if (other := state.undone_by or state.undone_upgrade) is not None:
         unfinished = other.plan.undoes is not None and other.status is not TaskStatus.SUCCESS
         buttons.append(Button(f"Open the {NOUNS[other.kind]}", f"/tasks/{other.id}", main=unfinished))
     elif path is not None and hop is not None and hop < path.begun:

@@ -100,7 +100,9 @@ async def _build_check_context(visit: Visitor, state: ClusterState, form: Form) 
     offered = state_loader.list_reachable_releases(service, cluster)
     unfinished = state.target if state.phase in {Phase.STOPPED, Phase.FAILED} else None
     default = (
-        unfinished if unfinished and unfinished.reference in {image.reference for image, _ in offered} else state.newer
+        unfinished
+        if unfinished and unfinished.reference in {image.reference for image, _ in offered}
+        else state.newer_image
     )
     form.values = {"image": (default or offered[0][0]).reference if offered else "", **form.values}
     hops: tuple[HopReport, ...] = ()

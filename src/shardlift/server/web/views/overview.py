@@ -69,11 +69,11 @@ class ClusterRow:
 class ReleaseGroup:
     """A group of healthy, idle clusters that are in the same project and run the same release.
 
-    `newer` is the image that they can be upgraded to, if any.
+    `newer_image` is the image that they can be upgraded to, if any.
     """
 
     release: str
-    newer: Image | None
+    newer_image: Image | None
     members: tuple[ClusterState, ...]
 
 
@@ -151,10 +151,14 @@ def _build_search_text(cluster: Cluster, projects: Mapping[str, str]) -> str:
 def _group_by_release(cluster_states: Sequence[ClusterState]) -> tuple[ReleaseGroup, ...]:
     by_key: dict[tuple[str, Image | None, str], list[ClusterState]] = {}
     for state in cluster_states:
-        key = format_engine_version(state.cluster.engine, state.cluster.version), state.newer, state.cluster.project_id
+        key = (
+            format_engine_version(state.cluster.engine, state.cluster.version),
+            state.newer_image,
+            state.cluster.project_id,
+        )
         by_key.setdefault(key, []).append(state)
     groups = (ReleaseGroup(name, newer, tuple(members)) for (name, newer, _), members in by_key.items())
-    return tuple(sorted(groups, key=lambda group: (group.newer is None, -len(group.members), group.release)))
+    return tuple(sorted(groups, key=lambda group: (group.newer_image is None, -len(group.members), group.release)))
 
 
 def get_active_task(state: ClusterState) -> Task | None:
