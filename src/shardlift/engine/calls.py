@@ -396,6 +396,15 @@ def build_put_index_settings_call(name: str, settings: Mapping[str, object]) -> 
     return Call("PUT", f"{_format_index_path(name)}/_settings", body=settings, accepts_master_timeout=True)
 
 
+def build_put_meta_call(index: IndexBody) -> Call:
+    """Build the request that replaces `_meta`.
+
+    It repeats the mapping's other top-level parameters, because some releases take an omitted `enabled` for a change.
+    """
+    body = {key: value for key, value in index.mappings.items() if key != "properties"}
+    return Call("PUT", f"{_format_index_path(index.name)}/_mapping", body=body, accepts_master_timeout=True)
+
+
 def build_write_block_call(name: str) -> Call:
     """Build the request that adds a write block to an index.
 

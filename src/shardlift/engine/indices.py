@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections.abc import Mapping, Sequence
-from typing import Any
+from dataclasses import replace
+from http import HTTPStatus
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from shardlift.engine import calls, parsers, samples
@@ -26,6 +28,14 @@ _WRITES_TIMEOUT_S = 30.0  # matches the engine's own timeout for in-flight write
 _POLL_INTERVAL_S = 0.2
 _SAMPLE_SIZE = 10
 _REBUILT_PATTERN = "rebuilt-*,.rebuilt-*"  # matches the names from `make_rebuilt_index_name`
+_STATS_FIELDS = ("routing.primary", "routing.state", "docs.count", "seq_no.max_seq_no")
+
+
+class PrimaryStats(NamedTuple):
+    """The statistics of a primary shard."""
+
+    documents: int
+    max_seq_no: int
 
 
 class RestIndices:
@@ -59,6 +69,9 @@ class RestIndices:
 
     async def put_settings(self, name: str, settings: Mapping[str, object]) -> None:
         await self._transport.request(calls.build_put_index_settings_call(name, settings))
+
+    async def put_meta(self, index: IndexBody) -> None:
+        await self._transport.request(calls.build_put_meta_call(index))
 
     async def block_writes(self, name: str) -> None:
         oldest = min(await self._fetch_versions())
@@ -102,13 +115,19 @@ class RestIndices:
         return int(response["count"])
 
     async def count_stored_documents(self, name: str, primaries: int) -> int:
-        stored = parse_document_counts(await self._transport.request(build_document_stats_call(name)))
-        if len(stored) != primaries:
+        return sum(primary.documents for primary in await self._fetch_primary_stats(name, primaries))
+
+    async def fetch_max_seq_nos(self, name: str, primaries: int) -> list[int]:
+        return [primary.max_seq_no for primary in await self._fetch_primary_stats(name, primaries)]
+
+    async def _fetch_primary_stats(self, name: str, primaries: int) -> list[PrimaryStats]:
+        stats = parse_primary_stats(await self._transport.request(build_document_stats_call(name)))
+        if len(stats) != primaries:
             raise EngineError(
                 f"{request('GET /{}/_stats', name)}: "
-                f"only {len(stored)} of {pluralize(primaries, 'primary', 'primaries')} responded"
+                f"only {len(stats)} of {pluralize(primaries, 'primary', 'primaries')} responded"
             )
-        return sum(stored.values())
+        return [stats[shard] for shard in sorted(stats)]
 
     async def has_only_empty_documents(self, name: str) -> bool:
         hits = samples.parse_hits(
@@ -175,6 +194,17 @@ class RestIndices:
         ]
         await self._transport.request(calls.build_update_aliases_call([{"remove_index": {"index": old}}, *added]))
 
+    async def delete_copy(self, new: str, old: str, guard: str) -> None:
+        actions: list[dict[str, object]] = [{"add": {"index": old, "alias": guard}}, {"remove_index": {"index": new}}]
+        await self._transport.request(calls.build_update_aliases_call(actions))
+
+    async def add_alias(self, index: str, alias: str) -> None:
+        await self._transport.request(calls.build_update_aliases_call([{"add": {"index": index, "alias": alias}}]))
+
+    async def remove_alias(self, index: str, alias: str) -> None:
+        call = calls.build_update_aliases_call([{"remove": {"index": index, "alias": alias}}])
+        await self._transport.request(replace(call, accepted_statuses=frozenset({HTTPStatus.NOT_FOUND})))
+
     async def fetch_write_index(self, data_stream: str) -> str:
         response = await self._transport.request(calls.build_get_data_stream_call(data_stream))
         return str(response["data_streams"][0]["indices"][-1]["index_name"])
@@ -225,16 +255,16 @@ def parse_state_mappings(state: Json) -> dict[str, Mapping[str, Any]]:
 
 
 def build_document_stats_call(name: str) -> calls.Call:
-    fields = calls.join_fields("indices.*.shards.*.", ("routing.primary", "routing.state", "docs.count"))
+    fields = calls.join_fields("indices.*.shards.*.", _STATS_FIELDS)
     return calls.Call("GET", f"/{quote(name, safe='')}/_stats/docs", {"level": "shards", "filter_path": fields})
 
 
-def parse_document_counts(body: Json) -> dict[str, int]:
-    """Return the document count of each active primary. The statistics omit unassigned and failed shards."""
+def parse_primary_stats(body: Json) -> dict[int, PrimaryStats]:
+    """Return the statistics of each active primary, by shard number. They omit unassigned and failed shards."""
     return {
-        shard: copy["docs"]["count"]
+        int(shard): PrimaryStats(copy["docs"]["count"], copy["seq_no"]["max_seq_no"])
         for index in body.get("indices", {}).values()
         for shard, copies in index["shards"].items()
         for copy in copies
-        if copy["routing"]["primary"] and copy["routing"]["state"] in {"STARTED", "RELOCATING"}
+        if copy["routing"]["primary"] and copy["routing"]["state"] in {"STARTED", "RELOCATING"} and "seq_no" in copy
     }

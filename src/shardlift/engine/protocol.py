@@ -59,6 +59,9 @@ class IndicesApi(Protocol):
     async def put_settings(self, name: str, settings: Mapping[str, object]) -> None:
         """Update index settings. A value of None removes the setting."""
 
+    async def put_meta(self, index: IndexBody) -> None:
+        """Replace the `_meta` field of the index's mapping with the given one."""
+
     async def block_writes(self, name: str) -> None:
         """Add a write block (`index.blocks.write`) to the index, and wait for in-flight writes to finish."""
 
@@ -71,6 +74,9 @@ class IndicesApi(Protocol):
         The count includes nested documents and is not affected by security filters. Raises EngineError unless every
         primary reports.
         """
+
+    async def fetch_max_seq_nos(self, name: str, primaries: int) -> list[int]:
+        """Return each primary's `max_seq_no`, which every write raises. Raises EngineError unless all report."""
 
     async def has_only_empty_documents(self, name: str) -> bool:
         """Return whether a sample search finds documents, but all of them appear to have no fields."""
@@ -101,6 +107,18 @@ class IndicesApi(Protocol):
 
     async def replace(self, old: str, new: str, aliases: Mapping[str, Mapping[str, Any]]) -> None:
         """Atomically delete the old index and add the aliases to the new one."""
+
+    async def delete_copy(self, new: str, old: str, guard: str) -> None:
+        """Atomically delete the new index and add the alias `guard` to the old one.
+
+        This fails if `old` is no longer an index, or if either index belongs to a data stream.
+        """
+
+    async def add_alias(self, index: str, alias: str) -> None:
+        """Add an alias to an index. This fails if the index belongs to a data stream."""
+
+    async def remove_alias(self, index: str, alias: str) -> None:
+        """Remove an alias from an index, if it has that alias."""
 
     async def fetch_write_index(self, data_stream: str) -> str:
         """Return the write index of a data stream."""

@@ -33,8 +33,11 @@ from shardlift.planning.reindex.plan import (
     plan_rebuilds,
 )
 from shardlift.planning.reindex.roles import check_role_coverage
+from shardlift.reindex.copier import ProgressCallback
 from shardlift.reindex.copy_checks import find_copy_obstacles
-from shardlift.reindex.rebuilder import IndexRebuilder, ProgressCallback
+from shardlift.reindex.rebuilder import IndexRebuilder
+from shardlift.reindex.requests import RebuildRequests
+from shardlift.reindex.swap import UnfinishedSwapError
 from shardlift.reindex.system_indices.checks import SystemIndexChecker, can_read_protected_indices
 from shardlift.reindex.system_indices.job_steps import clean_up_hosts_after_rebuild, create_system_index_rebuilder
 from shardlift.store.database import StoreError
@@ -174,7 +177,7 @@ async def cancel_rebuilds(ctx: JobContext, job: Job) -> None:
 
 def _create_rebuilder(ctx: JobContext, engine: Engine, report: ProgressCallback) -> IndexRebuilder:
     clock = ctx.admission.backend.get_clock(ctx.cluster, ctx.admission.clock)
-    return IndexRebuilder(engine, clock, ctx.journal.lease.check, report)
+    return IndexRebuilder(RebuildRequests(engine, clock, ctx.journal.lease.check), report)
 
 
 def _ignore_progress(_done: int, _total: int) -> None:
@@ -249,7 +252,9 @@ async def _run_rebuilds(
                         "index not rebuilt", cluster=ctx.cluster.name, index=rebuild.index, error=error.message
                     )
                     failures.append(error)
-                    if isinstance(error, EngineError) and error.status is None:
+                    if isinstance(error, UnfinishedSwapError) or (
+                        isinstance(error, EngineError) and error.status is None
+                    ):
                         break  # no node is responding
                 if rebuild.in_place and not any(later.in_place for later in rebuilds[number:]):
                     await clean_up_hosts_after_rebuild(ctx, engine)

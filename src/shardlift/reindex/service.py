@@ -17,7 +17,8 @@ from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, ClusterStatus, Image, Rebuild, ReindexPlan
 from shardlift.model.job import Job, JobKind
 from shardlift.planning.reindex.copy_evidence import CopyObstacle
-from shardlift.planning.reindex.plan import exclude_blocked_rebuilds, get_rebuild_marker
+from shardlift.planning.reindex.marker import get_rebuild_marker
+from shardlift.planning.reindex.plan import exclude_blocked_rebuilds
 from shardlift.reindex.old_indices import find_indices_without_backup, find_old_indices
 from shardlift.reindex.system_indices.checks import find_unfinished_rebuilds
 from shardlift.store.cluster_status import require_not_busy
@@ -162,7 +163,7 @@ async def _find_incomplete_rebuilds(engine: Engine) -> tuple[Rebuild, ...]:
     """Return the rebuilds whose new index exists but has not yet replaced the old one."""
     rebuilds = []
     for new in await engine.indices.list_rebuilt_indices():
-        old = str(get_rebuild_marker(new).get("rebuilds"))
+        old = str(get_rebuild_marker(new).rebuilds)
         if await engine.indices.fetch_index(old) is not None:
             rebuilds.append(Rebuild(old, new.name))
     return tuple(rebuilds)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from http import HTTPStatus
@@ -20,6 +21,7 @@ class Ailments:
     `masterless_status`: the response of a running node outside the cluster. It is 401 for Elasticsearch's native users.
     `revoked`: the values of `Cluster.access` that the cluster rejects.
     `failed_logins`: how often a member has rejected them.
+    `updates`: the number of writes to each index that have not changed its document count.
     """
 
     slow: set[str] = field(default_factory=set)
@@ -27,6 +29,7 @@ class Ailments:
     masterless_status: int = HTTPStatus.SERVICE_UNAVAILABLE
     revoked: set[str | None] = field(default_factory=set)
     failed_logins: int = 0
+    updates: Counter[str] = field(default_factory=Counter)
 
     def is_rejecting_all_logins(self, node: SimNode) -> bool:
         is_listening = node.pid is not None and (not node.hung or node.name in self.isolated)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
+from copy import deepcopy
 from typing import Any
 
 from shardlift.errors import EngineError
@@ -15,6 +16,7 @@ from shardlift.simulator.entities import IndexSpec, SimIndex
 from shardlift.simulator.world import SimWorld
 
 _BAD_REQUEST = 400
+_NOT_FOUND = 404
 _SHARDS = "index.number_of_shards"
 _REPLICAS = "index.number_of_replicas"
 
@@ -58,6 +60,11 @@ class SimIndices:
             for key, value in settings.items():
                 world.put_index_setting(name, key, None if value is None else str(value))
 
+    async def put_meta(self, index: IndexBody) -> None:
+        async with self._call("put_meta", index.name, effect=True) as world:
+            stored = _get_index(world, index.name)
+            stored.mappings = {**stored.mappings, "_meta": deepcopy(index.mappings["_meta"])}
+
     async def block_writes(self, name: str) -> None:
         async with self._call("block_writes", name, effect=True) as world:
             world.put_index_setting(name, "index.blocks.write", "true")
@@ -69,6 +76,11 @@ class SimIndices:
     async def count_stored_documents(self, name: str, primaries: int) -> int:  # noqa: ARG002
         async with self._call("count_stored", name) as world:
             return reindexing.count_documents(world, name)
+
+    async def fetch_max_seq_nos(self, name: str, primaries: int) -> list[int]:
+        async with self._call("max_seq_nos", name) as world:
+            updates = world.ailments.updates[_get_index(world, name).name]
+            return [world.shards[name, shard].acknowledged + updates - 1 for shard in range(primaries)]
 
     async def has_only_empty_documents(self, name: str) -> bool:  # noqa: ARG002
         return False
@@ -112,14 +124,27 @@ class SimIndices:
 
     async def replace(self, old: str, new: str, aliases: Mapping[str, Mapping[str, Any]]) -> None:
         async with self._call("replace_index", f"{old} {new}", effect=True) as world:
-            conflicts = [name for name in aliases if name in world.indices and name != old]
-            if old not in world.indices or conflicts:
-                raise EngineError(f"POST /_aliases: no index [{old}], or an index [{conflicts}]", status=_BAD_REQUEST)
-            if any(index == old for index, _ in world.snapshotting):
-                raise EngineError(f"POST /_aliases: snapshot_in_progress_exception: [{old}]", status=_BAD_REQUEST)
-            world.delete_index(old)
+            _get_index(world, new)
+            if conflicts := [name for name in aliases if name in world.indices and name != old]:
+                raise EngineError(f"POST /_aliases: an index [{conflicts}] exists", status=_BAD_REQUEST)
+            _remove_index(world, old)
             world.indices[new].aliases = {name: dict(fields) for name, fields in aliases.items()}
             world.indices[new].used = True
+
+    async def delete_copy(self, new: str, old: str, guard: str) -> None:
+        async with self._call("delete_copy", f"{new} {old}", effect=True) as world:
+            guarded = _get_standalone_index(world, old)
+            _remove_index(world, new)
+            guarded.aliases[guard] = {}
+
+    async def add_alias(self, index: str, alias: str) -> None:
+        async with self._call("add_alias", index, effect=True) as world:
+            _get_standalone_index(world, index).aliases[alias] = {}
+
+    async def remove_alias(self, index: str, alias: str) -> None:
+        async with self._call("remove_alias", index, effect=True) as world:
+            if index in world.indices:
+                world.indices[index].aliases.pop(alias, None)
 
     async def fetch_write_index(self, data_stream: str) -> str:
         async with self._call("write_index", data_stream) as world:
@@ -150,10 +175,33 @@ class SimIndices:
 
     async def replace_backing_index(self, data_stream: str, old: str, new: str) -> None:
         async with self._call("replace_in_stream", f"{old} {new}", effect=True) as world:
-            if world.indices[old].data_stream != data_stream or _get_write_index(world, data_stream).name == old:
+            if _get_index(world, old).data_stream != data_stream or _get_write_index(world, data_stream).name == old:
                 raise EngineError(f"POST /_data_stream/_modify: cannot remove [{old}]", status=_BAD_REQUEST)
+            if _get_index(world, new).aliases:
+                raise EngineError(f"POST /_data_stream/_modify: [{new}] has an alias", status=_BAD_REQUEST)
             world.indices[old].data_stream = None
             world.indices[new].data_stream = data_stream
+
+
+def _get_index(world: SimWorld, name: str) -> SimIndex:
+    if name not in world.indices:
+        raise EngineError(f"index_not_found_exception: no such index [{name}]", status=_NOT_FOUND)
+    return world.indices[name]
+
+
+def _get_standalone_index(world: SimWorld, name: str) -> SimIndex:
+    """Return an index for an alias action, which the engine refuses for a backing index."""
+    if (index := _get_index(world, name)).data_stream is not None:
+        raise EngineError(f"POST /_aliases: [{name}] is a backing index", status=_BAD_REQUEST)
+    return index
+
+
+def _remove_index(world: SimWorld, name: str) -> None:
+    """Simulate the alias action `remove_index`."""
+    _get_standalone_index(world, name)
+    if any(index == name for index, _ in world.snapshotting):
+        raise EngineError(f"POST /_aliases: snapshot_in_progress_exception: [{name}]", status=_BAD_REQUEST)
+    world.delete_index(name)
 
 
 def _create_index(world: SimWorld, body: IndexBody) -> None:
@@ -186,4 +234,5 @@ def _build_index_body(index: SimIndex) -> IndexBody:
         _REPLICAS: str(index.replicas),
         "index.uuid": f"uuid-of-{index.name}",
     }
-    return IndexBody(index.name, {**index.settings, **base_settings}, index.mappings, index.aliases, index.data_stream)
+    settings = {**index.settings, **base_settings}
+    return IndexBody(index.name, settings, index.mappings, dict(index.aliases), index.data_stream)

@@ -13,9 +13,12 @@ import pytest
 
 from shardlift.demo.client import ClientRequest, ClusterClient
 from shardlift.engine.clients import open_engine
+from shardlift.engine.protocol import Engine
 from shardlift.errors import RefusedError, ShardliftError
 from shardlift.model import Rebuild
+from shardlift.reindex.copier import ProgressCallback
 from shardlift.reindex.rebuilder import IndexRebuilder
+from shardlift.reindex.requests import RebuildRequests
 from shardlift.timing.clock import SystemClock
 from tests.support.engine.cluster import LocalEngineCluster, get_shared_images_dir, run_real_cluster
 from tests.support.engine.managed_cluster import extract_remedy_request
@@ -49,6 +52,10 @@ async def create_books_index(client: ClusterClient) -> None:
         assert not outcome.body["errors"]
 
 
+def create_rebuilder(engine: Engine, report: ProgressCallback) -> IndexRebuilder:
+    return IndexRebuilder(RebuildRequests(engine, SystemClock(), lambda: None), report)
+
+
 def get_minimal_images(_home: Path) -> Path:
     """Return the directory of the images that lack the reindex module."""
     return get_shared_images_dir()
@@ -74,9 +81,7 @@ async def test_rebuild_preserves_documents_mappings_settings_and_aliases(
         rebuild = Rebuild("books", "rebuilt-7-books")
         await interrupt_rebuild(real, client, rebuild)
         counts: list[tuple[int, int]] = []
-        await IndexRebuilder(real.engine, SystemClock(), lambda: None, lambda *now: counts.append(now)).rebuild_index(
-            rebuild
-        )
+        await create_rebuilder(real.engine, lambda *now: counts.append(now)).rebuild_index(rebuild)
         copied_here = bool(real.engine.indices._reindexers)
         assert copied_here is (images_at is get_minimal_images), "the engine copies the documents itself if it can"
         assert counts[-1] == (DOCUMENTS, DOCUMENTS)
@@ -103,16 +108,14 @@ async def test_remedies_fix_name_conflict_and_leftover_write_block(wording) -> N
     ):
         await create_books_index(client)
         rebuild, started = Rebuild("books", "rebuilt-7-books"), asyncio.Event()
-        work = IndexRebuilder(
-            real.engine, SystemClock(), lambda: None, lambda _, total: started.set() if total else None
-        )
+        work = create_rebuilder(real.engine, lambda _, total: started.set() if total else None)
         await send_request(client, "PUT", f"/{rebuild.new}")
         with pytest.raises(RefusedError) as name_conflict:
             await work.rebuild_index(rebuild)
         assert name_conflict.value.message == wording
         await send_request(client, *extract_remedy_request(name_conflict.value.remedy))
 
-        work._rate = 200
+        work.copier.rate = 200
         working = asyncio.create_task(work.rebuild_index(rebuild))
         await asyncio.wait({working, asyncio.create_task(started.wait())}, return_when=asyncio.FIRST_COMPLETED)
         await send_request(client, "PUT", "/_cluster/settings", {"persistent": {"cluster.blocks.read_only": True}})
@@ -125,7 +128,7 @@ async def test_remedies_fix_name_conflict_and_leftover_write_block(wording) -> N
         await send_request(client, *extract_remedy_request(leftover_block.value.remedy))
         await send_request(client, "PUT", "/books/_doc/new", {"title": "written after the remedy"})
 
-        await IndexRebuilder(real.engine, SystemClock(), lambda: None, lambda *_: None).rebuild_index(rebuild)
+        await create_rebuilder(real.engine, lambda *_: None).rebuild_index(rebuild)
         assert (await send_request(client, "GET", f"/{rebuild.new}/_count"))["count"] == DOCUMENTS + 1
 
 
@@ -144,8 +147,8 @@ async def interrupt_rebuild(real: LocalEngineCluster, client: ClusterClient, reb
     """Start a throttled rebuild, cancel it, and assert that the index is unchanged."""
     engine = open_engine(real.nodes)
     started = asyncio.Event()
-    work = IndexRebuilder(engine, SystemClock(), lambda: None, lambda done, total: started.set() if total else None)
-    work._rate = 50
+    work = create_rebuilder(engine, lambda _, total: started.set() if total else None)
+    work.copier.rate = 50
     working = asyncio.create_task(work.rebuild_index(rebuild))
     await asyncio.wait({working, asyncio.create_task(started.wait())}, return_when=asyncio.FIRST_COMPLETED)
     refused = await client.send_request(ClientRequest("PUT", "/books/_doc/0", b"{}"))

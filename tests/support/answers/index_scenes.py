@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -43,6 +44,7 @@ async def scene_rebuild(stage: SceneContext) -> None:
     ]
     await indices.block_writes("books")
     await indices.block_writes("books")
+    assert await indices.fetch_max_seq_nos("books", 1) == [10]
     task = await indices.start_reindex("books", NEW.name, 10_000)
     if stage.facts.reindex:
         await stage.wait_until(f"_tasks/{task}", lambda response: response["completed"])
@@ -55,6 +57,52 @@ async def scene_rebuild(stage: SceneContext) -> None:
     assert (await indices.fetch_index("books"), await indices.count("shelf")) == (None, 11)
     await indices.delete(NEW.name)
     await indices.delete(NEW.name)
+
+
+async def scene_undo_or_swap(stage: SceneContext) -> None:
+    """Only one of a swap and its undo succeeds, whichever comes first."""
+    if not stage.facts.is_at_least("7.0.0"):
+        return
+    indices = stage.admin.indices
+    await stage.create_index("books", {WRITE_BLOCK: True})
+    await indices.create(NEW)
+    await indices.delete_copy(NEW.name, "books", "guard")
+    with pytest.raises(EngineError):
+        await indices.replace("books", NEW.name, {"books": {}})
+    old = await indices.fetch_index("books")
+    assert old is not None
+    assert (old.aliases, await indices.fetch_index(NEW.name)) == ({"guard": {}}, None)
+    await indices.remove_alias("books", "guard")
+    await indices.remove_alias("books", "guard")
+
+    await indices.create(NEW)
+    await indices.add_alias(NEW.name, "shelf")
+    await indices.replace("books", NEW.name, {"books": {}})
+    with pytest.raises(EngineError):
+        await indices.delete_copy(NEW.name, "books", "guard")
+    with pytest.raises(EngineError):
+        await indices.replace("books", NEW.name, {"books": {}})
+    new = await indices.fetch_index(NEW.name)
+    assert new is not None
+    assert new.aliases == {"books": {}, "shelf": {}}
+
+
+async def scene_rebuild_marker(stage: SceneContext) -> None:
+    """Replace `_meta` without changing the rest of a mapping. An update raises `max_seq_no`, but not the count."""
+    if not stage.facts.is_at_least("7.0.0"):
+        return
+    indices = stage.admin.indices
+    mappings = {"enabled": False, "date_detection": False, "_routing": {"required": True}, "_meta": {"first": 1}}
+    await stage.create_index("books", {}, mappings=mappings)
+    for _ in range(2):
+        await stage.send_request("PUT books/_doc/1?routing=r&refresh=true", {})
+    assert (await indices.count_stored_documents("books", 1), await indices.fetch_max_seq_nos("books", 1)) == (1, [1])
+    await indices.block_writes("books")
+    before = await indices.fetch_index("books")
+    assert before is not None
+    updated = replace(before, mappings={**before.mappings, "_meta": {"shardlift": {"max_seq_nos": [1]}}})
+    await indices.put_meta(updated)
+    assert await indices.fetch_index("books") == updated
 
 
 async def scene_read_filters(stage: SceneContext) -> None:

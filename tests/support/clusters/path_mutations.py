@@ -13,6 +13,7 @@ from shardlift.jobs import hop_stages
 from shardlift.jobs.context import JobContext
 from shardlift.model import Task
 from shardlift.model.job import Job
+from shardlift.reindex.copier import DocumentCopier
 from shardlift.reindex.rebuilder import IndexRebuilder
 from shardlift.runner import job_processor
 from shardlift.store import sqlite
@@ -73,13 +74,18 @@ def drop_upgrade_option() -> Any:
     )
 
 
-def skip_reindex_wait() -> Any:
+@contextmanager
+def skip_reindex_wait() -> Iterator[None]:
     """Replace the old index with the new one while reindexing is still in progress."""
 
-    async def start_reindex_only(self: IndexRebuilder, old: str, new: str) -> None:
-        await self._write_api.start_reindex(old, new, self._rate)
+    async def start_reindex_only(self: DocumentCopier, old: str, new: str) -> None:
+        await self._requests.indices.start_reindex(old, new, self.rate)
 
-    return patch.multiple(IndexRebuilder, _copy_documents=start_reindex_only, _verify_copy=do_nothing)
+    with (
+        patch.object(DocumentCopier, "copy_documents", start_reindex_only),
+        patch.object(IndexRebuilder, "_verify_copy", do_nothing),
+    ):
+        yield
 
 
 PATH_MUTATIONS: Mapping[str, MutationFactory] = {

@@ -139,7 +139,7 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
         1, "long/engines/test_rejection_closed_index.py::test_canary_rejection_preserves_shards_of_closed_index"
     ),
     "obstacles._UNFOLLOW": UnverifiedRemedy(4, _MODULE.format("x-pack-ccr")),
-    "rebuilder._find_resumable_copy": VerifiedRemedy(1, _REBUILD),
+    "rebuilder._make_name_conflict_error": VerifiedRemedy(1, _REBUILD),
     "obstacles._check_index_content": VerifiedRemedy(1),
     "obstacles.advise_write_block": VerifiedRemedy(
         1, "long/hosts/test_legacy_elasticsearch.py::test_legacy_node_reaches_9_with_all_documents", but="data streams"

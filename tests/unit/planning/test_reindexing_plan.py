@@ -6,6 +6,7 @@ import pytest
 
 from shardlift.model import EngineKind, IndexBody, ObservedIndex, ReindexPlan, Version
 from shardlift.planning.estimates.recovery_rate import LoadLevel
+from shardlift.planning.reindex.marker import is_replacement_for
 from shardlift.planning.reindex.plan import (
     RATE_MAX,
     RATE_MIN,
@@ -14,7 +15,6 @@ from shardlift.planning.reindex.plan import (
     build_replacement_index,
     compute_next_reindex_rate,
     find_rebuild_problem,
-    is_replacement_for,
     make_rebuilt_index_name,
     plan_rebuilds,
 )
@@ -157,6 +157,10 @@ def test_backing_index_keeps_origination_date_without_policy() -> None:
     old = IndexBody(".ds-logs-000001", {"index.creation_date": "1600000000000"}, data_stream="logs")
     result = build_deferred_settings(old, blocked=False, rolled_over_ms=1_700_000_000_000)
     assert result == {"index.lifecycle.origination_date": 1_700_000_000_000}
+
+
+def test_swap_always_names_the_copy_so_that_it_fails_without_it() -> None:
+    assert build_replacement_aliases(IndexBody("rebuilt-7-books")) == {"rebuilt-7-books": {}}
 
 
 def test_repeated_rebuilds_do_not_stack_name_prefixes() -> None:

@@ -6,7 +6,6 @@ tests/real/test_filtered_accounts.py uses the real security plugin.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,6 +16,7 @@ from shardlift.model.read_filters import FilterKind, ReadFilter, ReadFilters
 from shardlift.planning.reindex.copy_evidence import find_filter_obstacle
 from shardlift.reindex.rebuilder import IndexRebuilder
 from shardlift.simulator.reindexing import count_documents
+from tests.support.clusters.rebuilds import create_rebuilder
 from tests.support.clusters.worlds import Crash, SimulationLab
 
 VIRTUAL_TIME = True
@@ -51,14 +51,8 @@ def make_restricted_rebuilder(
 ) -> tuple[IndexRebuilder, RestrictedIndices]:
     lab.world.write()
     engine = lab.service.backend.open_engine(lab.cluster)
-    indices = RestrictedIndices(engine.indices, filters, hidden)
-    restricted: Any = SimpleNamespace(
-        fetch_nodes=engine.fetch_nodes,
-        indices=indices,
-        fetch_shards=engine.fetch_shards,
-        fetch_nodes_with_load=engine.fetch_nodes_with_load,
-    )
-    return IndexRebuilder(restricted, lab.clock, lambda: None, lambda _copied, _total: None), indices
+    engine.indices = indices = RestrictedIndices(engine.indices, filters, hidden)
+    return create_rebuilder(lab, engine), indices
 
 
 def assert_indices_unchanged(lab: SimulationLab) -> None:
@@ -124,7 +118,8 @@ async def test_reindex_started_by_older_release_is_redone(lab: SimulationLab) ->
     with pytest.raises(Crash):
         await rebuilder.rebuild_index(REBUILD)
     unchecked = lab.world.indices["rebuilt-2-index-0"]
-    del unchecked.mappings["_meta"]["shardlift"]["unfiltered"]
+    for field in ("unfiltered", "max_seq_nos", "swapping"):
+        del unchecked.mappings["_meta"]["shardlift"][field]
     await rebuilder.rebuild_index(REBUILD)
     new = lab.world.indices["rebuilt-2-index-0"]
     assert new is not unchecked

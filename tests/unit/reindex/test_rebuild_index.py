@@ -10,9 +10,9 @@ import pytest
 from shardlift.errors import EngineError, FencedError, RefusedError, ShardliftError
 from shardlift.model import EngineKind, IndexBody, ReindexPlan, Version
 from shardlift.planning.reindex.plan import list_incompatible_indices, plan_rebuilds
-from shardlift.reindex.rebuilder import IndexRebuilder
 from shardlift.simulator.builder import make_sim_image
 from shardlift.simulator.reindexing import count_documents
+from tests.support.clusters.rebuilds import create_rebuilder
 from tests.support.clusters.worlds import Crash, SimulationLab
 
 VIRTUAL_TIME = True
@@ -39,8 +39,7 @@ async def build_plan(lab: SimulationLab) -> ReindexPlan:
 
 
 async def rebuild_indices(lab: SimulationLab, check: Callable[[], None] = lambda: None) -> None:
-    engine = lab.service.backend.open_engine(lab.cluster)
-    rebuilder = IndexRebuilder(engine, lab.clock, check, lambda _copied, _total: None)
+    rebuilder = create_rebuilder(lab, check_lease=check)
     for rebuild in (await build_plan(lab)).rebuilds:
         await rebuilder.rebuild_index(rebuild)
 

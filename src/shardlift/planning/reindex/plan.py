@@ -26,6 +26,7 @@ from shardlift.planning.advice.system_indices import is_disposable_index
 from shardlift.planning.estimates.recovery_rate import LoadLevel
 from shardlift.planning.paths.versions import find_index_incompatibility, find_index_version_problem
 from shardlift.planning.reindex.copy_evidence import CopyObstacle
+from shardlift.planning.reindex.marker import RebuildMarker, add_rebuild_marker
 from shardlift.planning.reindex.obstacles import RebuildCheck, build_rebuild_finding
 
 # Documents per second. The minimum is fairly high, because clients may be unable to write until the copy finishes.
@@ -139,37 +140,15 @@ def build_replacement_index(old: IndexBody, new: str) -> IndexBody:
     settings = {
         key: value for key, value in old.settings.items() if is_copied_on_rebuild(key) and key not in _DEFERRED_SETTINGS
     }
-    mark = {
-        "rebuilds": old.name,
-        "uuid": old.settings.get("index.uuid"),
-        "blocked": old.is_write_blocked,
-        "unfiltered": True,
-    }
-    meta = {**old.mappings.get("_meta", {}), "shardlift": mark}
-    return IndexBody(new, settings, {**old.mappings, "_meta": meta})
+    marker = RebuildMarker(
+        old.name, old.settings.get("index.uuid"), blocked=old.is_write_blocked, unfiltered=True, swapping=False
+    )
+    return IndexBody(new, settings, add_rebuild_marker(old.mappings, marker))
 
 
 def find_template_settings(new: IndexBody) -> dict[str, None]:
     """Return a settings update that removes the pipelines and policy that a template added to the empty new index."""
     return dict.fromkeys(sorted(_DEFERRED_SETTINGS & new.settings.keys()))
-
-
-def get_rebuild_marker(new: IndexBody) -> Mapping[str, Any]:
-    """Return the rebuild metadata that `build_replacement_index` stored in the index mapping.
-
-    `rebuilds`, `uuid`: the name and UUID of the old index.
-    `blocked`: whether the old index already had a write block.
-    `unfiltered`: absent if an earlier Shardlift release started the copy without checking the account's security
-    filters.
-    """
-    marker = new.mappings.get("_meta", {}).get("shardlift", {})
-    return marker if isinstance(marker, Mapping) else {}
-
-
-def is_replacement_for(new: IndexBody, old: IndexBody) -> bool:
-    """Return whether Shardlift created the new index to replace the old one, matching both name and UUID."""
-    mark = get_rebuild_marker(new)
-    return (mark.get("rebuilds"), mark.get("uuid")) == (old.name, old.settings.get("index.uuid"))
 
 
 def find_rollover_alias(index: IndexBody) -> str | None:
@@ -199,9 +178,10 @@ def build_deferred_settings(old: IndexBody, *, blocked: bool, rolled_over_ms: in
 def build_replacement_aliases(old: IndexBody) -> dict[str, Mapping[str, Any]]:
     """Return the aliases for the new index: the old index's aliases, plus its name.
 
-    A name that Shardlift generated is omitted, because clients do not use it.
+    A name that Shardlift generated is omitted, because clients do not use it. The result is never empty, because only
+    its aliases make a swap fail if the new index has been deleted.
     """
-    if _REBUILT_NAME.fullmatch(old.name):
+    if old.aliases and _REBUILT_NAME.fullmatch(old.name):
         return dict(old.aliases)
     hidden = {"is_hidden": True} if str(old.settings.get("index.hidden")).lower() == "true" else {}
     return {**old.aliases, old.name: hidden}

@@ -10,7 +10,7 @@ from shardlift.errors import EngineError, ShardliftError
 from shardlift.messages.formatting import pluralize
 from shardlift.model import IndexBody
 from shardlift.model.system_indices import DocumentSet, SavedIndex
-from shardlift.reindex.rebuilder import ProgressCallback
+from shardlift.reindex.copier import ProgressCallback
 from shardlift.reindex.system_indices.definitions import has_nested_fields
 from shardlift.store.saved_indices import SavedIndexJournal
 

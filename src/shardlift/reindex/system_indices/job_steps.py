@@ -8,7 +8,7 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import DriverError
 from shardlift.jobs.context import JobContext
 from shardlift.model import IndexBody
-from shardlift.reindex.rebuilder import ProgressCallback
+from shardlift.reindex.copier import ProgressCallback
 from shardlift.reindex.system_indices.checks import SystemIndexChecker, find_unfinished_rebuilds
 from shardlift.reindex.system_indices.rebuilder import SystemIndexRebuilder
 from shardlift.store.encryption import Encryption

@@ -28,9 +28,9 @@ from shardlift.errors import EngineError, FencedError, RefusedError, ShardliftEr
 from shardlift.messages.formatting import format_names
 from shardlift.model import WRITE_BLOCK, IndexBody, Rebuild
 from shardlift.model.system_indices import DELETE_TIMEOUT_S, SavedIndex
+from shardlift.planning.reindex.marker import is_replacement_for
 from shardlift.planning.reindex.obstacles import has_complete_source
-from shardlift.planning.reindex.plan import is_replacement_for
-from shardlift.reindex.rebuilder import ProgressCallback
+from shardlift.reindex.copier import ProgressCallback
 from shardlift.reindex.system_indices.definitions import (
     build_final_settings,
     build_ingest_blocked_index,

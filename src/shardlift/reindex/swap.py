@@ -1,0 +1,138 @@
+"""The request that replaces an old index with its copy, and the checks that precede each attempt.
+
+A swap without a response may still be applied, whatever a read shows. The copy's marker therefore records the intent
+first, and only a refusal clears it. Repeating the swap is safe, because it fails once the old index is gone.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from shardlift.errors import EngineError, ShardliftError
+from shardlift.model import IndexBody
+from shardlift.planning.reindex.marker import RebuildMarker, add_rebuild_marker, get_rebuild_marker, has_replaced
+from shardlift.planning.reindex.plan import build_replacement_aliases
+from shardlift.reindex.requests import POLL_INTERVAL_S, RebuildRequests
+
+SNAPSHOT_TIMEOUT_S = 7200.0
+_PAUSE_MAX_S = 30.0
+_UNKNOWN_MAX = 3
+
+
+class OutdatedCopyError(ShardliftError):
+    """The copy must not replace the old index, because it may lack writes."""
+
+    def __init__(self, cause: str) -> None:
+        super().__init__(
+            f"another client {cause}, so the rebuilt index may be missing documents",
+            remedy="try again, and do not modify the index until it has been rebuilt",
+        )
+
+
+class UnfinishedSwapError(ShardliftError):
+    """The swap may still be applied. Both indices and the write block must stay."""
+
+    def __init__(self, old: str, new: str, cause: ShardliftError) -> None:
+        super().__init__(
+            f"the cluster has not confirmed that {new} replaced {old}, and may still do so: {cause.message}. All "
+            f"documents are safe, but {old} rejects writes until then",
+            remedy=f"repeat the rebuild when the cluster responds. Do not delete {new}, and keep the write block",
+        )
+
+
+def is_snapshot_refusal(error: ShardliftError) -> bool:
+    """Return whether the engine refused to delete an index because a running snapshot contains it."""
+    return "snapshot_in_progress" in error.message
+
+
+async def write_marker(requests: RebuildRequests, new: IndexBody, marker: RebuildMarker) -> IndexBody:
+    """Store a marker in the new index, and return the updated index."""
+    updated = replace(new, mappings=add_rebuild_marker(new.mappings, marker))
+    await requests.change(lambda: requests.indices.put_meta(updated))
+    return updated
+
+
+class IndexSwap:
+    """The swap of an old index and its complete copy."""
+
+    def __init__(self, requests: RebuildRequests, old: IndexBody, new: IndexBody) -> None:
+        self._requests = requests
+        self._old = old
+        self._new = new
+        self._marker = get_rebuild_marker(new)
+        self._unanswered = int(bool(self._marker.swapping))  # an earlier process may have sent one
+
+    async def run(self, snapshot_timeout_s: float = SNAPSHOT_TIMEOUT_S) -> None:
+        """Swap the indices, retrying while a running snapshot prevents it.
+
+        Raises UnfinishedSwapError if the outcome is unknown. After any other error, the rebuild should be undone.
+        """
+        clock = self._requests.clock
+        end_s = clock.elapsed_s() + snapshot_timeout_s
+        pause_s = POLL_INTERVAL_S
+        while (refusal := await self._try_swap()) is not None:
+            if not self._unanswered:
+                await self._record_intent(swapping=False)
+            if not is_snapshot_refusal(refusal) or clock.elapsed_s() >= end_s:
+                raise refusal
+            await clock.sleep(pause_s)
+            pause_s = min(2 * pause_s, _PAUSE_MAX_S)
+
+    async def _try_swap(self) -> ShardliftError | None:
+        """Send the swap until its outcome is known. Return why it was not applied, or None if it was."""
+        await self._record_intent(swapping=True)
+        while True:  # bounded by the number of unanswered requests
+            failure = await self._check_and_send()
+            try:
+                if failure is None or await self._requests.retry(self._is_applied):
+                    return None
+            except EngineError as error:
+                raise UnfinishedSwapError(self._old.name, self._new.name, error) from error
+            if not (isinstance(failure, EngineError) and failure.is_retryable):
+                return failure
+            self._unanswered += 1
+            if self._unanswered > _UNKNOWN_MAX:
+                raise UnfinishedSwapError(self._old.name, self._new.name, failure)
+
+    async def _check_and_send(self) -> EngineError | OutdatedCopyError | None:
+        indices = self._requests.indices
+        try:
+            old = await self._requests.retry(self._require_current_copy)
+            self._requests.check_lease()
+            if old.data_stream is None:
+                await indices.replace(old.name, self._new.name, build_replacement_aliases(old))
+            else:
+                await indices.replace_backing_index(old.data_stream, old.name, self._new.name)
+        except (EngineError, OutdatedCopyError) as error:
+            return error
+        return None
+
+    async def _require_current_copy(self) -> IndexBody:
+        """Raise OutdatedCopyError if the old index has changed since the copy began, or still can.
+
+        Returns the old index with its current aliases.
+        """
+        indices = self._requests.indices
+        name = self._old.name
+        new = await indices.fetch_index(self._new.name)
+        if new is None or new.uuid != self._new.uuid:
+            raise OutdatedCopyError(f"deleted {self._new.name}")
+        max_seq_nos = await indices.fetch_max_seq_nos(name, self._old.primaries)
+        old = await indices.fetch_index(name)
+        if old is None or (old.uuid, old.data_stream) != (self._old.uuid, self._old.data_stream):
+            raise OutdatedCopyError(f"deleted or replaced {name}")
+        if not old.is_write_blocked:
+            raise OutdatedCopyError(f"removed the write block on {name}")
+        if max_seq_nos != self._marker.max_seq_nos:
+            raise OutdatedCopyError(f"wrote to {name} while its write block was removed")
+        return old
+
+    async def _is_applied(self) -> bool:
+        indices = self._requests.indices
+        old = await indices.fetch_index(self._old.name)
+        return has_replaced(await indices.fetch_index(self._new.name), old)
+
+    async def _record_intent(self, *, swapping: bool) -> None:
+        if self._marker.swapping is not swapping:
+            self._marker = replace(self._marker, swapping=swapping)
+            await write_marker(self._requests, self._new, self._marker)
