@@ -127,12 +127,19 @@ task approve wiki --watch
 upgrade wiki --to 3.4 --if-needed
 diagnose
 diagnose wiki
+help upgrade
+upgrade -h
+docs
+docs changes
 """
 
 
 def described() -> dict[str, Any]:
     """Return the public interface of the Shardlift release that this process imports."""
-    settings = import_module("shardlift.service.service").Settings  # importable from here in every release
+    try:
+        settings = import_module("shardlift.config.settings").Settings
+    except ModuleNotFoundError:
+        settings = import_module("shardlift.settings").Settings  # up to 3e474f9c
     run = import_module("shardlift.cli.main").run
     settings = {name: _to_json_value(field.default) for name, field in settings.model_fields.items()}
     return {

@@ -46,7 +46,8 @@ except ModuleNotFoundError:
 _QUEUE_GROUP_SCRIPT = f"""
 import asyncio
 from dataclasses import replace
-from shardlift.service.service import Settings, UpgradeRequest  # each release has them there
+from shardlift.config.settings import Settings
+from shardlift.model.requests import UpgradeRequest
 
 async def queue():
     async with open_home_service(Settings()) as service:
@@ -76,6 +77,47 @@ async def save():
             journal = SavedIndexJournal(service.store.database, lease, encryption, cluster.project_id, "cluster-uuid")
             await journal.save_page(".kibana_1", 1, [IndexDocument("config", {"theme": "dark"})])
             await journal.save_state(SavedIndex(IndexBody(".kibana_1"), False, DocumentSet("index-uuid", (1,), 1)))
+
+asyncio.run(save())
+"""
+# A simulated cluster has no sandbox, so this script stores a finished comparison as the job runner does.
+_SAVE_COMPARISON_SCRIPT = f"""
+import asyncio
+from dataclasses import replace
+from shardlift.config.settings import Settings
+from shardlift.jobs.operations import build_job
+from shardlift.model.comparison import Change, Comparison, CopiedIndex, DataCoverage, Difference, Origin, Outcome
+from shardlift.model.comparison import Source, Tally
+from shardlift.model.defaults import ChangedDefault
+from shardlift.model.job import JobKind, JobStatus
+from shardlift.store.jobs import JobJournal, JobStore
+
+DIFFERENCE = Difference(
+    Change.FAILS, "a query fails", "1 hit", "HTTP 400", "rewrite the query",
+    queries={{Origin.FILE: 1}}, indices=("index-1",), lines=(2,), sources={{Source.FILE: 1}},
+)
+OUTCOME = Outcome(
+    copied=(CopiedIndex("index-1", 200, total_documents=500),),
+    compared={{Origin.FILE: 3}},
+    differences=(DIFFERENCE,),
+    tallies={{Source.FILE: Tally(compared=3, different=1)}},
+    coverage=DataCoverage(200, 500, 1, 1, complete=False, needs_snapshot=True),
+    changed_defaults=(ChangedDefault("search.query.max_query_string_length", None, "32000"),),
+)
+
+async def save():
+    async with open_home_service(Settings()) as service:
+        cluster = await service.load_cluster("failed-comparison")
+        comparison = Comparison(
+            "{_OS_2}", "{_OS_3}", cluster.nodes[0].name, file_digest="0" * 64, fail_on=("application",),
+            file_notes=("line 3 has an unused part",), file_path="queries.txt", is_node_requested=True,
+        )
+        job = build_job(cluster, JobKind.COMPARE, service.backend.get_image("{_OS_3}").id, service.clock.now())
+        await JobStore(service.store.database).add(replace(job, comparison=comparison))
+        async with service.leases.hold(cluster.id) as lease:
+            journal = JobJournal(service.store.database, lease)
+            await journal.record_job_comparison(job.id, replace(comparison, outcome=OUTCOME))
+            await journal.end_job(job.id, JobStatus.SUCCESS)
 
 asyncio.run(save())
 """
@@ -124,8 +166,11 @@ class ReleaseRunner:
             done = [count for (count,) in connection.execute(_FINISHED_STEPS_QUERY)]
         return len(done) == _RUNNING_TASKS and max(done) >= _STEPS
 
+    def read_wait(self, name: str) -> dict[str, Any]:
+        return self.run_command(f"task show {name}")["waits"] or {}
+
     def is_awaiting_approval(self, name: str) -> bool:
-        return bool((self.run_command(f"task show {name}")["waits"] or {}).get("kind") == "approval")
+        return self.read_wait(name).get("kind") == "approval"
 
     def make_reindex_predicate(self, cluster_id: str) -> Callable[[], bool]:
         """Return a function that reports whether the simulated cluster has started to copy an index."""
@@ -162,6 +207,8 @@ def populate_state_dir(release: ReleaseRunner) -> None:
     create_unsafe_repository(release)
     release.create_cluster("saved-index", _OS_2)
     release.run_python("-c", _IMPORT_SERVICE + _SAVE_INDEX_SCRIPT)
+    create_dead_canary(release)
+    create_failed_comparison(release)
     cluster = RestCluster([RestNode(f"data-{at}") for at in range(3)])
     with serve_cluster(cluster) as url:
         cluster.http_address = url.removeprefix("http://")
@@ -189,6 +236,24 @@ def create_unsafe_repository(release: ReleaseRunner) -> None:
     release.run_command(f"upgrade unsafe-repository --to {_OS_3} --downtime --watch")
     release.run_command("snapshot create unsafe-repository --name newer")
     release.run_command("task rollback unsafe-repository --yes --watch")
+
+
+def create_dead_canary(release: ReleaseRunner) -> None:
+    """Create a canary that has died during its wait for approval."""
+    release.create_cluster("dead-canary", _OS_2)
+    task = release.run_command(f"upgrade dead-canary --to {_OS_3} --canary --watch --until approval")
+    release.run_command(f"fault add dead-canary dies --node {task['steps'][0]['node']}")
+    release.run_and_kill(
+        "task watch dead-canary", lambda: "canary_problem" in release.read_wait("dead-canary").get("evidence", ())
+    )
+
+
+def create_failed_comparison(release: ReleaseRunner) -> None:
+    """Create a failed comparison, and an upgrade with every rule option that has claimed the cluster but not run."""
+    release.create_cluster("failed-comparison", _OS_2)
+    release.run_python("-c", _IMPORT_SERVICE + _SAVE_COMPARISON_SCRIPT)
+    release.run_command("snapshot create failed-comparison")
+    release.run_command(f"upgrade failed-comparison --to {_OS_3} --backup-check --load-check --batch-size 2")
 
 
 def main(commit: str) -> None:

@@ -18,6 +18,7 @@ import pytest
 
 from shardlift.backends.composite import open_home_service
 from shardlift.config.settings import Settings
+from shardlift.execution.claims import ClusterClaim
 from shardlift.hosts.agent.rollback_driver import make_rollback_key
 from shardlift.hosts.compose.connection import ComposeConnection
 from shardlift.hosts.compose.helper import build_agent_command
@@ -26,7 +27,8 @@ from shardlift.hosts.compose.services import Services
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import decrypt_connection_settings
 
-RECORDINGS = sorted((Path(__file__).parents[2] / "data" / "compose").glob("*.tar.xz"))
+DIRECTORY = Path(__file__).parents[2] / "data" / "compose"
+RECORDINGS = sorted(DIRECTORY.glob("*.tar.xz"))
 # A fake Docker engine on which the old images have been pruned.
 DOCKER = """#!/bin/sh
 case "$1 $2" in
@@ -113,3 +115,16 @@ async def test_finalize_deletes_only_rollback_data(recording: RecordedComposePro
     data = read_files(volume / "nodes")
     recording.run_helper("free")
     assert ([path.name for path in volume.iterdir()], read_files(volume / "nodes")) == (["nodes"], data)
+
+
+async def test_claim_in_rollback_data_and_finding_details_are_recognized(fast_home: Path) -> None:
+    """The rollback data has the upgrade's claim, so a rollback brings it back."""
+    unpack_recording(DIRECTORY / "3c2dd91d.tar.xz", fast_home)
+    files = read_files(fast_home / "volume")
+    (metadata,) = (data for path, data in files.items() if path.match("tree/nodes/0/_state/segments_*"))
+    async with open_home_service(Settings(home=fast_home / "state")) as service:
+        cluster = await service.load_cluster("shop")
+        claim = ClusterClaim(service.store, service.backend, service.settings, service.clock, cluster)
+        assert json.loads(metadata)["state"]["settings"][claim.key] == claim.value
+        task = await service.load_task(cluster.kept.task_id)
+    assert any(finding.details for finding in task.plan.findings)

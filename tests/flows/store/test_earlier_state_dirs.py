@@ -13,10 +13,12 @@ from pathlib import Path
 
 import pytest
 
+from shardlift.admission.checks.comparison_history import find_comparison_warnings
 from shardlift.backends.composite import open_home_service
 from shardlift.background.loops import run_all_loops
 from shardlift.config.settings import Settings
 from shardlift.errors import NotFoundError
+from shardlift.execution.claims import ClusterClaim
 from shardlift.model import (
     ALLOCATION_ENABLE,
     EXCLUDE_NAME,
@@ -28,7 +30,11 @@ from shardlift.model import (
     UpgradePathStatus,
     WaitKind,
 )
+from shardlift.model.comparison import DataCoverage
+from shardlift.model.defaults import ChangedDefault
+from shardlift.model.rule_options import RuleOptions
 from shardlift.model.values.renaming import RenamePattern
+from shardlift.model.wait import CANARY_INCIDENTS, CanaryProblem
 from shardlift.service.home.profile import read_credentials
 from shardlift.service.service import Service
 from shardlift.store.encryption import Encryption
@@ -43,10 +49,12 @@ STRATEGIES = ("auto", "in-place", "drain", "surge")
 OS_2, OS_3 = "opensearch:2.19.4", "opensearch:3.4.0"
 RUNNING, SUCCESS, FAILED = TaskStatus.RUNNING, TaskStatus.SUCCESS, TaskStatus.FAILED
 DOCUMENTS = 3 * (2**30 // 3 // 1024)  # in the partially rebuilt index: 1 GiB in three shards
-SCHEMAS = {"3e474f9c": "0017", "1f3a1b29": "0022", "46806acb": "0023", "d123409e": "0025"}
+SCHEMAS = {"3e474f9c": "0017", "1f3a1b29": "0022", "46806acb": "0023", "d123409e": "0025", "3c2dd91d": "0025"}
 WITH_PATHS = pytest.mark.parametrize("commit", SCHEMAS)
-WITH_RECOVERIES = pytest.mark.parametrize("commit", ["1f3a1b29", "46806acb", "d123409e"])
-WITH_SNAPSHOTS = ("46806acb", "d123409e")
+WITH_RECOVERIES = pytest.mark.parametrize("commit", ["1f3a1b29", "46806acb", "d123409e", "3c2dd91d"])
+WITH_SNAPSHOTS = ("46806acb", "d123409e", "3c2dd91d")
+WITH_SAVED_INDEX = ("d123409e", "3c2dd91d")
+WITH_CLAIMS = ("3c2dd91d",)
 RECOVERIES = {"rollback-data": [SUCCESS], "failed-rollback": [SUCCESS, FAILED], "waiting-canary": [RUNNING]}
 
 
@@ -86,6 +94,13 @@ async def _assert_runs_image(service: Service, name: str, image: str) -> None:
     assert [node.image_id for node in cluster.nodes] == [service.backend.get_image(image).id] * 3
 
 
+async def _fetch_claims(service: Service, name: str) -> dict[str, str]:
+    """Return the claims on the cluster. The prefix is the one that the recorded releases wrote."""
+    async with service.backend.open_engine(await service.load_cluster(name)) as engine:
+        settings = (await engine.fetch_settings()).persistent
+    return {key: value for key, value in settings.items() if key.startswith("cluster.metadata.shardlift.")}
+
+
 async def _list_task_statuses(service: Service, name: str) -> list[TaskStatus]:
     """Return the statuses of the cluster's tasks, oldest first."""
     return [task.status for task in reversed((await service.list_tasks((await service.load_cluster(name)).id)).items)]
@@ -101,6 +116,7 @@ async def _wait_for_task_success(service: Service, name: str) -> None:
         task = await service.wait_for_task_change(task.id, task.revision, 60)
     assert task.status is SUCCESS, task.fail_message
     await _assert_runs_image(service, name, OS_3)
+    assert await _fetch_claims(service, name) == {}
 
 
 async def _wait_for_path_success(service: Service, name: str, image: str) -> UpgradePath:
@@ -111,6 +127,7 @@ async def _wait_for_path_success(service: Service, name: str, image: str) -> Upg
     assert path.status is UpgradePathStatus.SUCCESS
     assert await _list_task_statuses(service, name) == [SUCCESS] * len(path.hops)
     await _assert_runs_image(service, name, image)
+    assert await _fetch_claims(service, name) == {}
     return path
 
 
@@ -170,7 +187,8 @@ async def test_all_recorded_clusters_tasks_and_paths_are_loaded(commit: str, fas
         "spare-hosts": ([], None),
         **{name: (tasks, None) for name, tasks in RECOVERIES.items() if commit != "3e474f9c"},
         **({"unsafe-repository": ([SUCCESS, SUCCESS], None)} if commit in WITH_SNAPSHOTS else {}),
-        **({"saved-index": ([], None)} if commit == "d123409e" else {}),
+        **({"saved-index": ([], None)} if commit in WITH_SAVED_INDEX else {}),
+        **{name: ([RUNNING], None) for name in ("dead-canary", "failed-comparison") if commit in WITH_CLAIMS},
     }
 
 
@@ -257,6 +275,7 @@ async def _assert_recovered(service: Service, name: str, tasks: list[TaskStatus]
     async with service.backend.open_engine(await service.load_cluster(name)) as engine:
         settings = (await engine.observe()).settings
     assert {*settings.persistent, *settings.transient}.isdisjoint({ALLOCATION_ENABLE, EXCLUDE_NAME})
+    assert await _fetch_claims(service, name) == {}
 
 
 @WITH_RECOVERIES
@@ -319,19 +338,64 @@ async def test_objects_saved_with_snapshot_can_be_decrypted(commit: str, fast_ho
         assert (len(started.plan.indices), started.report.warnings) == (1, ())
 
 
-async def test_repository_verification_is_loaded(fast_home: Path) -> None:
-    async with open_recorded_state_dir("d123409e", fast_home) as service:
+@pytest.mark.parametrize("commit", WITH_SAVED_INDEX)
+async def test_repository_verification_is_loaded(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
         cluster = await service.load_cluster("unsafe-repository")
         (result,) = (await SnapshotStore(service.store.database).load_verifications(cluster.id)).results.values()
     assert result.location
     assert not result.failure
 
 
-async def test_saved_system_index_can_be_decrypted(fast_home: Path) -> None:
-    async with open_recorded_state_dir("d123409e", fast_home) as service:
+@pytest.mark.parametrize("commit", WITH_SAVED_INDEX)
+async def test_saved_system_index_can_be_decrypted(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
         cluster, encryption = await service.load_cluster("saved-index"), Encryption(service.settings.master_key_path)
         async with service.leases.hold(cluster.id) as lease:
             journal = SavedIndexJournal(service.store.database, lease, encryption, cluster.project_id, "cluster-uuid")
             (page,) = (await journal.load_state(".kibana_1")).pages
             (document,) = await journal.load_page(".kibana_1", page)
     assert (document.id, document.source) == ("config", {"theme": "dark"})
+
+
+@pytest.mark.parametrize("commit", WITH_CLAIMS)
+async def test_recorded_claims_belong_to_their_cluster_records(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        for name in (*STRATEGIES, "waiting-canary", "failed-comparison"):
+            cluster = await service.load_cluster(name)
+            claim = ClusterClaim(service.store, service.backend, service.settings, service.clock, cluster)
+            assert await _fetch_claims(service, name) == {claim.key: claim.value}
+
+
+@pytest.mark.parametrize("commit", WITH_CLAIMS)
+async def test_upgrade_that_has_not_run_keeps_rule_options_and_removes_claim(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        task = await _get_latest_task(service, "failed-comparison")
+        assert task.plan.rule_options == RuleOptions(backup_check=True, load_check=True, batch_size=2)
+        async with resume_clusters(service, "failed-comparison"):
+            await _wait_for_task_success(service, "failed-comparison")
+
+
+@pytest.mark.parametrize("commit", WITH_CLAIMS)
+async def test_failed_comparison_is_loaded_and_repeated_as_warning(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        cluster = await service.load_cluster("failed-comparison")
+        (job,) = await service.comparisons.list_recent(cluster)
+        (warning,) = await find_comparison_warnings(service.store, cluster, service.backend.get_image(OS_3))
+    assert job.comparison.file_notes == ("line 3 has an unused part",)
+    outcome = job.comparison.outcome
+    assert [(index.documents, index.total_documents) for index in outcome.copied] == [(200, 500)]
+    assert outcome.coverage == DataCoverage(200, 500, 1, 1, complete=False, needs_snapshot=True)
+    assert outcome.changed_defaults == (ChangedDefault("search.query.max_query_string_length", None, "32000"),)
+    options = f"--queries queries.txt --fail-on application --on {cluster.nodes[0].name}"
+    assert warning.commands == (f"shardlift compare failed-comparison --to 3.4.0 {options}",)
+
+
+@pytest.mark.parametrize("commit", WITH_CLAIMS)
+async def test_dead_canary_is_reported_and_can_be_rejected(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        task = await _get_latest_task(service, "dead-canary")
+        assert (task.waits.canary_problem, task.waits.evidence[CANARY_INCIDENTS]) == (CanaryProblem.DOWN, 1)
+        async with resume_clusters(service, "dead-canary"):
+            await service.reject(task.id)
+            await _assert_recovered(service, "dead-canary", [FAILED, SUCCESS])

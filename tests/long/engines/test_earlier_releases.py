@@ -73,6 +73,7 @@ async def load_test_data(home: Path, urls: list[str]) -> None:
         ("1f3a1b29", "drain", SubStep.NODE_SHUTDOWN),
         ("46806acb", "in_place", SubStep.NODE_REPLACEMENT),
         ("d123409e", "in_place", SubStep.NODE_SHUTDOWN),
+        ("3c2dd91d", "drain", SubStep.NODE_REPLACEMENT),
     ],
 )
 async def test_upgrade_started_by_earlier_release_is_resumed(commit: str, strategy: str, last: SubStep) -> None:

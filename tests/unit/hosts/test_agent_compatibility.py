@@ -74,5 +74,15 @@ async def test_protocol_5_agent_can_verify_restore():
     assert [call[1:] for call in host.calls] == [["2.19.4", "restorable", UNIT]]
 
 
+async def test_protocol_7_agent_can_read_logs_and_build_dates_and_stage_trust_store():
+    host = RestrictedHost("digest\tof 3c2dd91d\nprotocol\t7\n")
+    agent = HostAgent(host)
+    await agent.read_variable(UNIT, "SEED_HOSTS")
+    await agent.read_deprecation_log(UNIT)
+    await agent.read_build_date("opensearch", "3.4.0")
+    await agent.stage_trust_store(UNIT)
+    assert [call[0] for call in host.calls] == ["variable", "deprecation-log", "staged-jar", "stage-trust-store"]
+
+
 def test_agent_reports_current_protocol_version():
     assert f"\nPROTOCOL={PROTOCOL} ".encode() in build_agent_script()
