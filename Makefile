@@ -24,7 +24,7 @@ CORES := $(shell nproc 2>/dev/null || echo 2)
 LONG_SUITES := lowest newest-unit trials alerts engines moves hops adopted workers repeats hosts compose old-compose clients
 RESUME = --resume $@
 PART_S := 600
-BENCHMARKS := api check check-url compare compose deprecation-log downtime emulator hosts large many-hosts moves pages workers
+BENCHMARKS := api check check-url compare compose deprecation-log downtime emulator hosts large many-hosts moves pages slow-master workers
 # $(call choose,VARIABLE,CHOICES) returns the variable's value, or stops make unless it is exactly one of the choices.
 choose = $(or $(and $(filter 1,$(words $($(1)))),$(filter $(2),$($(1)))),$(error $(1) must be one of: $(2) (got "$($(1))")))
 
@@ -293,6 +293,11 @@ bench-large: $(STAMP)
 bench-pages: $(STAMP)
 	@echo "== bench-pages: a simulated cluster without, with, and again without open tabs; this takes five minutes"
 	@$(BIN)/python -m benchmarks.pages $(ARGS)
+
+# requests and bytes of an upgrade and of a waiting canary, on 60 nodes with a slow master (ARGS="--delay 0 --period 180")
+bench-slow-master: $(STAMP)
+	@echo "== bench-slow-master: the CLI upgrades a fake cluster; with reads of 7 s, this can take over an hour"
+	@$(BIN)/python -m benchmarks.slow_master $(ARGS)
 
 # 2,000 upgrades by 1, 2 and 4 workers on PostgreSQL: time and cost (ARGS="--clusters 200 --workers 2")
 bench-workers: $(STAMP)
