@@ -36,6 +36,7 @@ pytest.register_assert_rewrite(
     "tests.support.diagnosis",
     "tests.support.engine.application",
     "tests.support.engine.snapshot_steps",
+    "tests.support.engine.stalled_cluster",
     "tests.support.fake_hosts.scripted_host",
     "tests.support.real_hosts.recovery_contract",
     "tests.support.tasks.canaries",

@@ -132,25 +132,29 @@ def _install_security_plugin(engine: Path) -> None:
 def install_analysis_plugin(engine: Path, java: Path) -> Path:
     """Install the analysis plugin that Elasticsearch's security index requires.
 
-    Without it, the test archive cannot create API keys. The Eclipse compiler is a single JAR that runs on the engine's
-    own Java, so no JDK is needed.
+    Without it, the test archive cannot create API keys.
     """
-    plugin, compiler = (
-        engine / "plugins" / "email-analysis",
-        fetch_maven_artifact("org.eclipse.jdt", "ecj", "3.42.0", "jar"),
-    )
+    return compile_plugin(engine / "plugins" / "email-analysis", java, _ANALYSIS, "analysis for the security index")
+
+
+def compile_plugin(plugin: Path, java: Path, source: Path, description: str) -> Path:
+    """Compile one source file into the directory `plugin` of an Elasticsearch installation, and return that directory.
+
+    The Eclipse compiler is a single JAR that runs on the engine's own Java, so no JDK is needed.
+    """
+    engine, compiler = plugin.parents[1], fetch_maven_artifact("org.eclipse.jdt", "ecj", "3.42.0", "jar")
     libraries = ":".join(map(str, (engine / "lib").glob("*.jar")))
     subprocess.run(
         [java / "bin/java", "-XX:TieredStopAtLevel=1", "-jar", compiler, "-17", "-proc:none", "-nowarn",
-         "-cp", libraries, "-d", plugin / "classes", _ANALYSIS],
+         "-cp", libraries, "-d", plugin / "classes", source],
         check=True, timeout=120,
     )  # fmt: skip
     shutil.make_archive(str(plugin / plugin.name), "zip", plugin / "classes")
     (plugin / f"{plugin.name}.zip").rename(plugin / f"{plugin.name}.jar")
     shutil.rmtree(plugin / "classes")
     (plugin / "plugin-descriptor.properties").write_text(
-        f"name={plugin.name}\ndescription=analysis for the security index\nversion={engine.name}\n"
-        f"elasticsearch.version={engine.name}\njava.version=17\nclassname={_ANALYSIS.stem}\n"
+        f"name={plugin.name}\ndescription={description}\nversion={engine.name}\n"
+        f"elasticsearch.version={engine.name}\njava.version=17\nclassname={source.stem}\n"
     )
     return plugin
 
