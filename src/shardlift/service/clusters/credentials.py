@@ -18,25 +18,34 @@ async def replace_credentials(
 ) -> bool:
     """Verify and store the credentials and certificates of a request, for a cluster with a known UUID.
 
-    Returns False if there are no new ones, or if the request's URLs lead to a different cluster.
+    Returns False if there are no new ones, or if the request's URLs lead to a different cluster. Stored secrets go only
+    to the stored addresses. Any other URL gets only the credentials that the request itself names.
     """
     from shardlift.engine.access import resolve_pinned_certificate  # noqa: PLC0415  (slow to import)
-    from shardlift.engine.clients import connect_to_cluster  # noqa: PLC0415
 
     existing = decrypt_connection_settings(encryption, cluster)
-    merged = _merge_credentials(existing, await asyncio.to_thread(resolve_pinned_certificate, requested))
+    requested = await asyncio.to_thread(resolve_pinned_certificate, requested)
+    merged = _merge_credentials(existing, requested)
     if merged == existing or existing.cluster_uuid is None or (requested.compose is None) != (existing.compose is None):
         return False
     if requested.compose is None:
-        client, _ = await connect_to_cluster(replace(merged, urls=requested.urls))
-        async with client:
-            if await client.fetch_cluster_uuid() != existing.cluster_uuid:
-                return False
+        are_stored = {*requested.urls} <= {*existing.urls}
+        candidate = replace(merged, urls=requested.urls) if are_stored else requested
+        if await _fetch_cluster_uuid(candidate) != existing.cluster_uuid:
+            return False
     access = encrypt_connection_settings(encryption, cluster, merged)
     async with backend.open_engine(replace(cluster, access=access)) as engine:
         await engine.fetch_members()  # at the stored addresses, and only from nodes with the stored UUID
     await replace_access(database, cluster, access)
     return True
+
+
+async def _fetch_cluster_uuid(access: Access) -> str | None:
+    from shardlift.engine.clients import connect_to_cluster  # noqa: PLC0415  (slow to import)
+
+    client, _ = await connect_to_cluster(access)
+    async with client:
+        return await client.fetch_cluster_uuid()
 
 
 def _merge_credentials(existing: Access, requested: Access) -> Access:
