@@ -165,6 +165,8 @@ async def _shift_clock(stage: FaultTarget, fault: ScenarioFault) -> None:
 
 
 async def _change_setting(stage: FaultTarget, fault: ScenarioFault) -> None:
+    if any(fault.where in where for _, where in stage.world.ailments.delays.unapplied):
+        raise KeyError("a change on its way would overwrite it, and the engine has no conditional update")
     layer = "transient" if fault.where in stage.world.transient else "persistent"
     stage.world.put_cluster_setting(layer, fault.where, fault.value)
     stage.invariants.expected[layer, fault.where] = fault.value

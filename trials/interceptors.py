@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import random
 
+from shardlift.engine.outcomes import UnknownOutcomeError
 from shardlift.errors import DriverError, EngineError
 from trials.invariants import Invariants
 from trials.process import KilledError, SimulatedProcess
@@ -43,7 +44,7 @@ class TrialInterceptor:
                 self._invariants.log_event(f"host: {call} {where} fails")
                 raise DriverError(f"{call} of {where} failed: input/output error")
         else:
-            await self._inject_request_failure(call, where)
+            await self._inject_request_failure(call, where, effect=effect)
         if effect:
             self._invariants.check_side_effect(self._process, call, where)
 
@@ -59,7 +60,7 @@ class TrialInterceptor:
             self._require_alive()
             raise EngineError(f"{call}: no node could answer: no answer within {_TIMEOUT_S:.0f} s")
 
-    async def _inject_request_failure(self, call: str, where: str) -> None:
+    async def _inject_request_failure(self, call: str, where: str, *, effect: bool) -> None:
         now_s = self._process.clock.elapsed_s()
         if now_s < self.busy_until_s:
             status = self._rng.choice((_BUSY, _UNAVAILABLE))
@@ -72,7 +73,8 @@ class TrialInterceptor:
             self._invariants.log_event(f"network: the request {call} {where} is lost")
             await self._process.clock.sleep(_TIMEOUT_S)
             self._require_alive()
-            raise EngineError(f"{call}: no node could answer: no answer within {_TIMEOUT_S:.0f} s")
+            error_type = UnknownOutcomeError if effect else EngineError
+            raise error_type(f"{call}: no node could answer: no answer within {_TIMEOUT_S:.0f} s")
         self._response_lost = roll - self._failure_rates.lost_request < self._failure_rates.lost_answer
 
     def _require_alive(self) -> None:

@@ -134,14 +134,15 @@ class Admission:
 
             async def try_admit_task() -> Task:
                 async with self._lock_hosts(cluster, lease) as held_lease, AsyncExitStack() as claims:
+                    claiming = claim.acquire_for_request(None if deadline is None else deadline.until)
                     if draft is not None:  # the hosts are about to change
-                        await claims.enter_async_context(claim.acquire_for_request())
+                        await claims.enter_async_context(claiming)
                     task, check = await self._prepare_and_check(
                         cluster, image, intent, draft=draft, lease=held_lease, deadline=deadline
                     )
                     task = replace(task, plan=replace(task.plan, findings=(*warnings, *task.plan.findings)))
                     if draft is None:  # only now, so that a refused request writes nothing
-                        await claims.enter_async_context(claim.acquire_for_request())
+                        await claims.enter_async_context(claiming)
                     if check is not None:
                         on_check(check)
                     if held_lease is not None:

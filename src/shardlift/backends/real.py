@@ -61,12 +61,14 @@ class RealBackend(ClusterBackend):
 
     def open_engine(self, cluster: Cluster) -> RestEngine:
         if get_cluster_type(cluster.driver).is_provisioned:
-            return open_engine(cluster.nodes)
+            return open_engine(cluster.nodes, self._settings.engine_timeout_s)
         access = self._decrypt_connection_settings(cluster)
         relay = None if access.compose is None else self._get_compose_connection(access).services.docker.connect
         problems = ConnectionProblem.CREDENTIALS, ConnectionProblem.CERTIFICATE, ConnectionProblem.NO_MASTER
         remedies = {problem: advise_connection(cluster, problem) for problem in problems}
-        return open_adopted_cluster_client(cluster.nodes, access, relay, self._logins.get(cluster), remedies)
+        logins = self._logins.get(cluster)
+        timeout_s = self._settings.engine_timeout_s
+        return open_adopted_cluster_client(cluster.nodes, access, relay, logins, remedies, timeout_s=timeout_s)
 
     def get_cluster_driver(self, cluster: Cluster) -> Hosts:
         """Return the driver for a cluster's hosts.

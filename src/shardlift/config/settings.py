@@ -137,6 +137,13 @@ class Settings(BaseSettings):
     java_homes: str = Field(default="", description="JVM directories to prefer, separated by colons")
     heap_mib: int = Field(default=512, ge=128, le=32_768, description="heap size of each new local node, in MiB")
     jvm_options: str = Field(default="", description="additional JVM options for each local node")
+    engine_timeout_s: float = Field(
+        default=60,
+        ge=1,
+        le=3600,
+        description="how long a responsive node may take for a read. A change gets twice as long, and one without a "
+        "response counts as pending for another 1.5 times as long",
+    )
     drain_timeout_s: float = Field(default=48 * 3600, gt=0, description="timeout for evacuating a node in sub-step 0")
     drain_stalled_s: float = Field(
         default=31,

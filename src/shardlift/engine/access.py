@@ -11,8 +11,9 @@ from http import HTTPStatus
 from urllib.parse import urlsplit
 
 from shardlift.engine.calls import Call, CallError
+from shardlift.engine.failures import ResponseTooLargeError, find_http_status_remedy, is_redirect_status
 from shardlift.engine.logins import REFUSALS_MAX
-from shardlift.engine.transport import ResponseTooLargeError, Transport, find_http_status_remedy, is_redirect_status
+from shardlift.engine.transport import Transport
 from shardlift.errors import ConnectionProblem, EngineError, ShardliftError, UsageError
 from shardlift.messages.diagnose_hints import build_host_diagnose_command
 from shardlift.messages.remedy import advise

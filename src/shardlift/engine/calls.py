@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from enum import Enum, auto
 from typing import Any, Protocol, TypeVar
 from urllib.parse import quote
 
@@ -13,17 +14,30 @@ T = TypeVar("T")
 
 _VOTING_TIMEOUT = "4s"  # an election takes about one second
 _FLUSH_TIMEOUT_S = 120.0
-STATE_TIMEOUT_S = 50.0  # the master serializes all mappings, even though the filter drops them
 _UPGRADE_MODE_TIMEOUT_S = 120
 _SCROLL = "10m"
 _MISSING = frozenset({404})
 _NAMES_LENGTH_MAX = 3000  # the HTTP request line is limited to 4096 characters
 
 
+class Effect(Enum):
+    """What a request does to the cluster, which decides whether the transport may send it again.
+
+    NONE: it reads, or does something that is harmless at any time, such as a refresh.
+    REPEATABLE: it makes a change that is harmless if it is applied twice, or late.
+    ONCE: any other change. A cluster setting is one, because a late duplicate could follow its undo.
+    """
+
+    NONE = auto()
+    REPEATABLE = auto()
+    ONCE = auto()
+
+
 @dataclass(frozen=True, slots=True)
 class Call:
     """A request to the cluster's REST API.
 
+    `declared_effect`: needed only if a request other than a GET may be sent twice. See `effect`.
     `accepted_statuses`: non-2xx status codes whose body is returned as a result instead of raising an error.
     `wait_s`: how long the engine may delay its response (its `timeout` parameter), added to the transport's timeout.
     `extra_timeout_s`: additional timeout for a slow operation.
@@ -42,6 +56,21 @@ class Call:
     accepts_master_timeout: bool = False
     has_empty_response: bool = False
     anonymous: bool = False
+    declared_effect: Effect = Effect.ONCE
+
+    @property
+    def effect(self) -> Effect:
+        return Effect.NONE if self.method == "GET" else self.declared_effect
+
+    @property
+    def fails_after_master_timeout(self) -> bool:
+        """Whether the engine discards the result of this read if it took longer than `master_timeout`.
+
+        Some releases do so (RestClusterStateAction, RestGetMappingAction). For other reads, that parameter limits only
+        the wait for a master.
+        """
+        is_limited = self.path.startswith("/_cluster/state/") or self.path.endswith("/_mapping")
+        return self.effect is Effect.NONE and self.accepts_master_timeout and is_limited
 
 
 class Requester(Protocol):
@@ -54,21 +83,26 @@ class CallError(Exception):
     """A request to a single node failed.
 
     `status` is the HTTP status of an error response. `cause` is the underlying exception if there was no response.
+    `may_be_applied`: the request was sent, and no response proves that the cluster has dropped it.
     """
 
-    def __init__(self, reason: str, status: int | None = None, cause: Exception | None = None) -> None:
+    def __init__(
+        self, reason: str, status: int | None = None, cause: Exception | None = None, *, may_be_applied: bool = False
+    ) -> None:
         super().__init__(reason)
         self.status = status
         self.cause = cause
+        self.may_be_applied = may_be_applied
 
 
 IDENTITY = Call("GET", "/_cluster/state/master_node", {"local": "true", "filter_path": "cluster_uuid"})
+KNOWN_MASTER = Call("GET", IDENTITY.path, {"local": "true", "filter_path": "master_node"})
 
 _COPY = "routing_table.indices.*.shards.*."
 _COPY_FIELDS = ("primary", "state", "node", "relocating_node", "unassigned_info.reason", "searchOnly")
 _RECOVERY = "*.shards."
 _RECOVERY_FIELDS = (
-    "id", "type", "stage", "start_time_in_millis", "source.name", "target.name", "index.size",
+    "id", "type", "stage", "start_time_in_millis", "source.name", "target.name", "index.size.recovered_in_bytes",
     "index.total_time_in_millis",
 )  # fmt: skip
 _MEMBER_FIELDS = ("name", "ephemeral_id", "transport_address")
@@ -140,6 +174,10 @@ MEMBERS = Call(
 NODES = Call(
     "GET", "/_nodes/jvm,os,plugins,settings", {"filter_path": join_fields("nodes.*.", _NODE_FIELDS), "timeout": "3s"}
 )
+_FIELDS_WITHOUT_PLUGINS = tuple(name for name in _NODE_FIELDS if not name.startswith("plugins."))
+NODES_WITHOUT_PLUGINS = Call(
+    "GET", "/_nodes/jvm,os,settings", {"filter_path": join_fields("nodes.*.", _FIELDS_WITHOUT_PLUGINS), "timeout": "3s"}
+)
 # The address, process ID and paths of each node. Only includes settings from the configuration file, not defaults.
 NODE_LOCATIONS = Call(
     "GET",
@@ -197,11 +235,14 @@ JOBS = Call(
     "GET",
     "/_cluster/state/metadata",
     {"filter_path": join_fields("metadata.", _JOB_FIELDS)},
-    extra_timeout_s=STATE_TIMEOUT_S,
     accepts_master_timeout=True,
 )
+# The pattern matches no index, so the master serializes no mappings.
 VOTING = Call(
-    "GET", "/_cluster/state/metadata", {"filter_path": "metadata.cluster_coordination"}, accepts_master_timeout=True
+    "GET",
+    "/_cluster/state/metadata/shardlift-no-such-index-*",
+    {"filter_path": "metadata.cluster_coordination"},
+    accepts_master_timeout=True,
 )
 CLEAR_VOTING = Call(
     "DELETE", "/_cluster/voting_config_exclusions", {"wait_for_removal": "false"}, has_empty_response=True
@@ -268,7 +309,7 @@ def build_metadata_call(*, templates: bool) -> Call:
     # Beats puts about a thousand field names in this setting of each index, and no rule needs it.
     wanted = f"{join_fields('metadata.', fields)},-metadata.indices.*.settings.*default_field"
     params = {"flat_settings": "true", "filter_path": wanted}
-    return Call("GET", "/_cluster/state/metadata", params, extra_timeout_s=STATE_TIMEOUT_S, accepts_master_timeout=True)
+    return Call("GET", "/_cluster/state/metadata", params, accepts_master_timeout=True)
 
 
 def build_node_ping_call(node: str) -> Call:
@@ -285,6 +326,17 @@ def build_retention_leases_call(node: str) -> Call:
         f"/_nodes/{quote(node, safe='')}/stats/indices/docs,store",
         {"level": "shards", "filter_path": f"nodes.*.timestamp,{join_fields(_RETAINED, _RETAINED_FIELDS)}"},
     )
+
+
+def build_node_indices_call(node: str) -> Call:
+    """Build the request for the names of the indices that have a shard copy on a node."""
+    params = {"level": "indices", "filter_path": "nodes.*.name,nodes.*.indices.indices.*.store.size_in_bytes"}
+    return Call("GET", f"/_nodes/{quote(node, safe='')}/stats/indices/store", {**params, "timeout": "3s"})
+
+
+def build_routing_call(indices: Iterable[str]) -> Call:
+    """Build the request for a part of the routing table. The engine omits indices that no longer exist."""
+    return replace(ROUTING, path=f"{ROUTING.path}/{join_names(indices)}")
 
 
 def build_health_call(*, wait_stable: bool, wait_status: Health | None, timeout_s: float, wait_nodes: int = 0) -> Call:
@@ -319,6 +371,7 @@ REMOVE_ARCHIVED = Call(
     "/_cluster/settings",
     body={layer: {"archived.*": None} for layer in ("persistent", "transient")},
     accepts_master_timeout=True,
+    declared_effect=Effect.REPEATABLE,
 )
 
 
@@ -350,7 +403,7 @@ def build_allocation_explain_call(copy: ShardCopy, node: str | None) -> Call:
     body: dict[str, object] = {"index": copy.index, "shard": copy.shard, "primary": copy.primary}
     if node is not None:
         body["current_node"] = node
-    return Call("POST", "/_cluster/allocation/explain", body=body)
+    return Call("POST", "/_cluster/allocation/explain", body=body, declared_effect=Effect.NONE)
 
 
 def build_flush_call(*, synced: bool) -> Call:
@@ -359,7 +412,9 @@ def build_flush_call(*, synced: bool) -> Call:
     A synced flush returns 409 if a shard copy is being written to, which only means that the copy gets no sync marker.
     """
     path = "/_flush/synced" if synced else "/_flush"
-    return Call("POST", path, accepted_statuses=frozenset({409}), extra_timeout_s=_FLUSH_TIMEOUT_S)
+    return Call(
+        "POST", path, accepted_statuses=frozenset({409}), extra_timeout_s=_FLUSH_TIMEOUT_S, declared_effect=Effect.NONE
+    )
 
 
 def build_get_index_call(name: str) -> Call:
@@ -416,7 +471,9 @@ def build_write_block_call(name: str) -> Call:
 
 
 def build_refresh_call(name: str) -> Call:
-    return Call("POST", f"{_format_index_path(name)}/_refresh", extra_timeout_s=_FLUSH_TIMEOUT_S)
+    return Call(
+        "POST", f"{_format_index_path(name)}/_refresh", extra_timeout_s=_FLUSH_TIMEOUT_S, declared_effect=Effect.NONE
+    )
 
 
 def build_test_search_call(name: str) -> Call:
@@ -475,11 +532,13 @@ def build_reindex_slices_call(task: str) -> Call:
 
 def build_rethrottle_call(task: str, per_second: int) -> Call:
     path = f"/_reindex/{quote(task, safe='')}/_rethrottle"
-    return Call("POST", path, {"requests_per_second": str(per_second)}, accepted_statuses=_MISSING)
+    params = {"requests_per_second": str(per_second)}
+    return Call("POST", path, params, accepted_statuses=_MISSING, declared_effect=Effect.REPEATABLE)
 
 
 def build_cancel_task_call(task: str) -> Call:
-    return Call("POST", f"/_tasks/{quote(task, safe='')}/_cancel", accepted_statuses=_MISSING)
+    path = f"/_tasks/{quote(task, safe='')}/_cancel"
+    return Call("POST", path, accepted_statuses=_MISSING, declared_effect=Effect.REPEATABLE)
 
 
 def build_update_aliases_call(actions: list[dict[str, object]]) -> Call:
@@ -506,19 +565,20 @@ def build_modify_data_stream_call(actions: list[dict[str, object]]) -> Call:
 def build_open_scroll_call(old: str, size: int) -> Call:
     """Build the request that opens a scroll and returns its first page."""
     body = {"size": size, "sort": ["_doc"], "track_total_hits": True}
-    return Call(
-        "POST", f"{_format_index_path(old)}/_search", {"scroll": _SCROLL}, body=body, extra_timeout_s=_FLUSH_TIMEOUT_S
-    )
+    path = f"{_format_index_path(old)}/_search"
+    return Call("POST", path, {"scroll": _SCROLL}, body, extra_timeout_s=_FLUSH_TIMEOUT_S, declared_effect=Effect.NONE)
 
 
 def build_next_scroll_page_call(scroll: str) -> Call:
-    return Call(
-        "POST", "/_search/scroll", body={"scroll": _SCROLL, "scroll_id": scroll}, extra_timeout_s=_FLUSH_TIMEOUT_S
-    )
+    """Build the request for a scroll's next page. Repeating it skips a page, so callers must count the documents."""
+    body = {"scroll": _SCROLL, "scroll_id": scroll}
+    return Call("POST", "/_search/scroll", body=body, extra_timeout_s=_FLUSH_TIMEOUT_S, declared_effect=Effect.NONE)
 
 
 def build_bulk_call(new: str, lines: str) -> Call:
-    return Call("POST", f"{_format_index_path(new)}/_bulk", body=lines, extra_timeout_s=_FLUSH_TIMEOUT_S)
+    """Build a bulk request. `lines` must contain only `create` actions, which do nothing the second time."""
+    path = f"{_format_index_path(new)}/_bulk"
+    return Call("POST", path, body=lines, extra_timeout_s=_FLUSH_TIMEOUT_S, declared_effect=Effect.REPEATABLE)
 
 
 def _format_index_path(name: str) -> str:
@@ -533,6 +593,16 @@ def build_recoveries_call(fields: tuple[str, ...] = _RECOVERY_FIELDS, *, hidden_
     return Call("GET", "/_recovery", params)
 
 
+def build_active_recoveries_call(*, hidden_and_closed: bool) -> Call:
+    call = build_recoveries_call(hidden_and_closed=hidden_and_closed)
+    return replace(call, params={**call.params, "active_only": "true"})
+
+
+def build_index_recoveries_call(indices: Iterable[str]) -> Call:
+    params = {"filter_path": join_fields(_RECOVERY, _RECOVERY_FIELDS), "ignore_unavailable": "true"}
+    return Call("GET", f"/{join_names(indices)}/_recovery", params)
+
+
 def _build_metric_params(*, metric: bool) -> dict[str, str]:
     """Return the query parameters that omit the cluster state from a reroute response.
 
@@ -543,7 +613,7 @@ def _build_metric_params(*, metric: bool) -> dict[str, str]:
 
 def build_retry_failed_call(*, metric: bool) -> Call:
     params = {"retry_failed": "true", **_build_metric_params(metric=metric), "filter_path": "acknowledged"}
-    return Call("POST", "/_cluster/reroute", params, accepts_master_timeout=True)
+    return Call("POST", "/_cluster/reroute", params, accepts_master_timeout=True, declared_effect=Effect.REPEATABLE)
 
 
 def build_reroute_call(moves: tuple[Move, ...], *, dry_run: bool, metric: bool) -> Call:
@@ -558,4 +628,6 @@ def build_reroute_call(moves: tuple[Move, ...], *, dry_run: bool, metric: bool) 
     params = {"explain": "true", **_build_metric_params(metric=metric), "filter_path": "explanations"}
     if dry_run:
         params["dry_run"] = "true"
-    return Call("POST", "/_cluster/reroute", params, body={"commands": commands}, accepts_master_timeout=True)
+    effect = Effect.NONE if dry_run else Effect.ONCE
+    body = {"commands": commands}
+    return Call("POST", "/_cluster/reroute", params, body, accepts_master_timeout=True, declared_effect=effect)

@@ -15,7 +15,9 @@ from urllib.parse import quote
 
 from shardlift.engine import calls, parsers
 from shardlift.engine.calls import Call, Requester
-from shardlift.engine.transport import Json, format_engine_error
+from shardlift.engine.failures import format_engine_error
+from shardlift.engine.outcomes import ChangeRefusedError
+from shardlift.engine.transport import Json
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
 from shardlift.model.cluster_objects import Body, ClusterObjects, IndexLinks, ObjectKind
@@ -109,11 +111,11 @@ class RestObjects:
     async def set_ism_policy(self, index: str, policy: str | None) -> None:
         problem = await self._fetch(build_ism_assignment_call(index, policy), parse_ism_failure)
         if problem and "does not have a policy" not in problem:
-            raise EngineError(problem, status=HTTPStatus.BAD_REQUEST.value)
+            raise ChangeRefusedError(problem, status=HTTPStatus.BAD_REQUEST.value)
 
     async def _apply_change(self, call: Call) -> None:
         if problem := await self._fetch(call, parse_rejection_reason):
-            raise EngineError(problem, status=HTTPStatus.BAD_REQUEST.value)
+            raise ChangeRefusedError(problem, status=HTTPStatus.BAD_REQUEST.value)
 
 
 def build_aliases_call(*, hidden: bool) -> Call:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from shardlift.engine.calls import Call
+from shardlift.engine.failures import extract_missing_privilege, format_engine_error
 from shardlift.engine.read_filters import SECURITY_API_ERRORS, UNSECURED
-from shardlift.engine.transport import Json, Transport, extract_missing_privilege, format_engine_error
+from shardlift.engine.transport import Json, Transport
 from shardlift.errors import EngineError
 from shardlift.model.index_roles import IndexGrant, IndexRoles
 

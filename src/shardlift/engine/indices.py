@@ -12,9 +12,11 @@ from urllib.parse import quote
 
 from shardlift.engine import calls, parsers, samples
 from shardlift.engine.client_reindex import ClientReindexer
+from shardlift.engine.failures import format_engine_error
 from shardlift.engine.index_roles import fetch_index_roles
+from shardlift.engine.outcomes import ChangeRefusedError
 from shardlift.engine.read_filters import detect_read_filters
-from shardlift.engine.transport import Json, Transport, format_engine_error
+from shardlift.engine.transport import Json, Transport
 from shardlift.errors import EngineError
 from shardlift.messages.formatting import pluralize
 from shardlift.messages.quoting import request
@@ -60,7 +62,7 @@ class RestIndices:
     async def create(self, body: IndexBody) -> None:
         try:
             await self._transport.request(calls.build_create_index_call(body))
-        except EngineError as error:  # the request may be sent twice if the first response is lost
+        except ChangeRefusedError as error:  # an earlier, unanswered request may have created it
             if error.status != _STATUS_REFUSED or "already_exists" not in error.message:
                 raise
 
@@ -77,17 +79,12 @@ class RestIndices:
         oldest = min(await self._fetch_versions())
         if parsers.infer_engine(oldest) is EngineKind.ELASTICSEARCH and oldest < _FIRST_BLOCK_API:
             response = await self._transport.request(calls.build_put_index_settings_call(name, {WRITE_BLOCK: "true"}))
-            waited = False
         else:
             response = await self._transport.request(calls.build_write_block_call(name))
-            waited = bool(response.get("indices"))  # the engine does not wait if the index was already blocked
         if not response["acknowledged"] or not all(index["blocked"] for index in response.get("indices", ())):
             raise EngineError(f"the engine did not confirm the write block on {name} for every shard")
-        if not waited:
-            await self._wait_for_writes(name)
 
-    async def _wait_for_writes(self, name: str) -> None:
-        """Wait for in-flight writes that were accepted before the write block reached all nodes."""
+    async def wait_for_writes(self, name: str) -> None:
         clock = asyncio.get_running_loop().time
         deadline_s = clock() + _WRITES_TIMEOUT_S
         pending = await self._fetch_write_tasks(name)
@@ -151,7 +148,7 @@ class RestIndices:
             return str(response["task"])
         reason = format_engine_error(response, response)
         if "uri [/_reindex" not in reason:
-            raise EngineError(f"POST /_reindex: {reason}", status=response.get("status"))
+            raise ChangeRefusedError(f"POST /_reindex: {reason}", status=response.get("status"))
         task = f"own-{next(self._numbers)}"
         self._reindexers[task] = ClientReindexer(self._transport, old, new, per_second)
         return task
@@ -198,6 +195,9 @@ class RestIndices:
         actions: list[dict[str, object]] = [{"add": {"index": old, "alias": guard}}, {"remove_index": {"index": new}}]
         await self._transport.request(calls.build_update_aliases_call(actions))
 
+    async def delete_standalone(self, name: str) -> None:
+        await self._transport.request(calls.build_update_aliases_call([{"remove_index": {"index": name}}]))
+
     async def add_alias(self, index: str, alias: str) -> None:
         await self._transport.request(calls.build_update_aliases_call([{"add": {"index": index, "alias": alias}}]))
 
@@ -211,9 +211,7 @@ class RestIndices:
 
     async def rollover(self, name: str, index: str) -> None:
         if await self.fetch_rollover_time_ms(index) is None:
-            # Every rollover creates an index, so never retry on another node if the response is lost.
-            node = self._transport.list_endpoints()[0]
-            await self._transport.query_node(node, calls.build_rollover_call(name), timeout_s=self._transport.timeout_s)
+            await self._transport.request(calls.build_rollover_call(name))
 
     async def fetch_rollover_time_ms(self, name: str) -> int | None:
         return parsers.parse_rollover_time_ms(await self._transport.request(calls.build_rollover_info_call(name)))
@@ -243,9 +241,7 @@ class RestIndices:
 
 def build_mapping_parts_call(paths: Sequence[str]) -> calls.Call:
     params = {"filter_path": calls.join_fields("metadata.indices.*.mappings.*.", tuple(paths))}
-    return calls.Call(
-        "GET", "/_cluster/state/metadata", params, extra_timeout_s=calls.STATE_TIMEOUT_S, accepts_master_timeout=True
-    )
+    return calls.Call("GET", "/_cluster/state/metadata", params, accepts_master_timeout=True)
 
 
 def parse_state_mappings(state: Json) -> dict[str, Mapping[str, Any]]:

@@ -23,7 +23,7 @@ RETRY_INTERVAL_S = 300.0
 
 _MIN_BACKOFF_S = 2.0
 _BACKOFF_SHARE = 0.25  # of the time for which the node has been refusing
-_START_PERIOD_S = 120.0
+START_PERIOD_S = 120.0
 _CLUSTERS_MAX = 10_000
 
 # The throttles that the current operator request has already lifted. None outside such a request.
@@ -108,7 +108,7 @@ class LoginThrottle:
     def _may_be_starting(self, endpoint: str) -> bool:
         is_url = "://" in endpoint  # such as a load balancer, which can lead to any node
         outages_s = self._down_s.values() if is_url else (self._down_s.get(endpoint, -math.inf),)
-        return any(self._now_s() - down_s < _START_PERIOD_S for down_s in outages_s)
+        return any(self._now_s() - down_s < START_PERIOD_S for down_s in outages_s)
 
 
 class LoginThrottles:

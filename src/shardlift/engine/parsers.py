@@ -531,6 +531,13 @@ def _parse_retention_lease(
     )
 
 
+def parse_node_indices(stats: Json) -> tuple[str, ...] | None:
+    """Return the indices in one node's statistics, or None if the node did not respond."""
+    for node in stats.get("nodes", {}).values():
+        return tuple(sorted(_get_nested(node, "indices", "indices")))
+    return None
+
+
 def parse_recoveries(body: Json) -> tuple[ShardRecovery, ...]:
     """Parse the peer recoveries in a recovery API response. Reused bytes were not copied, so they are excluded."""
     recoveries = [

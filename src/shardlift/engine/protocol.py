@@ -6,7 +6,8 @@ from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping, 
 from typing import Any, Protocol, Self
 
 from shardlift.engine.logins import LoginThrottle
-from shardlift.errors import EngineError, UnresponsiveMemberError
+from shardlift.engine.outcomes import ChangeRefusedError
+from shardlift.errors import UnresponsiveMemberError
 from shardlift.model import (
     ClusterSettings,
     EngineKind,
@@ -36,12 +37,13 @@ from shardlift.model.read_filters import ReadFilters
 from shardlift.model.restore import NameKind, ObservedRestores, RestoreSpec, SnapshotContents
 from shardlift.model.system_indices import IndexDocument
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
+from shardlift.timing.clock import Clock
 
 
 class IndicesApi(Protocol):
     """Index management and reindexing operations for a cluster.
 
-    All methods are safe to retry, and raise EngineError like those of `Engine`.
+    The methods raise EngineError like those of `Engine`.
     """
 
     async def fetch_index(self, name: str) -> IndexBody | None:
@@ -63,7 +65,10 @@ class IndicesApi(Protocol):
         """Replace the `_meta` field of the index's mapping with the given one."""
 
     async def block_writes(self, name: str) -> None:
-        """Add a write block (`index.blocks.write`) to the index, and wait for in-flight writes to finish."""
+        """Add a write block (`index.blocks.write`) to the index. Only newer releases also wait for in-flight writes."""
+
+    async def wait_for_writes(self, name: str) -> None:
+        """Wait for in-flight writes that were accepted before the write block reached all nodes."""
 
     async def count(self, name: str) -> int:
         """Refresh the index, and count the documents that the account can see."""
@@ -114,6 +119,9 @@ class IndicesApi(Protocol):
         This fails if `old` is no longer an index, or if either index belongs to a data stream.
         """
 
+    async def delete_standalone(self, name: str) -> None:
+        """Delete an index. Unlike `delete`, this fails if the index belongs to a data stream by then."""
+
     async def add_alias(self, index: str, alias: str) -> None:
         """Add an alias to an index. This fails if the index belongs to a data stream."""
 
@@ -160,10 +168,10 @@ class SystemIndicesApi(Protocol):
     async def create_with_aliases(self, body: IndexBody) -> None:
         """Create an index together with its aliases. Fails if it exists."""
 
-    async def delete_once(self, index: str) -> None:
-        """Delete an index without retrying.
+    async def delete_with_token(self, index: str, token: str) -> None:
+        """Atomically delete an index and the empty index `token`. This fails if either is missing.
 
-        A repeated request could delete a new index that has since been created with the same name.
+        Deleting the token revokes the request, so that it cannot delete a later index with the same name.
         """
 
     async def flush(self, index: str) -> None:
@@ -242,7 +250,7 @@ class SamplesApi(Protocol):
         """Return the currently running searches, as serialized by the engine."""
 
 
-class ProbeError(EngineError):
+class ProbeError(ChangeRefusedError):
     """Raised when a test registration of a snapshot repository's definition fails.
 
     The actual repository is left unchanged.
@@ -252,11 +260,17 @@ class ProbeError(EngineError):
 class Engine(Protocol):
     """A client for one cluster. Any node can serve a request.
 
-    Every method has a timeout, is safe to retry, and raises EngineError if no node responds or the engine rejects the
-    request. Nodes are identified by `node.name`, which is also their name in Shardlift.
+    Every method has a timeout, and raises EngineError if no node responds or the engine rejects the request. A failed
+    change raises one of the errors in `engine.outcomes`. Send changes through `execution.changes`, unless they are
+    harmless if they arrive late. Nodes are identified by `node.name`, which is also their name in Shardlift.
+
+    `clock`: measures time as the cluster experiences it.
+    `pending_timeout_s`: how long a change without a response is expected to stay pending at most.
     """
 
     logins: LoginThrottle
+    clock: Clock
+    pending_timeout_s: float
     indices: IndicesApi
     restores: RestoresApi
     objects: ObjectsApi
@@ -343,6 +357,12 @@ class Engine(Protocol):
     async def fetch_shards(self) -> tuple[ShardCopy, ...]:
         """Return every shard copy in the master's routing table, without sizes."""
 
+    async def fetch_shards_on_node(self, node: str) -> tuple[ShardCopy, ...]:
+        """Return all copies of at least the indices that the node says it holds. This is cheaper on a large cluster.
+
+        Alone, it is not evidence for stopping the node, because only the master knows where a copy is assigned.
+        """
+
     async def fetch_settings(self, *, defaults: bool = False) -> ClusterSettings:
         """Return the flat persistent and transient cluster settings, and optionally the elected master's defaults."""
 
@@ -405,6 +425,12 @@ class Engine(Protocol):
 
     async def fetch_recoveries(self) -> tuple[ShardRecovery, ...]:
         """Return the peer recoveries of existing shard copies, with the bytes transferred by each."""
+
+    async def fetch_active_recoveries(self) -> tuple[ShardRecovery, ...]:
+        """Return the peer recoveries that are in progress."""
+
+    async def fetch_recoveries_on_node(self, node: str) -> tuple[ShardRecovery, ...]:
+        """Return the peer recoveries of at least the indices that the node says it holds."""
 
     async def add_repository(self, name: str, settings: Mapping[str, str]) -> None:
         """Register a snapshot repository of type `fs`, or change its settings.

@@ -11,7 +11,8 @@ from http import HTTPStatus
 
 from shardlift.engine import parsers
 from shardlift.engine.calls import Call
-from shardlift.engine.transport import Json, Transport, format_engine_error
+from shardlift.engine.failures import format_engine_error
+from shardlift.engine.transport import Json, Transport
 from shardlift.errors import EngineError
 from shardlift.messages.formatting import format_names
 from shardlift.model import EngineKind

@@ -10,12 +10,15 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
+from itertools import chain
 from typing import Any, TypeVar
 
 from shardlift.engine import calls, explanations, parsers
 from shardlift.engine.calls import Call
 from shardlift.engine.cluster_objects import RestObjects
 from shardlift.engine.indices import RestIndices
+from shardlift.engine.outcomes import PENDING_FACTOR
+from shardlift.engine.plugin_lists import complete_plugins, find_known_plugins
 from shardlift.engine.protocol import Engine
 from shardlift.engine.readiness import count_long_lived_searches, fetch_readiness, parse_templates
 from shardlift.engine.restores import RestRestores
@@ -45,12 +48,14 @@ from shardlift.model import (
 from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.observation import Members
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
+from shardlift.timing.clock import SystemClock
 
 T = TypeVar("T")
 
 _PING_TIMEOUT_S = 2.0
 DIRECT_TIMEOUT_S = 15.0  # a busy host may need seconds for the first TLS connection
 _STATUS_OK = frozenset({401, 403, 405})  # HTTP works, but access is denied or Elasticsearch 8 has no root page
+_INDEX_BATCHES_MAX = 10
 _STATUS_NO_MASTER = 503
 _STATUS_FORBIDDEN = 403
 _FIRST_VOTING = Version(7, 0, 0)
@@ -74,6 +79,8 @@ class RestEngine(RestSnapshots, Engine):
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
         self.logins = transport.logins
+        self.clock = SystemClock()
+        self.pending_timeout_s = PENDING_FACTOR * transport.slow_timeout_s
         self.indices: RestIndices = RestIndices(transport)
         self.restores: RestRestores = RestRestores(self._fetch, self._supports_closed_indices)
         self.objects: RestObjects = RestObjects(self._fetch, self._supports_closed_indices)
@@ -235,6 +242,20 @@ class RestEngine(RestSnapshots, Engine):
     async def fetch_shards(self) -> tuple[ShardCopy, ...]:
         return await self._fetch(calls.ROUTING, parsers.parse_shard_copies)
 
+    async def fetch_shards_on_node(self, node: str) -> tuple[ShardCopy, ...]:
+        if (batches := await self._fetch_index_batches(node)) is None:
+            return await self.fetch_shards()
+        parts = [await self._fetch(calls.build_routing_call(batch), parsers.parse_shard_copies) for batch in batches]
+        return tuple(chain.from_iterable(parts))
+
+    async def _fetch_index_batches(self, node: str) -> list[list[str]] | None:
+        """Return a node's indices in batches for one request each, or None if one request for all indices is better."""
+        call = calls.build_node_indices_call(await self._resolve_node_selector(node))
+        if (names := await self._fetch_optional(self._fetch(call, parsers.parse_node_indices))) is None:
+            return None
+        batches = list(calls.split_names(names, len(names)))
+        return batches if len(batches) <= _INDEX_BATCHES_MAX else None
+
     async def fetch_settings(self, *, defaults: bool = False) -> ClusterSettings:
         if not defaults:
             return await self._fetch(calls.SETTINGS, parsers.parse_cluster_settings)
@@ -347,10 +368,27 @@ class RestEngine(RestSnapshots, Engine):
             return None
 
     async def fetch_recoveries(self) -> tuple[ShardRecovery, ...]:
-        recoveries = await self._fetch(
-            calls.build_recoveries_call(hidden_and_closed=await self._supports_closed_indices()),
-            parsers.parse_recoveries,
-        )
+        call = calls.build_recoveries_call(hidden_and_closed=await self._supports_closed_indices())
+        return await self._fetch_recoveries(call)
+
+    async def fetch_active_recoveries(self) -> tuple[ShardRecovery, ...]:
+        call = calls.build_active_recoveries_call(hidden_and_closed=await self._supports_closed_indices())
+        return await self._fetch_recoveries(call)
+
+    async def fetch_recoveries_on_node(self, node: str) -> tuple[ShardRecovery, ...]:
+        batches = await self._fetch_index_batches(node)
+        if batches is None or not await self._supports_closed_indices():
+            return await self.fetch_recoveries()
+        try:
+            parts = [await self._fetch_recoveries(calls.build_index_recoveries_call(batch)) for batch in batches]
+        except EngineError as error:
+            if error.status != _STATUS_FORBIDDEN:  # an account may not be allowed to name a protected index
+                raise
+            return await self.fetch_recoveries()
+        return tuple(chain.from_iterable(parts))
+
+    async def _fetch_recoveries(self, call: Call) -> tuple[ShardRecovery, ...]:
+        recoveries = await self._fetch(call, parsers.parse_recoveries)
         stored = self._transport.names.to_stored_name
         return tuple(
             replace(recovery, source=stored(recovery.source), target=stored(recovery.target)) for recovery in recoveries
@@ -363,10 +401,13 @@ class RestEngine(RestSnapshots, Engine):
             await self._transport.close()
 
     async def _fetch_members(self) -> tuple[Members, str | None]:
-        state, info = await asyncio.gather(self._transport.request(calls.MEMBERS), self._transport.request(calls.NODES))
-        nodes = _parse_response(
-            calls.NODES, lambda body: parsers.add_processor_counts(parsers.parse_members(state, body), body), info
+        state = await self._transport.request(calls.MEMBERS)
+        plugins = _parse_response(calls.MEMBERS, find_known_plugins, state)
+        nodes = await self._fetch(
+            calls.NODES_WITHOUT_PLUGINS if plugins else calls.NODES,
+            lambda body: parsers.add_processor_counts(parsers.parse_members(state, body), body),
         )
+        nodes = complete_plugins(nodes, plugins)
         if await self._identify_recreated_nodes(nodes):
             return await self._fetch_members()
         _require_unique_names(nodes)

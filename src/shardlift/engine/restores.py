@@ -15,8 +15,10 @@ from http import HTTPStatus
 from urllib.parse import quote
 
 from shardlift.engine import snapshots
-from shardlift.engine.calls import STATE_TIMEOUT_S, Call, Requester, build_recoveries_call
-from shardlift.engine.transport import Json, extract_missing_privilege, format_engine_error
+from shardlift.engine.calls import Call, Effect, Requester, build_recoveries_call
+from shardlift.engine.failures import extract_missing_privilege, format_engine_error
+from shardlift.engine.outcomes import ChangeRefusedError
+from shardlift.engine.transport import Json
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
 from shardlift.model.restore import IndexRestore, NameKind, ObservedRestores, RestoreSpec, SnapshotContents
@@ -45,7 +47,6 @@ NAMES = Call(
     "GET",
     "/_cluster/state/metadata",
     {"filter_path": ",".join(f"metadata.{name}" for name in _NAME_FIELDS)},
-    extra_timeout_s=STATE_TIMEOUT_S,
     accepts_master_timeout=True,
 )
 WAITING = Call(
@@ -66,6 +67,7 @@ MAY_DELETE = Call(
     f"/_snapshot/{quote(_PROBE_NAME)}",
     accepted_statuses=_NON_RETRYABLE_STATUSES | {403},
     accepts_master_timeout=True,
+    declared_effect=Effect.NONE,
 )
 
 
@@ -200,7 +202,6 @@ def build_restore_call(order: RestoreSpec) -> Call:
         path,
         body=body,
         accepted_statuses=_NON_RETRYABLE_STATUSES,
-        extra_timeout_s=STATE_TIMEOUT_S,
         accepts_master_timeout=True,
     )
 
@@ -216,7 +217,6 @@ def build_open_or_close_call(index: str, *, closed: bool, waits_for_shards: bool
         "POST",
         path,
         {"wait_for_active_shards": "0"} if waits_for_shards else {},
-        extra_timeout_s=STATE_TIMEOUT_S,
         accepts_master_timeout=True,
     )
 
@@ -264,12 +264,14 @@ def parse_names(state: Json) -> dict[str, NameKind]:
     return names
 
 
-def parse_restore_error(body: Json) -> EngineError | None:
+def parse_restore_error(body: Json) -> ChangeRefusedError | None:
     """Return the error in a restore response, or None.
 
     The status is set to 400, because the engine reports most rejections as 500 although they are permanent.
     """
-    return EngineError(format_engine_error(body, ""), status=HTTPStatus.BAD_REQUEST.value) if "error" in body else None
+    if "error" not in body:
+        return None
+    return ChangeRefusedError(format_engine_error(body, ""), status=HTTPStatus.BAD_REQUEST.value)
 
 
 def parse_pending_restores(state: Json) -> dict[str, IndexRestore]:

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 
-from shardlift.engine.calls import Call, build_count_call, join_names, split_names
+from shardlift.engine.calls import Call, Effect, build_count_call, join_names, split_names
 from shardlift.engine.transport import Json, Transport
 from shardlift.errors import EngineError
 from shardlift.model.comparison import IndexMetadata, Origin, Query
@@ -87,17 +87,18 @@ def build_search_call(index: str, size: int, *, scroll: bool) -> Call:
     """Build a search for documents in index order, which is the cheapest sort order."""
     params = {"allow_partial_search_results": "false"} | ({"scroll": _SCROLL} if scroll else {})
     body = {"size": size, "sort": ["_doc"]}
-    return Call("POST", f"/{quote(index, safe='')}/_search", params, body, extra_timeout_s=_EXTRA_TIMEOUT_S)
+    path = f"/{quote(index, safe='')}/_search"
+    return Call("POST", path, params, body, extra_timeout_s=_EXTRA_TIMEOUT_S, declared_effect=Effect.NONE)
 
 
 def build_scroll_call(scroll: str) -> Call:
-    return Call(
-        "POST", "/_search/scroll", body={"scroll": _SCROLL, "scroll_id": scroll}, extra_timeout_s=_EXTRA_TIMEOUT_S
-    )
+    body = {"scroll": _SCROLL, "scroll_id": scroll}
+    return Call("POST", "/_search/scroll", body=body, extra_timeout_s=_EXTRA_TIMEOUT_S, declared_effect=Effect.NONE)
 
 
 def build_clear_scroll_call(scroll: str) -> Call:
-    return Call("DELETE", "/_search/scroll", body={"scroll_id": scroll}, accepted_statuses=frozenset({404}))
+    body = {"scroll_id": scroll}
+    return Call("DELETE", "/_search/scroll", body=body, accepted_statuses=frozenset({404}), declared_effect=Effect.NONE)
 
 
 def parse_index_metadata(state: Json) -> list[IndexMetadata]:

@@ -20,9 +20,11 @@ from urllib.parse import quote
 
 from shardlift.cache import Cache
 from shardlift.engine import parsers
-from shardlift.engine.calls import STATE_TIMEOUT_S, Call, build_recoveries_call, join_fields, join_names, split_names
+from shardlift.engine.calls import Call, Effect, build_recoveries_call, join_fields, join_names, split_names
+from shardlift.engine.failures import format_engine_error
+from shardlift.engine.outcomes import ChangeRefusedError
 from shardlift.engine.protocol import ProbeError
-from shardlift.engine.transport import Json, Transport, format_engine_error
+from shardlift.engine.transport import Json, Transport
 from shardlift.errors import EngineError
 from shardlift.messages.formatting import pluralize
 from shardlift.messages.quoting import request
@@ -79,7 +81,6 @@ MOUNTS = Call(
     "GET",
     "/_cluster/state/metadata",
     {"flat_settings": "true", "filter_path": "metadata.indices.*.settings.*snapshot*"},
-    extra_timeout_s=STATE_TIMEOUT_S,
     accepts_master_timeout=True,
 )
 
@@ -251,7 +252,7 @@ class RestSnapshots(ABC):
         try:
             call = build_take_snapshot_call(repository, name, indices, cluster_uuid, closed=closed, partial=partial)
             await self._transport.request(call)
-        except EngineError as error:
+        except ChangeRefusedError as error:
             if error.status != HTTPStatus.BAD_REQUEST or "already" not in error.message:
                 raise
 
@@ -434,6 +435,7 @@ def build_add_repository_call(name: str, settings: Mapping[str, str]) -> Call:
         accepted_statuses=_FAILED,
         extra_timeout_s=_EXTRA_TIMEOUT_S,
         accepts_master_timeout=True,
+        declared_effect=Effect.REPEATABLE,
     )
 
 
@@ -462,6 +464,7 @@ def build_verify_repository_call(name: str) -> Call:
     return Call(
         "POST",
         f"{_format_repository_path(name)}/_verify",
+        declared_effect=Effect.NONE,
         accepted_statuses=_FAILED,
         extra_timeout_s=_EXTRA_TIMEOUT_S,
         accepts_master_timeout=True,
@@ -500,7 +503,7 @@ def build_resolve_indices_call(indices: str, *, closed: bool) -> Call:
     """Build a request that resolves index patterns. It uses the cluster state, which requires no index privileges."""
     params = {"expand_wildcards": "all" if closed else "open", "filter_path": "metadata.indices.*.state"}
     path = f"/_cluster/state/metadata/{quote(indices, safe=',*')}"
-    return Call("GET", path, params, extra_timeout_s=STATE_TIMEOUT_S, accepts_master_timeout=True)
+    return Call("GET", path, params, accepts_master_timeout=True)
 
 
 def build_delete_snapshot_call(repository: str, name: str) -> Call:

@@ -9,18 +9,22 @@ from http import HTTPStatus
 from urllib.parse import quote
 
 from shardlift.engine import calls
-from shardlift.engine.calls import Call
+from shardlift.engine.calls import Call, Effect
+from shardlift.engine.failures import format_engine_error
+from shardlift.engine.outcomes import ChangeRefusedError
 from shardlift.engine.read_filters import is_security_enabled, is_unrestricted_client
 from shardlift.engine.samples import RestSamples
-from shardlift.engine.transport import Json, Transport, format_engine_error
+from shardlift.engine.transport import Json, Transport
 from shardlift.errors import EngineError
 from shardlift.model import IndexBody
-from shardlift.model.system_indices import DELETE_TIMEOUT_S, IndexDocument
+from shardlift.model.system_indices import IndexDocument
 
 _EXTRA_TIMEOUT_S = 60.0
 _REQUEST_MAX_BYTES = 10 << 20  # by default, engines reject requests over 100 MB
 
-FLUSH_SECURITY_CACHE = Call("DELETE", "/_plugins/_security/api/cache", extra_timeout_s=_EXTRA_TIMEOUT_S)
+FLUSH_SECURITY_CACHE = Call(
+    "DELETE", "/_plugins/_security/api/cache", extra_timeout_s=_EXTRA_TIMEOUT_S, declared_effect=Effect.NONE
+)
 SECURITY_HEALTH = Call("GET", "/_plugins/_security/health")  # 503 until the node can authenticate users
 
 
@@ -70,11 +74,11 @@ class RestSystemIndices:
         response = await self._transport.request(build_create_index_with_aliases_call(body))
         if "error" in response:
             reason = format_engine_error(response, response)
-            raise EngineError(f"cannot create {body.name}: {reason}", status=HTTPStatus.INTERNAL_SERVER_ERROR)
+            raise ChangeRefusedError(f"cannot create {body.name}: {reason}", status=HTTPStatus.INTERNAL_SERVER_ERROR)
 
-    async def delete_once(self, index: str) -> None:
-        node = self._transport.list_endpoints()[0]
-        await self._transport.query_node(node, calls.build_delete_index_call(index), timeout_s=DELETE_TIMEOUT_S)
+    async def delete_with_token(self, index: str, token: str) -> None:
+        actions: list[dict[str, object]] = [{"remove_index": {"index": name}} for name in (token, index)]
+        await self._transport.request(calls.build_update_aliases_call(actions))
 
     async def flush(self, index: str) -> None:
         if (await self._transport.request(build_flush_index_call(index)))["_shards"]["failed"]:
@@ -97,16 +101,17 @@ class RestSystemIndices:
 
 def build_multi_get_call(index: str, documents: Sequence[IndexDocument]) -> Call:
     body = {"docs": [_build_reference(document) for document in documents]}
-    return Call("POST", f"/{quote(index, safe='')}/_mget", body=body, extra_timeout_s=_EXTRA_TIMEOUT_S)
+    path = f"/{quote(index, safe='')}/_mget"
+    return Call("POST", path, body=body, extra_timeout_s=_EXTRA_TIMEOUT_S, declared_effect=Effect.NONE)
 
 
 def build_create_documents_call(index: str, documents: Sequence[IndexDocument]) -> Call:
     """Build a bulk request that bypasses the index's default pipeline."""
     lines = (line for document in documents for line in ({"create": _build_reference(document)}, document.source))
     body = "".join(f"{json.dumps(line)}\n" for line in lines)
-    return Call(
-        "POST", f"/{quote(index, safe='')}/_bulk", {"pipeline": "_none"}, body, extra_timeout_s=_EXTRA_TIMEOUT_S
-    )
+    path = f"/{quote(index, safe='')}/_bulk"
+    params = {"pipeline": "_none"}
+    return Call("POST", path, params, body, extra_timeout_s=_EXTRA_TIMEOUT_S, declared_effect=Effect.REPEATABLE)
 
 
 def build_create_index_with_aliases_call(index: IndexBody) -> Call:
@@ -127,7 +132,8 @@ def build_create_index_with_aliases_call(index: IndexBody) -> Call:
 
 
 def build_flush_index_call(index: str) -> Call:
-    return Call("POST", f"/{quote(index, safe='')}/_flush", extra_timeout_s=_EXTRA_TIMEOUT_S)
+    path = f"/{quote(index, safe='')}/_flush"
+    return Call("POST", path, extra_timeout_s=_EXTRA_TIMEOUT_S, declared_effect=Effect.NONE)
 
 
 def parse_document(hit: Json) -> IndexDocument:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection
 from http import HTTPStatus
 
+from shardlift.engine.logins import START_PERIOD_S
 from shardlift.errors import ConnectionProblem, EngineError
 from shardlift.execution.context import ClusterContext, NewExecutorNeededError
 from shardlift.messages.remedy import get_commands
-from shardlift.model import Task, Wait, WaitKind
+from shardlift.model import NodePlan, Task, Wait, WaitKind
 from shardlift.model.wait import CONNECTION_PROBLEM
 from shardlift.planning.advice.connection import advise_connection
 from shardlift.store.journal import TaskControlState
@@ -18,15 +20,23 @@ _POLL_INTERVAL_S = 2.0
 
 
 class AccessWait:
-    """The wait for valid credentials in one run of a task. `list_starting` returns the nodes that have not rejoined."""
+    """The wait for valid credentials in one run of a task. `list_stopped` returns the nodes still in progress."""
 
-    def __init__(self, context: ClusterContext, task: Task, list_starting: Callable[[], Collection[str]]) -> None:
+    def __init__(self, context: ClusterContext, task: Task, list_stopped: Callable[[], Collection[str]]) -> None:
         self._context = context
         self._task = task
-        self._list_starting = list_starting
+        self._list_stopped = list_stopped
+        self._started_at_s: dict[str, float] = {}
         self._control: TaskControlState | None = None
         self._deadline: Deadline | None = None
         self._is_reported = False
+
+    def record_join(self, node: NodePlan) -> None:
+        """Record that a node has joined, so that its start no longer excuses failed logins while the task waits.
+
+        Any node but a canary may first have to recover the only copy of the security index.
+        """
+        self._started_at_s[node.name] = self._context.clock.elapsed_s() + (0 if node.canary else START_PERIOD_S)
 
     async def wait(self) -> None:
         """Wait while the credentials are rejected.
@@ -36,9 +46,9 @@ class AccessWait:
         """
         context = self._context
         logins = context.engine.logins
-        starting = self._list_starting()
-        logins.set_starting_nodes(starting)
-        is_downtime = self._task.plan.downtime and bool(starting or self._task.plan.undoes)
+        stopped, now_s = self._list_stopped(), context.clock.elapsed_s()
+        logins.set_starting_nodes(name for name in stopped if now_s < self._started_at_s.get(name, math.inf))
+        is_downtime = self._task.plan.downtime and bool(stopped or self._task.plan.undoes)
         while logins.has_refusals:
             if await context.journal.load_access() != context.cluster.access:
                 raise NewExecutorNeededError

@@ -26,6 +26,7 @@ from shardlift.model import (
     SubStep,
     Wait,
 )
+from shardlift.model.observation import LARGE_CLUSTER_NODES
 from shardlift.model.rule_options import RuleOptions
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.store.journal import Journal, TaskControlState
@@ -156,7 +157,8 @@ class StepContext:
     `control`: returns the current operator requests for the task.
     `check_lease`: raises FencedError if the lease is lost. Call it before each change to the cluster or a host.
     `relocate`: records the node's new address.
-    `wait_for_access`: see `AccessWait.wait`.
+    `count_recoveries`: updates the task's statistics with the recoveries of a node's indices, or of all.
+    `wait_for_access`, `record_join`: see `AccessWait`.
     `also_down`: other nodes that are down at the same time, such as the rest of the batch.
     `host_command_progress`: a host command that may still be running; see `get_host_command_progress`.
     `approval_wait`: the approval wait that an earlier process recorded in this sub-step.
@@ -182,11 +184,12 @@ class StepContext:
     load_balancer: ClusterLoadBalancer
     get_evidence: Callable[[SubStep], Mapping[str, object]]
     report: Callable[[Mapping[str, object]], Awaitable[None]]
-    count_recoveries: Callable[[], Awaitable[None]]
+    count_recoveries: Callable[[str | None], Awaitable[None]]
     control: Callable[[], Awaitable[TaskControlState]]
     check_lease: Callable[[], None]
     relocate: Callable[[str], Awaitable[None]]
     wait_for_access: Callable[[], Awaitable[None]]
+    record_join: Callable[[], None]
     policy: Policy = field(default_factory=Policy)
     also_down: frozenset[str] = frozenset()
     host_command_progress: Mapping[str, object] = field(default_factory=dict)
@@ -205,6 +208,10 @@ class StepContext:
         time.
         """
         return self.host_command_progress if self.approval_wait is None else self.approval_wait.as_progress()
+
+    @property
+    def is_large_cluster(self) -> bool:
+        return len(self.cluster.nodes) >= LARGE_CLUSTER_NODES
 
     @property
     def driver(self) -> Driver:

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from functools import partial
-from http import HTTPStatus
 
 import structlog
 
 from shardlift.errors import BusyError, EngineError
+from shardlift.execution.claims import is_claim_forbidden
 from shardlift.execution.task_run import TaskRun
 from shardlift.model import SubStep
-
-_REFUSED = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.FORBIDDEN})
 
 _log = structlog.get_logger(__name__)
 
@@ -24,12 +22,12 @@ async def renew_claim(run: TaskRun) -> None:
     context = run.context
     if run.task.plan.automatic:  # all nodes are down, and the upgrade's claim is in their data
         return
-    renew = partial(context.claim.renew, context.engine, context.journal.lease.check)
+    renew = partial(context.claim.renew, run.undo_log.changes)
     is_recovery = await _is_recovering(run)
     try:
         await (renew() if is_recovery else run.retry(renew))
     except (BusyError, EngineError) as error:
-        if not (is_recovery or (isinstance(error, EngineError) and error.status in _REFUSED)):
+        if not (is_recovery or is_claim_forbidden(error)):
             raise
         _log.warning("continuing without a claim on the cluster", task=run.task.id, error=error.message)
 

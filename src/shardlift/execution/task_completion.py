@@ -175,6 +175,11 @@ class TaskFinisher:
                 await self._run.retry(self._run.undo_log.release_claim)
         except EngineError as error:
             notes += (f"the settings are not restored yet ({error.message}); Shardlift will retry",)
+        notes += tuple(
+            f"the cluster neither answered nor applied a request to {change.action}; undo it if it arrives later"
+            for change in self._run.undo_log.changes.lost
+            if is_final
+        )
         if removed := await context.journal.list_archived_settings(self._task.id):
             notes += (f"removed cluster settings that the new version does not support: {', '.join(removed)}",)
         try:

@@ -153,10 +153,14 @@ class TaskRun:
     def is_step_done(self, node: str, step: SubStep) -> bool:
         return self.rows[node, step].status is StepStatus.SUCCESS
 
-    async def record_recoveries(self) -> None:
-        """Update the statistics. They never fail a task, because one slow node is enough to delay this request."""
+    async def record_recoveries(self, node: str | None = None) -> None:
+        """Update the statistics, for a node's indices or for all.
+
+        They never fail a task, because one slow node is enough to delay this request.
+        """
+        engine = self.context.engine
         try:
-            recoveries = await self.context.engine.fetch_recoveries()
+            recoveries = await (engine.fetch_recoveries() if node is None else engine.fetch_recoveries_on_node(node))
         except EngineError:
             return
         recent = [(recovery.key, recovery.bytes) for recovery in recoveries if recovery.started_at_ms >= self._since_ms]
@@ -205,6 +209,7 @@ class TaskRun:
             check_lease=context.journal.lease.check,
             relocate=partial(self.record_node_address, plan),
             wait_for_access=self.access_wait.wait,
+            record_join=partial(self.access_wait.record_join, plan),
             policy=self.task.policy,
             also_down=self._also_down[plan.name],
             host_command_progress=get_host_command_progress(row.progress),

@@ -1,7 +1,8 @@
 """The undo log, which records every cluster change that Shardlift must revert.
 
 Each change is logged before it is applied, and changes are reverted in reverse order. Shardlift reverts only its own
-changes. If another client has changed a setting since, that value is kept and the task reports it.
+changes. If another client has changed a setting since, that value is kept and the task reports it. A request without a
+response is settled before its setting is read again (`execution.changes`).
 """
 
 from __future__ import annotations
@@ -10,12 +11,15 @@ import json
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 
+from shardlift.engine.outcomes import ChangeRefusedError
 from shardlift.engine.protocol import Engine, ProbeError
 from shardlift.errors import EngineError
 from shardlift.execution.archived_settings import remove_archived_settings
+from shardlift.execution.changes import ChangeSender
 from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
-from shardlift.model import ClusterSettings
+from shardlift.model import ClusterSettings, Wait, WaitKind
+from shardlift.model.changes import ClusterChange, VotingResult
 from shardlift.model.claim import CLAIM_LAYER, CLAIM_PREFIX
 from shardlift.planning.rules.archived_settings import advise_removing_archived_settings
 from shardlift.store.codec import decode_spare_node
@@ -53,6 +57,11 @@ class UndoLog:
         self._journal = journal
         self._engine = engine
         self._task_id = task_id
+        self.changes = ChangeSender(engine, journal.pending_changes, journal.lease.check, self._report_wait)
+
+    async def _report_wait(self, reason: str | None) -> None:
+        if self._task_id:
+            await self._journal.record_wait(self._task_id, None if reason is None else Wait(WaitKind.OTHER, reason))
 
     async def reapply_settings(self) -> tuple[str, ...]:
         """Reapply any of this task's settings that another client has changed, and return a note for each.
@@ -62,7 +71,7 @@ class UndoLog:
         """
         notes: list[str] = []
         changes = [candidate for candidate in await self._journal.list_unrestored_changes() if candidate.kind == VALUE]
-        settings = await self._engine.fetch_settings() if changes else ClusterSettings()
+        settings = await self._fetch_settings(*(change.key for change in changes)) if changes else ClusterSettings()
         await self._remove_archived_settings(settings, self._task_id)
         for change in changes:
             current = settings.get_layer(change.layer).get(change.key)
@@ -82,7 +91,6 @@ class UndoLog:
             # Add the new entry first. In the opposite order, a crash in between would lose our change.
             await self._add_change(VALUE, change.layer, change.key, before=current, ours=change.ours)
             await self._journal.mark_change_restored(change.id, note)
-        self._journal.lease.check()
         await self._put_setting(change.layer, change.key, change.ours)
         return note
 
@@ -97,7 +105,7 @@ class UndoLog:
         The value is written to the layer (transient or persistent) that is in effect for this setting.
         """
         entry = await self._find_unreverted_change(VALUE, key)
-        settings = await self._engine.fetch_settings()
+        settings = await self._fetch_settings(key)
         layer = _get_effective_layer(settings, key) if entry is None else entry.layer
         current = settings.get_layer(layer).get(key)
         if current == value:
@@ -106,7 +114,6 @@ class UndoLog:
             await self._reapply_change(entry, current)
             return
         await self._add_change(VALUE, layer, key, before=current, ours=value)
-        self._journal.lease.check()
         await self._put_setting(layer, key, value)
 
     async def record_claim(self, key: str, value: str) -> None:
@@ -118,7 +125,7 @@ class UndoLog:
     async def release_claim(self) -> None:
         """Remove the claim. Call this last, because another task can then start."""
         for change in filter(_is_claim, await self._journal.list_unrestored_changes()):
-            if change.key in (await self._engine.fetch_settings()).get_layer(change.layer):
+            if change.key in (await self._fetch_settings(change.key)).get_layer(change.layer):
                 self._journal.lease.check()
                 await self._restore_and_verify(change, None)
             await self._journal.mark_change_restored(change.id, "")
@@ -160,7 +167,7 @@ class UndoLog:
         """
         entry = await self._find_unreverted_change(VALUE, key)
         if entry is None or entry.ours == value:
-            settings = await self._engine.fetch_settings()
+            settings = await self._fetch_settings(key)
             if entry is None or settings.get_layer(entry.layer).get(key) == entry.before:
                 await self.set_value(key, value)
                 entry = await self._find_unreverted_change(VALUE, key)
@@ -169,7 +176,7 @@ class UndoLog:
 
     async def add_list_item(self, key: str, token: str) -> None:
         """Add an item to a comma-separated cluster setting, keeping the existing items."""
-        settings = await self._engine.fetch_settings()
+        settings = await self._fetch_settings(key)
         layer = _get_effective_layer(settings, key)
         items = _get_list_items(settings, layer, key)
         # The list may have been set in the other layer since, and our item then has an effect only there.
@@ -179,7 +186,6 @@ class UndoLog:
                 return
             await self._add_change(TOKEN, layer, key, before=settings.get_layer(layer).get(key), ours=token)
         if token not in items:
-            self._journal.lease.check()
             await self._put_setting(layer, key, ",".join([*items, token]))
 
     # Limits that other clients may change at any time. Their value always wins.
@@ -203,7 +209,7 @@ class UndoLog:
             return False
         if entry is None and value is None:
             return True
-        settings = await self._engine.fetch_settings()
+        settings = await self._fetch_settings(key)
         effective = _get_effective_layer(settings, key)
         layer = effective if entry is None else entry.layer
         current = settings.get_layer(layer).get(key)
@@ -219,7 +225,6 @@ class UndoLog:
             target = value
         if current != target:
             await self._record_limit(entry, layer, key, current, value)
-            self._journal.lease.check()
             await self._put_setting(layer, key, target)
         return True
 
@@ -247,7 +252,6 @@ class UndoLog:
         if current in entry.ours.split(","):
             # Another client has set the overriding layer. Revert ours first, so that this is safe to repeat after a
             # crash.
-            self._journal.lease.check()
             await self._put_setting(layer, key, entry.before)
         await self._journal.update_applied_value(entry.id, "")
 
@@ -255,8 +259,12 @@ class UndoLog:
         """Exclude the node from voting. Return False if the engine has no voting exclusions."""
         if await self._find_unreverted_change(VOTING, "", node) is None:
             await self._add_change(VOTING, "", "", before=None, ours=node)
-        self._journal.lease.check()
-        return await self._engine.exclude_from_voting(node)
+        else:
+            await self.changes.settle(VOTING)
+            if (voting := await self._engine.fetch_voting_config()) and node in voting.excluded_names:
+                return True  # no read could tell whether a second request has arrived
+        change = ClusterChange(VOTING, f"exclude {quote_name(node)} from voting", VotingResult(node))
+        return await self.changes.send(change, lambda: self._engine.exclude_from_voting(node)) is not False
 
     async def pause_jobs(self, feature: str) -> str | None:
         """Pause machine learning jobs (`ml`) or transforms (`transform`).
@@ -267,15 +275,21 @@ class UndoLog:
             await self._add_change(JOBS, "", feature, before=None, ours="")
             entry = await self._find_unreverted_change(JOBS, feature)
         assert entry is not None, "just added"
-        self._journal.lease.check()
         try:
-            await self._engine.set_upgrade_mode(feature, enabled=True)
-        except EngineError as error:
+            await self._set_upgrade_mode(feature, enabled=True)
+        except ChangeRefusedError as error:
             if error.status not in _REFUSED:  # an older release, or an account without the privilege
                 raise
             await self._journal.mark_change_restored(entry.id, "")
             return error.message
         return None
+
+    async def _set_upgrade_mode(self, feature: str, *, enabled: bool) -> None:
+        async def is_applied() -> bool:
+            return (feature in await self._engine.fetch_active_features()) is not enabled
+
+        change = ClusterChange(f"{JOBS} {feature}", f"{'pause' if enabled else 'resume'} the {feature} jobs")
+        await self.changes.send(change, lambda: self._engine.set_upgrade_mode(feature, enabled=enabled), is_applied)
 
     async def resume_jobs(self) -> None:
         """Resume the paused machine learning jobs and transforms before a wait that can take days.
@@ -340,7 +354,7 @@ class UndoLog:
     async def _reregister_repository(self, change: SettingChange) -> str:
         definition = json.loads(change.before or "{}")
         try:
-            await self._engine.reregister_repository(change.key, definition)
+            await self.changes.reregister_repository(change.key, definition)
         except EngineError as error:
             if error.status in RETRYABLE_STATUSES:
                 raise
@@ -401,14 +415,15 @@ class UndoLog:
 
     async def _undo_change(self, change: SettingChange) -> str:
         if change.kind == VOTING:
-            await self._engine.clear_voting_exclusions()
+            clearing = ClusterChange(VOTING, "clear the voting exclusions", VotingResult(None))
+            await self.changes.send(clearing, self._engine.clear_voting_exclusions)
             return ""
         if change.kind == REPOSITORY:
             return await self._reregister_repository(change)
         if change.kind == JOBS:
-            await self._engine.set_upgrade_mode(change.key, enabled=False)
+            await self._set_upgrade_mode(change.key, enabled=False)
             return ""
-        settings = await self._engine.fetch_settings()
+        settings = await self._fetch_settings(change.key)
         current = settings.get_layer(change.layer).get(change.key)
         if change.kind == TOKEN:
             items = _get_list_items(settings, change.layer, change.key)
@@ -459,14 +474,20 @@ class UndoLog:
         `task_id`: the task that made the change, if it is not the current one.
         """
         try:
-            await self._engine.put_setting(layer, key, value)
-        except EngineError as error:
+            await self.changes.put_setting(layer, key, value)
+        except ChangeRefusedError as error:
             settings = await self._engine.fetch_settings() if error.status == _BAD_REQUEST else ClusterSettings()
             if not settings.archived_keys:
                 raise
             if not await self._remove_archived_settings(settings, task_id or self._task_id):
                 raise ArchivedSettingsError(settings) from error
-            await self._engine.put_setting(layer, key, value)
+            await self.changes.put_setting(layer, key, value)
+
+    async def _fetch_settings(self, *keys: str) -> ClusterSettings:
+        """Read the cluster settings once no change of these keys is pending."""
+        for key in keys:
+            await self.changes.settle(key)
+        return await self._engine.fetch_settings()
 
     async def _remove_archived_settings(self, settings: ClusterSettings, task_id: str) -> bool:
         return await remove_archived_settings(

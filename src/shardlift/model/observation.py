@@ -17,6 +17,9 @@ from shardlift.model.image import EngineKind, Version
 from shardlift.model.readiness import Readiness
 from shardlift.model.snapshot import ObservedRepository
 
+LARGE_CLUSTER_NODES = 12
+"""From this many nodes on, it pays to read parts of the cluster's state, even if that takes more requests."""
+
 _LEASE_SHARE = 0.05
 _CONTAINER_ID = re.compile(r"[0-9a-f]{12}")
 # Elasticsearch #69334, OpenSearch #21217.

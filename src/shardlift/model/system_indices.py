@@ -9,8 +9,6 @@ from typing import Any
 from shardlift.model.reindexing import IndexBody
 
 DEFAULT_INIT = "plugins.security.allow_default_init_securityindex"
-DELETE_TIMEOUT_S = 30.0
-"""The time after which the master has either run a delete request or dropped it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +44,8 @@ class SavedIndex:
     `replicated`: whether every shard had a started replica.
     `verified`: whether the new index has been verified to be complete.
     `conflicts`: the IDs of interim documents that are missing or different in the new index.
+    `token`: the empty index that the latest delete request needs in order to succeed. It is empty before the first such
+    request, and None if an earlier release saved this state, whose requests need no token.
     """
 
     definition: IndexBody
@@ -55,6 +55,7 @@ class SavedIndex:
     replicated: bool = False
     verified: bool = False
     conflicts: tuple[str, ...] = ()
+    token: str | None = None
 
     @property
     def name(self) -> str:

@@ -101,6 +101,8 @@ WORK_DONE_AT = "work_done_at"
 UNVERIFIED = "unverified"
 """The evidence key of a rejoin in which the node did not report its version."""
 WITHOUT_DATA = "without_data"  # an evidence key of a sub-step or a wait
+HAS_JOBS = "has_jobs"
+"""The evidence key of a safety check that says whether machine learning jobs or transforms were running."""
 APPROVED_AT = "approved_at"
 """The progress and evidence key for the ISO time when a canary's wait for approval ended."""
 

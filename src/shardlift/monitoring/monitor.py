@@ -55,6 +55,7 @@ class ClusterReading:
     `connection_problem`: the kind of `problem`.
     `unresponsive`: the members that are missing from `nodes`, because they did not respond.
     `archived`: the archived cluster settings, which make the cluster reject all settings updates.
+    `has_uncounted_shards`: the cluster is red, but its routing table did not arrive in time.
     """
 
     at: datetime
@@ -69,6 +70,11 @@ class ClusterReading:
     connection_problem: ConnectionProblem | None = None
     unresponsive: tuple[str, ...] = ()
     archived: tuple[str, ...] = ()
+    has_uncounted_shards: bool = False
+
+    @property
+    def has_unavailable_shards(self) -> bool:
+        return bool(self.unavailable_shards) or self.has_uncounted_shards
 
 
 @dataclass(slots=True)
@@ -172,11 +178,8 @@ class Monitor:
                 nodes = await engine.fetch_nodes_with_load()
                 members = (await engine.fetch_members()).by_name if health.nodes > len(nodes) else {}
                 unresponsive = tuple(sorted(members.keys() - {node.name for node in nodes}))
-                lost = (
-                    _count_unavailable_shards(await engine.fetch_shards())
-                    if health.status is Health.RED and health.is_state_recovered
-                    else {}
-                )
+                is_red = health.status is Health.RED and health.is_state_recovered
+                lost = await self._read_unavailable_shards(cluster) if is_red else {}
                 settings = await self._fetch_settings(cluster, engine, nodes)
         except (ShardliftError, TimeoutError) as error:
             problem = (
@@ -201,7 +204,8 @@ class Monitor:
             at,
             health,
             nodes,
-            unavailable_shards=lost,
+            unavailable_shards=lost or {},
+            has_uncounted_shards=lost is None,
             flood_stage_nodes=flooded,
             unresponsive=unresponsive,
             archived=settings.archived_keys,
@@ -212,6 +216,15 @@ class Monitor:
         spans.append((at, LoadCounters.from_samples(last.nodes, nodes, last.at)))
         recent = (load for end, load in spans if (at - end).total_seconds() < STEP_S)
         return replace(reading, load=sum(recent, LoadCounters()))
+
+    async def _read_unavailable_shards(self, cluster: Cluster) -> dict[str, int] | None:
+        """Return the latest count, or None. A slow routing table must not delay or discard the rest of a reading."""
+
+        async def count(_last: dict[str, int] | None) -> dict[str, int]:
+            async with self._backend.open_engine(cluster) as engine:
+                return _count_unavailable_shards(await engine.fetch_shards())
+
+        return await self.fetch_cached(("unavailable shards", cluster.id), count, fresh_s=0)
 
     async def _fetch_settings(self, cluster: Cluster, engine: Engine, nodes: Sequence[ObservedNode]) -> ClusterSettings:
         """Return the cached cluster settings. If they indicate a problem, they are fetched again to confirm it."""

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 
 import structlog
 
 from shardlift.errors import ShardliftError
 from shardlift.messages.formatting import pluralize
 from shardlift.model import Gates, ObservedNode
+from shardlift.model.changes import ClusterChange
 from shardlift.planning.estimates.recovery_rate import assess_load
 from shardlift.planning.reindex.plan import RATE_INITIAL, compute_next_reindex_rate
 from shardlift.reindex.requests import POLL_INTERVAL_S, RebuildRequests
@@ -51,7 +53,7 @@ class DocumentCopier:
             if copied == total:
                 return
             if tries < _TRIES:
-                task = await requests.change(lambda: requests.indices.start_reindex(old, new, self.rate))
+                task = await self._start_task(old, new, copied)
         raise ShardliftError(
             f"the rebuilt index for {old} has {pluralize(copied, 'document')} instead of {total}: "
             f"{failure or 'the engine gave no reason'}",
@@ -77,11 +79,24 @@ class DocumentCopier:
 
     async def stop_copying(self, new: str) -> None:
         """Cancel all reindex tasks that write to the index, because they would recreate it after its deletion."""
-        requests = self._requests
         while task := await self._find_task(new):  # every reindex task ends eventually
-            requests.check_lease()
-            await requests.indices.cancel_reindex(task)
-            await requests.clock.sleep(POLL_INTERVAL_S)
+            await self._requests.retry(partial(self._cancel_task, task))
+            await self._requests.clock.sleep(POLL_INTERVAL_S)
+
+    async def _start_task(self, old: str, new: str, copied: int) -> str | None:
+        """Start a reindex task, and return its ID. Returns None if its response was lost, and it has ended since."""
+        indices = self._requests.indices
+
+        async def has_started() -> bool:
+            return await indices.find_reindex_task(new) is not None or await indices.count(new) != copied
+
+        change = ClusterChange.of_index(new, f"copy the documents of {old}")
+        task = await self._requests.send(change, lambda: indices.start_reindex(old, new, self.rate), has_started)
+        return task or await self._find_task(new)
+
+    async def _cancel_task(self, task: str) -> None:
+        self._requests.changes.check_lease()
+        await self._requests.indices.cancel_reindex(task)
 
     async def _find_task(self, new: str) -> str | None:
         return await self._requests.retry(lambda: self._requests.indices.find_reindex_task(new))
@@ -106,6 +121,6 @@ class DocumentCopier:
         rate = compute_next_reindex_rate(self.rate, status.load)
         if rate != self.rate:
             _log.info("speed of reindexing", documents_per_s=rate, reason=status.reason)
-            self._requests.check_lease()
+            self._requests.changes.check_lease()
             await self._requests.indices.rethrottle(task, rate)
             self.rate = rate

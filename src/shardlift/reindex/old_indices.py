@@ -6,21 +6,18 @@ have a write block.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 import structlog
 
 from shardlift.admission.checks.check import check_cluster_only
-from shardlift.engine.protocol import Engine
-from shardlift.errors import EngineError, FencedError, RefusedError, ShardliftError
+from shardlift.errors import BusyError, EngineError, FencedError, RefusedError, ShardliftError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.context import AbortedError
-from shardlift.execution.supervision import run_supervised
 from shardlift.jobs.context import LONG_RETRY_DELAY_S, RETRY_DELAY_S, JobContext, format_error_with_remedy
-from shardlift.messages.formatting import format_names
 from shardlift.messages.remedy import Remedy, advise
-from shardlift.model import Cluster, EngineKind, Image, Rebuild, ReindexPlan, Wait, WaitKind
+from shardlift.model import Cluster, EngineKind, Image, ReindexPlan, Wait, WaitKind
 from shardlift.model.index_roles import IndexRoles
 from shardlift.model.job import Job
 from shardlift.model.requests import build_upgrade_intent
@@ -33,13 +30,9 @@ from shardlift.planning.reindex.plan import (
     plan_rebuilds,
 )
 from shardlift.planning.reindex.roles import check_role_coverage
-from shardlift.reindex.copier import ProgressCallback
 from shardlift.reindex.copy_checks import find_copy_obstacles
-from shardlift.reindex.rebuilder import IndexRebuilder
-from shardlift.reindex.requests import RebuildRequests
-from shardlift.reindex.swap import UnfinishedSwapError
+from shardlift.reindex.job_rebuilds import cancel_rebuilds, run_rebuilds
 from shardlift.reindex.system_indices.checks import SystemIndexChecker, can_read_protected_indices
-from shardlift.reindex.system_indices.job_steps import clean_up_hosts_after_rebuild, create_system_index_rebuilder
 from shardlift.store.database import StoreError
 
 _RECHECK_DELAY_S = 300.0  # each check contacts all hosts
@@ -115,7 +108,7 @@ async def rebuild_indices(ctx: JobContext, job: Job) -> None:
 
     May run twice: an index that was already rebuilt is recognized by its changed name or UUID.
     """
-    await _run_rebuilds(ctx, job, job.rebuilds, lambda progress: ctx.journal.record_job_progress(job.id, progress))
+    await run_rebuilds(ctx, job, job.rebuilds, lambda progress: ctx.journal.record_job_progress(job.id, progress))
 
 
 async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None:
@@ -145,43 +138,17 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
 
     wait = None
     try:
-        await _run_rebuilds(ctx, job, rebuilds, report_progress)
+        await run_rebuilds(ctx, job, rebuilds, report_progress)
     except (FencedError, StoreError, AbortedError):
         raise
     except ShardliftError as error:
         reason = f"Shardlift could not rebuild indices for {image.reference}: " + format_error_with_remedy(error)
-        wait = ctx.make_blocked_hop_wait(image, reason, LONG_RETRY_DELAY_S)
+        delay_s = RETRY_DELAY_S if isinstance(error, BusyError) else LONG_RETRY_DELAY_S
+        wait = ctx.make_blocked_hop_wait(image, reason, delay_s)
         await cancel_rebuilds(ctx, job)
     if not await ctx.journal.record_job_rebuilds(job.id, ()):
         raise AbortedError("an operator aborted the job")
     return wait or await _explain_refusal(ctx, job, image, plan)
-
-
-async def cancel_rebuilds(ctx: JobContext, job: Job) -> None:
-    """Re-enable writes on each index whose rebuild the job left unfinished. Raises if the cluster refuses."""
-    current = await ctx.jobs.get(job.id)
-    if current is None or not current.rebuilds:
-        return
-    async with ctx.admission.backend.open_engine(ctx.cluster) as engine:
-        index_rebuilder = _create_rebuilder(ctx, engine, _ignore_progress)
-        for rebuild in sorted(current.rebuilds, key=lambda rebuild: rebuild.in_place):
-            rebuilder = (
-                await create_system_index_rebuilder(ctx, engine, _ignore_progress)
-                if rebuild.in_place
-                else index_rebuilder
-            )
-            await rebuilder.cancel_rebuild(rebuild)
-        if any(entry.in_place for entry in current.rebuilds):
-            await clean_up_hosts_after_rebuild(ctx, engine)
-
-
-def _create_rebuilder(ctx: JobContext, engine: Engine, report: ProgressCallback) -> IndexRebuilder:
-    clock = ctx.admission.backend.get_clock(ctx.cluster, ctx.admission.clock)
-    return IndexRebuilder(RebuildRequests(engine, clock, ctx.journal.lease.check), report)
-
-
-def _ignore_progress(_done: int, _total: int) -> None:
-    pass
 
 
 async def _explain_refusal(ctx: JobContext, job: Job, image: Image, plan: ReindexPlan) -> Wait | None:
@@ -216,59 +183,3 @@ async def _plan_required_rebuilds(ctx: JobContext, job: Job, image: Image) -> Re
     if {finding.rule for finding in report.blocking} != {"index_compatible"}:
         return ReindexPlan(())
     return await find_old_indices(backend, ctx.cluster, image, system_indices=job.request.system_indices)
-
-
-async def _run_rebuilds(
-    ctx: JobContext, job: Job, rebuilds: Sequence[Rebuild], report: Callable[[Mapping[str, object]], Awaitable[None]]
-) -> None:
-    """Rebuild the indices one at a time, continuing after a failure and raising the error at the end."""
-    backend = ctx.admission.backend
-    lease = ctx.journal.lease
-    progress: dict[str, object] = {}
-    reported: dict[str, object] = {}
-    failures: list[ShardliftError] = []
-    rebuilt: list[str] = []
-
-    def record_counts(done: int, total: int) -> None:
-        progress.update(done_documents=done, total_documents=total)
-
-    async def rebuild_all() -> None:
-        async with backend.open_engine(ctx.cluster) as engine:
-            index_rebuilder = _create_rebuilder(ctx, engine, record_counts)
-            for number, rebuild in enumerate(rebuilds, 1):
-                stage = f"rebuilding {rebuild.index}, {number} of {len(rebuilds)}"
-                progress.update(stage=stage, done_documents=None, total_documents=None)
-                try:
-                    rebuilder = (
-                        await create_system_index_rebuilder(ctx, engine, record_counts)
-                        if rebuild.in_place
-                        else index_rebuilder
-                    )
-                    await rebuilder.rebuild_index(rebuild)
-                    rebuilt.append(rebuild.index)
-                except ShardliftError as error:
-                    lease.check()
-                    _log.warning(
-                        "index not rebuilt", cluster=ctx.cluster.name, index=rebuild.index, error=error.message
-                    )
-                    failures.append(error)
-                    if isinstance(error, UnfinishedSwapError) or (
-                        isinstance(error, EngineError) and error.status is None
-                    ):
-                        break  # no node is responding
-                if rebuild.in_place and not any(later.in_place for later in rebuilds[number:]):
-                    await clean_up_hosts_after_rebuild(ctx, engine)
-
-    async def update_progress() -> None:
-        await ctx.raise_if_aborted(job)
-        if (current := dict(progress)) != reported:
-            await report(current)
-            reported.update(current)
-
-    await run_supervised(rebuild_all(), update_progress)
-    if failures:
-        suffix = f"; {len(failures) - 1} more failed" if len(failures) > 1 else ""
-        suffix += f"; already rebuilt, with the old index deleted: {format_names(rebuilt)}" if rebuilt else ""
-        raise ShardliftError(
-            f"{failures[0].message}{suffix}", remedy=failures[0].remedy or "check the log, then try again"
-        )

@@ -22,10 +22,12 @@ from http import HTTPStatus
 import structlog
 
 from shardlift.errors import EngineError, FencedError, RefusedError, ShardliftError, report_completed
+from shardlift.execution.changes import ChangeSender
 from shardlift.messages.formatting import pluralize
 from shardlift.messages.quoting import request
 from shardlift.messages.remedy import advise
 from shardlift.model import WRITE_BLOCK, IndexBody, Rebuild
+from shardlift.model.changes import ClusterChange, IndexResult
 from shardlift.planning.reindex.copy_evidence import (
     UNFILTERED_ACCOUNT,
     CopyObstacle,
@@ -33,7 +35,14 @@ from shardlift.planning.reindex.copy_evidence import (
     find_filter_obstacle,
 )
 from shardlift.planning.reindex.index_conversion import convert_definition
-from shardlift.planning.reindex.marker import get_rebuild_marker, has_replaced, is_replacement_for
+from shardlift.planning.reindex.marker import (
+    RebuildOwner,
+    add_rebuild_marker,
+    get_rebuild_marker,
+    has_replaced,
+    is_replacement_for,
+    make_guard_alias,
+)
 from shardlift.planning.reindex.obstacles import has_complete_source
 from shardlift.planning.reindex.plan import (
     build_deferred_settings,
@@ -49,10 +58,13 @@ from shardlift.reindex.swap import (
     IndexSwap,
     OutdatedCopyError,
     UnfinishedSwapError,
+    format_swap_subject,
     is_snapshot_refusal,
     write_marker,
 )
 from shardlift.reindex.undo import LeftoverCopyError, RebuildUndo
+
+_READ_BLOCK = "index.blocks.read"
 
 _log = structlog.get_logger(__name__)
 
@@ -60,11 +72,14 @@ _log = structlog.get_logger(__name__)
 class IndexRebuilder:
     """Rebuilds an index by reindexing it into a new one, which then takes its name.
 
-    `report` receives the copied and total document counts of the current index.
+    The caller holds the claim on the cluster for `owner`. `report` receives the copied and total document counts of the
+    current index.
     """
 
-    def __init__(self, requests: RebuildRequests, report: ProgressCallback) -> None:
-        self._requests = requests
+    def __init__(self, changes: ChangeSender, owner: RebuildOwner, report: ProgressCallback) -> None:
+        self._changes = changes
+        self._owner = owner
+        self._requests = requests = RebuildRequests(changes)
         self._indices = requests.indices
         self.copier = DocumentCopier(requests, report)
 
@@ -75,10 +90,9 @@ class IndexRebuilder:
         swap that may still be applied, which `cancel_rebuild` or the next rebuild completes.
         """
         if rebuild.new is None:
-            if await self._requests.find_index(rebuild.index) is not None:
-                await self._requests.change(lambda: self._indices.delete(rebuild.index))
+            await self._delete_index(rebuild.index)
             return
-        undo = RebuildUndo(self._requests, self.copier, rebuild.index, rebuild.new)
+        undo = RebuildUndo(self._requests, self.copier, self._owner, rebuild.index, rebuild.new)
         try:
             await self._advance(undo)
         except (FencedError, UnfinishedSwapError):
@@ -98,29 +112,41 @@ class IndexRebuilder:
         """End an unfinished rebuild: complete it if its swap has begun, and otherwise undo it. Raises if that fails."""
         if rebuild.new is None:
             return
-        undo = RebuildUndo(self._requests, self.copier, rebuild.index, rebuild.new)
+        undo = RebuildUndo(self._requests, self.copier, self._owner, rebuild.index, rebuild.new)
+        await undo.settle()
         new = await self._requests.find_index(rebuild.new)
-        if (old := await self._requests.find_index(rebuild.index)) is None:
+        if new is not None and get_rebuild_marker(new).is_foreign(self._owner):
             return
-        if new is not None and is_replacement_for(new, old):
-            marker = get_rebuild_marker(new)
-            if marker.swapping and not has_replaced(new, old):
-                with suppress(EngineError, OutdatedCopyError):  # it was refused, so the undo follows
-                    await IndexSwap(self._requests, old, new).run(snapshot_timeout_s=0)
+        old = await self._requests.find_index(rebuild.index)
+        if old and new and get_rebuild_marker(new).swapping and is_replacement_for(new, old):
+            await self._complete_swap(old, new)
         error = await self._undo_rebuild(undo)
-        if error is not None and (not isinstance(error, LeftoverCopyError) or is_snapshot_refusal(error)):
+        is_final = isinstance(error, LeftoverCopyError) and not (error.is_retryable or is_snapshot_refusal(error))
+        if error is not None and not is_final:
             raise error
         with suppress(RefusedError):  # both indices stay, and the next rebuild reports why
             await self._delete_replaced_backing_index(rebuild.index, rebuild.new)
 
+    async def _complete_swap(self, old: IndexBody, new: IndexBody) -> None:
+        """Complete a swap that may have been sent. Returns without an error if it was refused, and must be undone."""
+        try:
+            if not has_replaced(new, old) and await self._is_resumable(old, new):
+                await IndexSwap(self._requests, old, new).run(snapshot_timeout_s=0)
+        except (EngineError, OutdatedCopyError) as error:
+            if isinstance(error, EngineError) and error.is_retryable:
+                raise
+
     async def _advance(self, undo: RebuildUndo) -> None:
         requests = self._requests
+        await undo.settle()
         await undo.finish()
         new = await requests.find_index(undo.new)
         if (old := await requests.find_index(undo.old)) is None:
             return
         if new is not None and not is_replacement_for(new, old):
             raise _make_name_conflict_error(old.name, new.name)
+        if new is not None and (marker := get_rebuild_marker(new)).is_foreign(self._owner):  # it has lost its claim
+            new = await write_marker(requests, new, marker.assign(self._owner))
         if new is not None and not has_replaced(new, old) and not await self._is_resumable(old, new):
             await undo.run()
             new, old = await requests.find_index(undo.new), await requests.find_index(undo.old)
@@ -135,7 +161,8 @@ class IndexRebuilder:
     async def _is_resumable(self, old: IndexBody, new: IndexBody) -> bool:
         """Return whether the old index has not changed since an earlier process began to copy it."""
         recorded = get_rebuild_marker(new).max_seq_nos
-        if recorded is None or not old.is_write_blocked or new.aliases:  # only an undo gives the copy an alias
+        is_half_undone = any(make_guard_alias(new.name, unblocks=value) in new.aliases for value in (True, False))
+        if recorded is None or not old.is_write_blocked or is_half_undone:
             return False
         return recorded == await self._fetch_max_seq_nos(old)
 
@@ -147,12 +174,20 @@ class IndexRebuilder:
         await self._require_readable(old)
         if old.is_write_blocked:
             return
-        try:  # This changes nothing. The security plugin lets an account block a protected index, but not unblock it.
-            await self._requests.change(lambda: self._indices.put_settings(old.name, {WRITE_BLOCK: None}))
+        try:
+            await self._requests.retry(lambda: self._probe_settings_privilege(old.name))
         except EngineError as error:
             if error.status == HTTPStatus.FORBIDDEN:
                 _raise_if_rebuild_blocked(old, build_protected_index_obstacle(error.message))
             raise
+
+    async def _probe_settings_privilege(self, index: str) -> None:
+        """Remove a block that the index lacks, which is harmless however late the request arrives.
+
+        The security plugin lets an account block a protected index, but not unblock it.
+        """
+        self._changes.check_lease()
+        await self._indices.put_settings(index, {_READ_BLOCK: None})
 
     async def _require_readable(self, old: IndexBody) -> None:
         retry = self._requests.retry
@@ -175,13 +210,17 @@ class IndexRebuilder:
             )
 
     async def _create_new_index(self, old: IndexBody, new: str) -> IndexBody:
+        await self._changes.settle(format_swap_subject(new))  # the swap of an undone copy must not meet this one
         await self._roll_over(old)
         if not (nodes := await self._requests.retry(self._requests.engine.fetch_nodes)):
             raise EngineError("no node reported its version", remedy="try again when the nodes respond")
         oldest = min(nodes, key=lambda node: node.release)
         definition = convert_definition(build_replacement_index(old, new), oldest.engine, oldest.version)
+        marker = get_rebuild_marker(definition).assign(self._owner)
+        definition = replace(definition, mappings=add_rebuild_marker(definition.mappings, marker))
+        change = ClusterChange.of_index(new, f"create {new}", IndexResult(new))
         try:
-            await self._requests.change(lambda: self._indices.create(definition))
+            await self._requests.send(change, lambda: self._indices.create(definition))
         except EngineError as error:
             if error.status != HTTPStatus.BAD_REQUEST:
                 raise
@@ -205,21 +244,21 @@ class IndexRebuilder:
         if stream and await self._requests.retry(lambda: self._indices.fetch_write_index(stream)) == old.name:
             name = stream
         if name is not None:
-            await self._requests.change(lambda: self._indices.rollover(name, old.name))
+            await self._requests.retry(lambda: self._changes.roll_over(name, old.name), resends=False)
 
     async def _copy_index(self, old: IndexBody, new: IndexBody) -> IndexBody:
         """Block writes, fill and verify the new index, and return it with its current marker."""
         requests = self._requests
         await self._override_template_settings(new)
         # Do this even after a crash, or if an operator set the block, because earlier writes may still be in flight.
-        await requests.change(lambda: self._indices.block_writes(old.name))
+        await requests.retry(lambda: self._changes.block_writes(old.name))
         if (marker := get_rebuild_marker(new)).max_seq_nos is None:
             new = await write_marker(requests, new, replace(marker, max_seq_nos=await self._fetch_max_seq_nos(old)))
         await self.copier.copy_documents(old.name, new.name)
         await self.copier.wait_for_replicas(old.name, new.name)
         rolled_over_ms = await requests.retry(lambda: self._indices.fetch_rollover_time_ms(old.name))
         if settings := build_deferred_settings(old, blocked=marker.blocked, rolled_over_ms=rolled_over_ms):
-            await requests.change(lambda: self._indices.put_settings(new.name, settings))
+            await requests.retry(lambda: self._changes.put_index_settings(new.name, settings))
         if not (await requests.fetch_index(old.name)).is_write_blocked:  # the counts would blame the account
             raise OutdatedCopyError(f"removed the write block on {old.name}")
         await self._verify_copy(old, new.name)
@@ -236,7 +275,7 @@ class IndexRebuilder:
                 remedy=f"change the template's index patterns so that they do not match {new.name}, then try again",
             )
         if settings := find_template_settings(new):
-            await self._requests.change(lambda: self._indices.put_settings(new.name, settings))
+            await self._requests.retry(lambda: self._changes.put_index_settings(new.name, settings))
 
     async def _delete_replaced_backing_index(self, old_name: str, new_name: str) -> None:
         """Delete a backing index that has left its data stream. Raises RefusedError if its copy may be incomplete."""
@@ -253,7 +292,10 @@ class IndexRebuilder:
                     f"another client wrote to {old.name} after it was copied, so it was not deleted",
                     remedy=f"copy those changes to {new.name}, then delete {old.name}",
                 )
-            await self._requests.change(lambda: self._indices.delete(old.name))
+            await self._delete_index(old.name)
+
+    async def _delete_index(self, name: str) -> None:
+        await self._requests.retry(lambda: self._changes.delete_index(name), resends=False)
 
     async def _undo_rebuild(self, undo: RebuildUndo, *, keep_pending_swap: bool = False) -> ShardliftError | None:
         """Undo the rebuild, and return an error instead of raising it. The next attempt continues from there."""

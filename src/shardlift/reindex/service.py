@@ -17,8 +17,9 @@ from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, ClusterStatus, Image, Rebuild, ReindexPlan
 from shardlift.model.job import Job, JobKind
 from shardlift.planning.reindex.copy_evidence import CopyObstacle
-from shardlift.planning.reindex.marker import get_rebuild_marker
+from shardlift.planning.reindex.marker import RebuildOwner, get_rebuild_marker
 from shardlift.planning.reindex.plan import exclude_blocked_rebuilds
+from shardlift.reindex.job_rebuilds import get_rebuild_owner
 from shardlift.reindex.old_indices import find_indices_without_backup, find_old_indices
 from shardlift.reindex.system_indices.checks import find_unfinished_rebuilds
 from shardlift.store.cluster_status import require_not_busy
@@ -55,12 +56,13 @@ class ReindexService:
     async def start(self, cluster: Cluster, image: Image, *, system_indices: bool = False) -> Operation:
         """Rebuild all eligible indices in the background. Raises RefusedError if there are none.
 
-        If a job is already rebuilding them, return that job's operation.
+        If a job is already rebuilding them, return that job's operation. Raises BusyError if the cluster is claimed.
         """
         set_audit_action(
             "cluster.reindex", project_id=cluster.project_id, cluster_id=cluster.id, subject=image.reference
         )
         require_not_busy(cluster)
+        await self._admission.create_claim(cluster).require_unclaimed()
         plan = await self._plan_rebuilds(cluster, image, system_indices=system_indices)
         if not plan.rebuilds:
             raise RefusedError(
@@ -75,7 +77,15 @@ class ReindexService:
         return convert_job_to_operation(await self._add_job(cluster, image.id, plan.rebuilds), cluster.name)
 
     async def _plan_rebuilds(self, cluster: Cluster, image: Image, *, system_indices: bool) -> ReindexPlan:
-        """Plan the index rebuilds.
+        """Plan the index rebuilds. If none is left, those of an interrupted job are repeated, so that it cleans up."""
+        plan = await self._plan_old_indices(cluster, image, system_indices=system_indices)
+        for job in () if plan.rebuilds else await self._jobs.list_running(cluster.id):
+            if job.kind is JobKind.REINDEX:
+                return replace(plan, rebuilds=job.rebuilds)
+        return plan
+
+    async def _plan_old_indices(self, cluster: Cluster, image: Image, *, system_indices: bool) -> ReindexPlan:
+        """Plan the rebuilds that the cluster needs.
 
         Unfinished rebuilds of system indices come first, and are included even if a finding would otherwise block them.
         """
@@ -119,8 +129,8 @@ class ReindexService:
     async def resume_orphaned_rebuilds(self, site: str | None = None) -> None:
         """Create jobs for partly rebuilt indices that no job tracks.
 
-        A restored backup or an earlier release can leave such indices. Retries until every cluster has responded. With
-        `site`, only that site's clusters are scanned.
+        A restored backup or an earlier release can leave such indices. Those of other installations are left alone.
+        Retries until every cluster has responded. With `site`, only that site's clusters are scanned.
         """
         _, clusters = await self._store.list_clusters(None)
         known = [cluster for cluster in clusters if cluster.status is ClusterStatus.AVAILABLE]
@@ -137,8 +147,9 @@ class ReindexService:
         """
         try:
             cluster = await self._store.load_cluster(cluster_id)
+            claim = self._admission.create_claim(cluster)
             async with self._backend.open_engine(cluster) as engine:
-                incomplete = await _find_incomplete_rebuilds(engine)
+                incomplete = await _find_incomplete_rebuilds(engine, get_rebuild_owner(claim))
             known = (
                 {rebuild.index for job in await self._jobs.list_running(cluster_id) for rebuild in job.rebuilds}
                 if incomplete
@@ -147,6 +158,7 @@ class ReindexService:
             if unknown := tuple(rebuild for rebuild in incomplete if rebuild.index not in known):
                 if await self._store.is_leased(cluster.id, self._clock.now()):
                     return False  # An older process is still working on it, or has just died.
+                await claim.require_unclaimed()
                 await self._add_job(cluster, "", unknown)
                 _log.warning("continuing to rebuild indices", cluster=cluster.name, indices=len(unknown))
         except NotFoundError:
@@ -159,11 +171,12 @@ class ReindexService:
         return True
 
 
-async def _find_incomplete_rebuilds(engine: Engine) -> tuple[Rebuild, ...]:
-    """Return the rebuilds whose new index exists but has not yet replaced the old one."""
+async def _find_incomplete_rebuilds(engine: Engine, owner: RebuildOwner) -> tuple[Rebuild, ...]:
+    """Return the rebuilds of this owner, or of none, whose new index exists beside the old one."""
     rebuilds = []
     for new in await engine.indices.list_rebuilt_indices():
-        old = str(get_rebuild_marker(new).rebuilds)
-        if await engine.indices.fetch_index(old) is not None:
+        marker = get_rebuild_marker(new)
+        old = str(marker.rebuilds)
+        if not marker.is_foreign(owner) and await engine.indices.fetch_index(old) is not None:
             rebuilds.append(Rebuild(old, new.name))
     return tuple(rebuilds)

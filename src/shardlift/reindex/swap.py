@@ -1,22 +1,25 @@
 """The request that replaces an old index with its copy, and the checks that precede each attempt.
 
 A swap without a response may still be applied, whatever a read shows. The copy's marker therefore records the intent
-first, and only a refusal clears it. Repeating the swap is safe, because it fails once the old index is gone.
+first, and only a refusal clears it. Repeating the swap is safe, because it fails once the old index is gone. The swap
+is a subject of its own for `execution.changes`, so that an undo can overtake it.
 """
 
 from __future__ import annotations
 
 from dataclasses import replace
 
+from shardlift.engine.outcomes import UnknownOutcomeError
 from shardlift.errors import EngineError, ShardliftError
 from shardlift.model import IndexBody
+from shardlift.model.changes import ClusterChange, IndexResult
 from shardlift.planning.reindex.marker import RebuildMarker, add_rebuild_marker, get_rebuild_marker, has_replaced
 from shardlift.planning.reindex.plan import build_replacement_aliases
 from shardlift.reindex.requests import POLL_INTERVAL_S, RebuildRequests
 
 SNAPSHOT_TIMEOUT_S = 7200.0
 _PAUSE_MAX_S = 30.0
-_UNKNOWN_MAX = 3
+_ATTEMPTS_MAX = 3
 
 
 class OutdatedCopyError(ShardliftError):
@@ -34,8 +37,8 @@ class UnfinishedSwapError(ShardliftError):
 
     def __init__(self, old: str, new: str, cause: ShardliftError) -> None:
         super().__init__(
-            f"the cluster has not confirmed that {new} replaced {old}, and may still do so: {cause.message}. All "
-            f"documents are safe, but {old} rejects writes until then",
+            f"the cluster has not confirmed that {new} replaced {old}: {cause.message}. No document is lost, but "
+            f"{old} rejects writes until the swap is applied",
             remedy=f"repeat the rebuild when the cluster responds. Do not delete {new}, and keep the write block",
         )
 
@@ -45,10 +48,16 @@ def is_snapshot_refusal(error: ShardliftError) -> bool:
     return "snapshot_in_progress" in error.message
 
 
+def format_swap_subject(new: str) -> str:
+    return f"swap {new}"
+
+
 async def write_marker(requests: RebuildRequests, new: IndexBody, marker: RebuildMarker) -> IndexBody:
     """Store a marker in the new index, and return the updated index."""
     updated = replace(new, mappings=add_rebuild_marker(new.mappings, marker))
-    await requests.change(lambda: requests.indices.put_meta(updated))
+    result = IndexResult(new.name, meta=updated.mappings["_meta"])
+    change = ClusterChange.of_index(new.name, f"record the state of the rebuild in {new.name}", result)
+    await requests.send(change, lambda: requests.indices.put_meta(updated))
     return updated
 
 
@@ -60,18 +69,19 @@ class IndexSwap:
         self._old = old
         self._new = new
         self._marker = get_rebuild_marker(new)
-        self._unanswered = int(bool(self._marker.swapping))  # an earlier process may have sent one
+        self._has_unanswered_swap = bool(self._marker.swapping)  # an earlier process may have sent one
 
     async def run(self, snapshot_timeout_s: float = SNAPSHOT_TIMEOUT_S) -> None:
         """Swap the indices, retrying while a running snapshot prevents it.
 
-        Raises UnfinishedSwapError if the outcome is unknown. After any other error, the rebuild should be undone.
+        Raises UnfinishedSwapError or a retryable EngineError if the outcome is unknown. After any other error, the
+        rebuild should be undone.
         """
         clock = self._requests.clock
         end_s = clock.elapsed_s() + snapshot_timeout_s
         pause_s = POLL_INTERVAL_S
         while (refusal := await self._try_swap()) is not None:
-            if not self._unanswered:
+            if not self._has_unanswered_swap and is_snapshot_refusal(refusal):  # it may also prevent an undo
                 await self._record_intent(swapping=False)
             if not is_snapshot_refusal(refusal) or clock.elapsed_s() >= end_s:
                 raise refusal
@@ -81,31 +91,50 @@ class IndexSwap:
     async def _try_swap(self) -> ShardliftError | None:
         """Send the swap until its outcome is known. Return why it was not applied, or None if it was."""
         await self._record_intent(swapping=True)
-        while True:  # bounded by the number of unanswered requests
-            failure = await self._check_and_send()
+        old, new = self._old, self._new.name
+        result = (
+            IndexResult(new, data_stream=old.data_stream) if old.data_stream else IndexResult(old.name, exists=False)
+        )
+        change = ClusterChange(format_swap_subject(new), f"replace {old.name} with {new}", result)
+        attempts = 0
+        while True:  # bounded by the number of attempts
             try:
-                if failure is None or await self._requests.retry(self._is_applied):
+                await self._requests.changes.send(change, self._check_and_send, self._watch_pending_swap)
+            except (EngineError, OutdatedCopyError) as error:
+                if await self._requests.retry(self._is_applied):  # an earlier request has made this one fail
                     return None
-            except EngineError as error:
-                raise UnfinishedSwapError(self._old.name, self._new.name, error) from error
-            if not (isinstance(failure, EngineError) and failure.is_retryable):
-                return failure
-            self._unanswered += 1
-            if self._unanswered > _UNKNOWN_MAX:
-                raise UnfinishedSwapError(self._old.name, self._new.name, failure)
+                if not (isinstance(error, EngineError) and error.is_retryable):
+                    return error
+                if (attempts := attempts + 1) == _ATTEMPTS_MAX:
+                    raise UnfinishedSwapError(old.name, new, error) from error
+                await self._requests.clock.sleep(_PAUSE_MAX_S)
+            else:
+                return None
 
-    async def _check_and_send(self) -> EngineError | OutdatedCopyError | None:
+    async def _check_and_send(self) -> None:
         indices = self._requests.indices
+        old = await self._requests.retry(self._require_current_copy)
+        self._requests.changes.check_lease()
         try:
-            old = await self._requests.retry(self._require_current_copy)
-            self._requests.check_lease()
             if old.data_stream is None:
                 await indices.replace(old.name, self._new.name, build_replacement_aliases(old))
             else:
                 await indices.replace_backing_index(old.data_stream, old.name, self._new.name)
-        except (EngineError, OutdatedCopyError) as error:
-            return error
-        return None
+        except UnknownOutcomeError:
+            self._has_unanswered_swap = True
+            raise
+
+    async def _watch_pending_swap(self) -> bool:
+        """Return whether the swap has been applied. Raises OutdatedCopyError if an undo must try to overtake it."""
+        if await self._is_applied():
+            return True
+        try:
+            await self._require_current_copy()
+        except OutdatedCopyError:
+            if await self._is_applied():
+                return True
+            raise
+        return False
 
     async def _require_current_copy(self) -> IndexBody:
         """Raise OutdatedCopyError if the old index has changed since the copy began, or still can.

@@ -12,7 +12,14 @@ from functools import partial
 
 from shardlift.errors import EngineError
 from shardlift.model import WRITE_BLOCK, IndexBody
-from shardlift.planning.reindex.marker import get_rebuild_marker, has_replaced, is_replacement_for, make_guard_alias
+from shardlift.model.changes import ClusterChange, IndexResult, format_index_subject
+from shardlift.planning.reindex.marker import (
+    RebuildOwner,
+    get_rebuild_marker,
+    has_replaced,
+    is_replacement_for,
+    make_guard_alias,
+)
 from shardlift.reindex.copier import DocumentCopier
 from shardlift.reindex.requests import RebuildRequests
 
@@ -37,17 +44,22 @@ class RebuildUndo:
 
     requests: RebuildRequests
     copier: DocumentCopier
+    owner: RebuildOwner
     old: str
     new: str
     may_be_swapping: bool = True
 
     async def run(self, *, keep_pending_swap: bool = False) -> None:
-        """Undo the rebuild, unless the indices have been swapped. Safe to repeat. Raises EngineError.
+        """Undo the rebuild, unless it has a different owner or has been swapped. Safe to repeat. Raises EngineError.
 
         With `keep_pending_swap`, nothing changes if the marker records a swap that may still be applied.
         """
+        await self.settle()
         new = await self.requests.find_index(self.new)
         old = await self.requests.find_index(self.old)
+        if new is not None and get_rebuild_marker(new).is_foreign(self.owner):
+            self.may_be_swapping = False
+            return
         if old is None or new is None or not is_replacement_for(new, old) or has_replaced(new, old):
             self.may_be_swapping = False
         else:
@@ -64,6 +76,11 @@ class RebuildUndo:
             self.may_be_swapping = False
         await self.finish()
 
+    async def settle(self) -> None:
+        """Wait for the unanswered changes of both indices, except for a swap."""
+        for index in (self.old, self.new):
+            await self.requests.changes.settle(format_index_subject(index))
+
     async def finish(self) -> None:
         """Remove the write block and the guard alias after the copy has been deleted, also by an earlier process."""
         old = await self.requests.find_index(self.old)
@@ -72,20 +89,27 @@ class RebuildUndo:
             if old is not None and guard in old.aliases:
                 if unblocks:
                     await self._allow_writes()
-                await self.requests.change(partial(self.requests.indices.remove_alias, self.old, guard))
+                result = IndexResult(self.old, aliases={guard: False})
+                change = ClusterChange.of_index(self.old, f"remove the alias {guard}", result)
+                await self.requests.send(change, partial(self.requests.indices.remove_alias, self.old, guard))
 
     async def _discard_copy(self, old: IndexBody, new: IndexBody) -> None:
         indices = self.requests.indices
         unblocks = not get_rebuild_marker(new).blocked
         guard = make_guard_alias(self.new, unblocks=unblocks)
-        if old.data_stream is None:
-            await self.requests.change(lambda: indices.delete_copy(self.new, self.old, guard))
-            return
-        # A backing index cannot get an alias, and an index with an alias cannot become a backing index.
-        await self.requests.change(lambda: indices.add_alias(self.new, guard))
-        if unblocks:
-            await self._allow_writes()
-        await self.requests.change(lambda: indices.delete_copy(self.new, self.new, guard))
+        delete = partial(indices.delete_copy, self.new, self.old, guard)
+        if old.data_stream is not None:
+            # A backing index cannot get an alias, and an index with an alias cannot become a backing index.
+            delete = partial(indices.delete_standalone, self.new)
+            if guard not in new.aliases:
+                result = IndexResult(self.new, aliases={guard: True})
+                fence = ClusterChange.of_index(self.new, f"add the alias {guard}", result)
+                await self.requests.send(fence, lambda: indices.add_alias(self.new, guard))
+            self.may_be_swapping = False
+            if unblocks:
+                await self._allow_writes()
+        deletion = ClusterChange.of_index(self.new, f"delete {self.new}", IndexResult(self.new, exists=False))
+        await self.requests.retry(lambda: self.requests.changes.send(deletion, delete), resends=False)
 
     async def _is_copy_unused(self) -> bool:
         """Return whether the copy still exists beside the old index."""
@@ -106,4 +130,4 @@ class RebuildUndo:
         raise error
 
     async def _allow_writes(self) -> None:
-        await self.requests.change(lambda: self.requests.indices.put_settings(self.old, {WRITE_BLOCK: None}))
+        await self.requests.retry(lambda: self.requests.changes.put_index_settings(self.old, {WRITE_BLOCK: None}))

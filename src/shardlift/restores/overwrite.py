@@ -13,11 +13,13 @@ from http import HTTPStatus
 from shardlift.access.permissions import Permission, require_permission
 from shardlift.admission.admission import RequestDeadline
 from shardlift.engine.protocol import Engine
-from shardlift.errors import BusyError, EngineError, RefusedError, ShardliftError, UsageError
+from shardlift.errors import BusyError, EngineError, FencedError, RefusedError, ShardliftError, UsageError
+from shardlift.execution.changes import ChangeSender
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import command, quote_name, request
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Snapshot, SnapshotState
+from shardlift.model.changes import ClusterChange
 from shardlift.model.containers import advise_adoption
 from shardlift.model.restore import NameKind, SnapshotContents
 from shardlift.model.snapshot import VerificationStatus
@@ -75,6 +77,7 @@ class OverwriteGuard:
     clock: Clock
     engine: Engine
     lease: Lease
+    changes: ChangeSender
     target: Cluster
     plan: RestorePlan
     existing_names: Mapping[str, NameKind]
@@ -185,12 +188,11 @@ class OverwriteGuard:
         )
 
     async def _close_index(self, index: str, closed: list[str]) -> None:
-        self.lease.check()
         try:
             for stream in (name for name, members in self.streams.items() if members[-1] == index):
-                await self.engine.indices.rollover(stream, index)  # the engine cannot close a write index
+                await self.changes.roll_over(stream, index)  # the engine cannot close a write index
             closed.append(index)
-            await self.engine.restores.set_closed(index, closed=True)
+            await self._set_closed(index, closed=True)
         except EngineError as error:
             if not error.is_retryable and index in closed:
                 closed.remove(index)
@@ -198,10 +200,19 @@ class OverwriteGuard:
 
     async def _reopen_index(self, index: str) -> bool:
         try:
-            await self.engine.restores.set_closed(index, closed=False)
-        except EngineError:
+            await self._set_closed(index, closed=False)
+        except (EngineError, FencedError):
             return False
         return True
+
+    async def _set_closed(self, index: str, *, closed: bool) -> None:
+        restores = self.engine.restores
+
+        async def is_applied() -> bool:
+            return (await restores.list_names()).get(index) is (NameKind.CLOSED if closed else NameKind.INDEX)
+
+        change = ClusterChange.of_index(index, f"{'close' if closed else 'open'} {quote_name(index)}")
+        await self.changes.send(change, lambda: restores.set_closed(index, closed=closed), is_applied)
 
     async def _wait_for_snapshot(self, name: str, request_deadline: RequestDeadline | None) -> SnapshotContents:
         left_s = (

@@ -12,19 +12,23 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from enum import StrEnum
+from functools import partial
 from http import HTTPStatus
 
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission, require_permission
 from shardlift.admission.admission import RequestDeadline
+from shardlift.engine.outcomes import ChangeRefusedError, UnknownOutcomeError
 from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, NotFoundError, RefusedError, ShardliftError, make_usage_error
 from shardlift.execution.backend import ClusterBackend
+from shardlift.execution.changes import ChangeSender
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import command, quote_name
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, EngineKind, ObservedSnapshot, SnapshotState, Version
 from shardlift.model.abandoned_history import get_repository_location, mark_unsafe_snapshots
+from shardlift.model.changes import ClusterChange
 from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.model.restore import (
     NO_INDICES,
@@ -53,12 +57,14 @@ from shardlift.snapshots.listing import fetch_cluster_snapshot
 from shardlift.snapshots.service import SnapshotService, lock_cluster
 from shardlift.snapshots.validation import validate_index_patterns
 from shardlift.store.encryption import EncryptionError
-from shardlift.store.leases import Lease, LeaseAcquirer
+from shardlift.store.journal import Journal
+from shardlift.store.leases import LeaseAcquirer
 from shardlift.store.snapshot_objects import SnapshotObjectStore
 from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 
 _FIRST_FEATURES_ONLY = Version(8, 0, 0)
+_SUBJECT = "restore"
 
 
 class RestoreStatus(StrEnum):
@@ -189,6 +195,8 @@ class RestoreService:
         _require_finished_snapshot(snapshot, source)
         saved, warnings = await self._load_saved_objects(source, snapshot)
         async with lock_cluster(self._store, self._backend, self._hold_lease, target) as (engine, lease):
+            changes = ChangeSender.from_journal(Journal(self._store.database, lease), engine)
+            await changes.settle(_SUBJECT)
             nodes, settings = await asyncio.gather(engine.fetch_nodes_with_load(), engine.fetch_settings(defaults=True))
             nodes = nodes or await engine.fetch_all_nodes()  # raises if still no member responds
             require_compatible_snapshot(snapshot, target.name, nodes)
@@ -210,7 +218,9 @@ class RestoreService:
                 raise
             require_restore_space(plan, target.name, nodes, settings)
             clock = self._backend.get_clock(target, self._clock)
-            overwrite = OverwriteGuard(self._snapshots, clock, engine, lease, target, plan, existing_names, streams)
+            overwrite = OverwriteGuard(
+                self._snapshots, clock, engine, lease, changes, target, plan, existing_names, streams
+            )
             confirm = target.name if into and options.confirm == into else options.confirm
             safety = await overwrite.prepare(confirm, deadline, warnings)
             warnings += (
@@ -225,7 +235,7 @@ class RestoreService:
                 safety_name = safety.snapshot.observed.name if safety.snapshot else None
                 with _mention_safety_snapshot(safety_name):
                     async with overwrite.close_replaced_indices():
-                        applied = await _submit_restore(engine, lease, order, plan, target)
+                        applied = await _submit_restore(changes, order, plan, target)
                 lockout = await overwrite.wait_for_security_index()
                 everything = indices in {"", "*", NO_INDICES} and not renaming.pattern
                 report = await completion.run(applied, contents, self._clock.now(), everything=everything)
@@ -378,16 +388,18 @@ def _build_restore_request(
     return replace(order, global_state=plan.global_state, feature_states=features)
 
 
-async def _submit_restore(
-    engine: Engine, lease: Lease, order: RestoreSpec, plan: RestorePlan, target: Cluster
-) -> RestorePlan:
+async def _submit_restore(changes: ChangeSender, order: RestoreSpec, plan: RestorePlan, target: Cluster) -> RestorePlan:
     """Send the restore request to the engine, and return the plan that was actually applied."""
     if not (plan.names or plan.is_destructive):
         return plan
-    lease.check()
+    has_started = partial(_has_restore_started, changes.engine, order, plan)
+    change = ClusterChange(_SUBJECT, f"restore the snapshot {quote_name(order.snapshot)}")
     try:
-        await engine.restores.start_restore(order)
-    except EngineError as error:
+        await changes.send(change, lambda: changes.engine.restores.start_restore(order), has_started)
+    except UnknownOutcomeError as error:
+        error.remedy = advise("it may still start: check `shardlift snapshot list {}`", target.name)
+        raise
+    except ChangeRefusedError as error:
         if error.status == HTTPStatus.FORBIDDEN and order.global_state and target.engine is EngineKind.OPENSEARCH:
             raise RefusedError(
                 f"the security plugin of {target.name} allows only its admin certificate to restore the global state",
@@ -401,25 +413,12 @@ async def _submit_restore(
                 target.engine,
             )
             raise RefusedError(f"{target.name} rejected the restore: {error.message}", remedy=remedy) from None
-        # The names were unused before. If they now come from the snapshot, only the response was lost.
-        restored = {
-            index.index
-            for index in (await engine.restores.fetch_progress()).restored
-            if index.snapshot == order.snapshot
-        }
-        if (
-            plan.names
-            and restored.issuperset(plan.indices.values())
-            and await _is_every_index_open(engine, plan.replaced)
-        ):
+        if await has_started():  # after a master failover, the engine refuses its own retry
             return plan
         if error.status != HTTPStatus.BAD_REQUEST:
-            error.remedy = advise("it may still start: check `shardlift snapshot list {}`", target.name)
             raise
         if order.aliases and "alias" in error.message:  # an alias has the same name as an index
-            return await _submit_restore(
-                engine, lease, replace(order, aliases=False), replace(plan, aliases=False), target
-            )
+            return await _submit_restore(changes, replace(order, aliases=False), replace(plan, aliases=False), target)
         raise RefusedError(
             f"{target.name} rejected the restore: {error.message}",
             remedy="nothing was changed; exclude the items in the error",
@@ -427,9 +426,14 @@ async def _submit_restore(
     return plan
 
 
-async def _is_every_index_open(engine: Engine, indices: Collection[str]) -> bool:
-    kinds = await engine.restores.list_names() if indices else {}
-    return all(kinds.get(index) is NameKind.INDEX for index in indices)
+async def _has_restore_started(engine: Engine, order: RestoreSpec, plan: RestorePlan) -> bool:
+    """Return whether the indices now come from the snapshot. Before the restore, they were missing or closed."""
+    progress = await engine.restores.fetch_progress()
+    restored = {index.index for index in progress.restored if index.snapshot == order.snapshot}
+    if not (plan.names and restored.issuperset(plan.indices.values())):
+        return False
+    kinds = await engine.restores.list_names() if plan.replaced else {}
+    return all(kinds.get(index) is NameKind.INDEX for index in plan.replaced)
 
 
 def _add_failure_details(restore: IndexRestore, nodes: Mapping[str, str]) -> IndexRestore:

@@ -22,7 +22,8 @@ from shardlift.jobs.hop_stages import start_next_hop, wait_for_previous_hop, wai
 from shardlift.jobs.snapshot_stages import finish_hop_snapshot, take_initial_snapshot
 from shardlift.model import Wait, WaitKind
 from shardlift.model.job import Job, JobKind, JobStatus
-from shardlift.reindex.old_indices import cancel_rebuilds, rebuild_incompatible_indices, rebuild_indices
+from shardlift.reindex.job_rebuilds import cancel_rebuilds
+from shardlift.reindex.old_indices import rebuild_incompatible_indices, rebuild_indices
 from shardlift.snapshots.service import SnapshotService
 from shardlift.store.database import StoreError
 from shardlift.store.jobs import JobJournal, JobStore

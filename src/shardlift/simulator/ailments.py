@@ -9,6 +9,7 @@ from http import HTTPStatus
 
 from shardlift.engine.logins import REFUSALS_MAX, LoginThrottle
 from shardlift.errors import ConnectionProblem, EngineError
+from shardlift.simulator.delays import MasterDelays
 from shardlift.simulator.entities import SimNode
 
 
@@ -22,6 +23,7 @@ class Ailments:
     `revoked`: the values of `Cluster.access` that the cluster rejects.
     `failed_logins`: how often a member has rejected them.
     `updates`: the number of writes to each index that have not changed its document count.
+    `delays`: the master's late changes and slow reads.
     """
 
     slow: set[str] = field(default_factory=set)
@@ -30,6 +32,7 @@ class Ailments:
     revoked: set[str | None] = field(default_factory=set)
     failed_logins: int = 0
     updates: Counter[str] = field(default_factory=Counter)
+    delays: MasterDelays = field(default_factory=MasterDelays)
 
     def is_rejecting_all_logins(self, node: SimNode) -> bool:
         is_listening = node.pid is not None and (not node.hung or node.name in self.isolated)

@@ -59,7 +59,7 @@ class _Client(SimEngine):
     def __init__(self, cluster: SimulatedCluster, clusters: SimulatedClusters) -> None:
         super().__init__(cluster.world)
         self.restores = SimRestores(
-            self._simulate_call,
+            self._calls,
             lambda: {
                 other.cluster_id: other.world
                 for other in clusters.list_loaded()

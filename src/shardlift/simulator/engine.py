@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Collection, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import Collection, Mapping
 
 from shardlift.engine.logins import LoginThrottle
+from shardlift.engine.outcomes import ENGINE_TIMEOUT_S, PENDING_FACTOR
 from shardlift.engine.protocol import Engine
 from shardlift.engine.state_recovery import ClusterStateGuard
-from shardlift.errors import ConnectionProblem, EngineError, UnresponsiveMemberError
+from shardlift.errors import EngineError, UnresponsiveMemberError
 from shardlift.model import (
     ClusterSettings,
     Explanation,
@@ -31,6 +31,7 @@ from shardlift.model.backups import Mount, find_mounted_indices
 from shardlift.model.observation import Members
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 from shardlift.simulator import membership, movement, snapshots
+from shardlift.simulator.calls import SimCalls
 from shardlift.simulator.indices import SimIndices
 from shardlift.simulator.interceptors import Interceptor, NullInterceptor
 from shardlift.simulator.object_calls import SimObjects
@@ -51,19 +52,16 @@ from shardlift.simulator.observations import (
 from shardlift.simulator.restore_calls import SimRestores
 from shardlift.simulator.world import SimWorld
 
-_NO_MASTER = 503
 _DISABLED = 500
 _NOT_FOUND = 400
-_CALL_LATENCY_S = 0.01
 _READY = Readiness(deprecations=(), has_legacy_security=False)  # simulated clusters have no templates, files or clients
-_BLOCKED_READS = frozenset({"repositories", "repository_definitions", "snapshots", "snapshot_runs", "recoveries"})
 
 
 class _BaseSimEngine(Engine):
     """An engine client that responds from the simulated state.
 
-    Each call goes through `interceptor`, and sleeps for `_CALL_LATENCY_S` after doing its work. `addresses` holds the
-    node addresses that the caller expects; a node whose address has changed does not respond.
+    Each call goes through `interceptor`. `addresses` holds the node addresses that the caller expects; a node whose
+    address has changed does not respond.
     """
 
     def __init__(
@@ -76,13 +74,15 @@ class _BaseSimEngine(Engine):
         credentials: str | None = None,
     ) -> None:
         self.logins = logins or LoginThrottle(world.clock.elapsed_s)
-        self._credentials = credentials
+        self.clock = world.clock
+        self.pending_timeout_s = PENDING_FACTOR * ENGINE_TIMEOUT_S
         self._addresses = addresses or {}
         self._world = world
         self._interceptor = interceptor or NullInterceptor()
-        self.indices = SimIndices(self._simulate_call)
-        self.restores = SimRestores(self._simulate_call)
-        self.objects = SimObjects(self._simulate_call)
+        self._calls = SimCalls(world, self._interceptor, self.logins, credentials)
+        self.indices = SimIndices(self._calls)
+        self.restores = SimRestores(self._calls)
+        self.objects = SimObjects(self._calls)
 
     async def observe(
         self,
@@ -93,7 +93,7 @@ class _BaseSimEngine(Engine):
         verifications: Verifications = NO_VERIFICATIONS,
     ) -> Observation:
         del backups  # Always included, because they are cheap to simulate.
-        async with self._simulate_call("observe") as world:
+        async with self._calls.read("observe") as world:
             observation = Observation(
                 at=world.clock.now(),
                 health=compute_health(world, timed_out=False),
@@ -116,19 +116,19 @@ class _BaseSimEngine(Engine):
             return snapshots.add_backup_status(world, observation, abandoned, verifications)
 
     async def fetch_members(self) -> Members:
-        async with self._simulate_call("nodes") as world:
+        async with self._calls.read("nodes") as world:
             return Members(list_nodes(world), list_unresponsive_nodes(world))
 
     async def fetch_nodes_with_load(self) -> tuple[ObservedNode, ...]:
-        async with self._simulate_call("nodes_with_load") as world:
+        async with self._calls.read("nodes_with_load") as world:
             return list_nodes(world)
 
     async def fetch_node_locations(self) -> Mapping[str, tuple[str, int, Mapping[str, str]]]:
-        async with self._simulate_call("places") as world:
+        async with self._calls.read("places") as world:
             return {node.name: (f"{node.address}:9200", node.pid or 0, {}) for node in world.nodes.values() if node.up}
 
     async def fetch_elected_master(self) -> str | None:
-        async with self._simulate_call("elected", master=False) as world:
+        async with self._calls.read("elected", master=False) as world:
             return world.elected
 
     async def is_reachable(self, node: str) -> bool:
@@ -144,7 +144,7 @@ class _BaseSimEngine(Engine):
             ailments = self._world.ailments
             responds = (responds and node not in ailments.slow) or ailments.is_rejecting_all_logins(simulated)
             responds = responds and self._addresses.get(node, simulated.address) == simulated.address
-            await self._finish_call("answers", node, effect=False)
+            await self._calls.finish("answers", node, effect=False)
         except EngineError:
             return False  # The protocol does not allow this method to raise.
         return responds
@@ -154,7 +154,7 @@ class _BaseSimEngine(Engine):
             raise EngineError(f"{node} does not answer a search in {index}")
 
     async def is_snapshot_running(self) -> bool:
-        async with self._simulate_call("snapshot_runs") as world:
+        async with self._calls.read("snapshot_runs") as world:
             return bool(world.snapshotting)
 
     async def is_in_other_cluster(self, node: str) -> bool:
@@ -162,7 +162,7 @@ class _BaseSimEngine(Engine):
             await self._interceptor.before_call("is_stray", "", effect=False)
             self._world.advance()
             stray = self._world.nodes[node].stray and self._world.nodes[node].is_responsive
-            await self._finish_call("is_stray", "", effect=False)
+            await self._calls.finish("is_stray", "", effect=False)
         except EngineError:
             return False  # The protocol does not allow this method to raise.
         return stray
@@ -175,7 +175,7 @@ class _BaseSimEngine(Engine):
         clock = self._world.clock
         until_s = self._world.clock.elapsed_s() + timeout_s
         while True:  # Bounded by the timeout.
-            world = self._require_available_cluster()
+            world = self._calls.require_available_cluster()
             health = compute_health(world, timed_out=False)
             unmet = (wait_stable and not health.is_stable) or wait_status not in {None, health.status}
             unmet = unmet or health.nodes < wait_nodes
@@ -185,56 +185,66 @@ class _BaseSimEngine(Engine):
             upcoming = world.get_next_event_time_s()
             pause_s = left_s if upcoming is None else min(left_s, upcoming - clock.elapsed_s())
             await clock.sleep(max(pause_s, 0.001))
-        await self._finish_call("health", "", effect=False)
+        await self._calls.finish("health", "", effect=False)
         return compute_health(self._world, timed_out=unmet and timeout_s > 0)
 
     async def fetch_shards(self) -> tuple[ShardCopy, ...]:
-        async with self._simulate_call("shards") as world:
+        async with self._calls.read("shards") as world:
             return list_shards(world, sizes=False)
 
+    async def fetch_shards_on_node(self, node: str) -> tuple[ShardCopy, ...]:
+        async with self._calls.read("node_shards", node) as world:
+            shards = list_shards(world, sizes=False)
+        held = {copy.index for copy in shards if copy.node == node}
+        return tuple(copy for copy in shards if copy.index in held)
+
     async def fetch_settings(self, *, defaults: bool = False) -> ClusterSettings:
-        async with self._simulate_call("settings") as world:
+        async with self._calls.read("settings") as world:
             known = get_default_settings(world) if defaults else {}
             return get_settings(world, known)
 
     async def fetch_node_setting(self, key: str) -> Mapping[str, str | None]:
-        async with self._simulate_call("configured") as world:
+        async with self._calls.read("configured") as world:
             return {member.name: world.configured.get(key) for member in list_nodes(world)}
 
     async def put_setting(self, layer: str, key: str, value: str | None) -> None:
-        async with self._simulate_call("put_setting", f"{layer} {key}={value}", effect=True) as world:
-            world.put_cluster_setting(layer, key, value)
+        await self._calls.change(
+            "put_setting", f"{layer} {key}={value}", lambda world: world.put_cluster_setting(layer, key, value)
+        )
 
     async def remove_archived_settings(self) -> None:
-        async with self._simulate_call("put_setting", "archived.*=None", effect=True) as world:
+        def apply(world: SimWorld) -> None:
             for layer in ("persistent", "transient"):
                 world.put_cluster_setting(layer, "archived.*", None)
 
+        await self._calls.change("put_setting", "archived.*=None", apply)
+
     async def fetch_voting_config(self) -> VotingConfig | None:
-        async with self._simulate_call("voting") as world:
+        async with self._calls.read("voting") as world:
             return get_voting_config(world)
 
     async def exclude_from_voting(self, node: str) -> bool:
-        async with self._simulate_call("exclude_from_voting", node, effect=True) as world:
-            if has_legacy_discovery(world):
-                return False
-            membership.exclude_from_voting(world, node)
-            return True
+        if has_legacy_discovery(self._calls.require_available_cluster()):  # there is no such request
+            return False
+        await self._calls.change("exclude_from_voting", node, lambda world: membership.exclude_from_voting(world, node))
+        return True
 
     async def clear_voting_exclusions(self) -> None:
-        async with self._simulate_call("clear_voting_exclusions", effect=True) as world:
-            membership.clear_exclusions(world)
+        await self._calls.change("clear_voting_exclusions", "", membership.clear_exclusions)
 
     async def fetch_active_features(self) -> frozenset[str]:
-        async with self._simulate_call("jobs") as world:
+        async with self._calls.read("jobs") as world:
             return frozenset(world.jobs - world.upgrade_modes)
 
     async def set_upgrade_mode(self, feature: str, *, enabled: bool) -> None:
-        async with self._simulate_call("set_upgrade_mode", f"{feature}={enabled}", effect=True) as world:
-            (world.upgrade_modes.add if enabled else world.upgrade_modes.discard)(feature)
+        await self._calls.change(
+            "set_upgrade_mode",
+            f"{feature}={enabled}",
+            lambda world: (world.upgrade_modes.add if enabled else world.upgrade_modes.discard)(feature),
+        )
 
     async def explain_allocation(self, copy: ShardCopy) -> Explanation:
-        async with self._simulate_call("explain", f"{copy.index}[{copy.shard}]") as world:
+        async with self._calls.read("explain", f"{copy.index}[{copy.shard}]") as world:
             known = next(
                 (candidate for candidate in world.get_shard_copies(copy.group) if candidate.node == copy.node), None
             )
@@ -243,27 +253,28 @@ class _BaseSimEngine(Engine):
             return explain_allocation(world, known)
 
     async def retry_failed_allocations(self) -> None:
-        async with self._simulate_call("retry_failed", effect=True):
-            """Do nothing: simulated shard allocations never fail."""
+        """Do nothing: simulated shard allocations never fail."""
+        await self._calls.change("retry_failed", "", lambda _world: None)
 
     async def validate_moves(self, moves: tuple[Move, ...]) -> tuple[MoveVerdict, ...]:
-        async with self._simulate_call("try_moves") as world:
+        async with self._calls.read("try_moves") as world:
             return tuple(evaluate_move(world, move) for move in moves)
 
     async def move_shards(self, moves: tuple[Move, ...]) -> tuple[MoveVerdict, ...]:
-        async with self._simulate_call("move", effect=True) as world:
+        def apply(world: SimWorld) -> tuple[MoveVerdict, ...]:
             verdicts = tuple(evaluate_move(world, move) for move in moves)
             for verdict in verdicts:
                 if verdict.allowed:
                     movement.start_manual_move(world, verdict.move)
             return verdicts
 
+        return await self._calls.change("move", "", apply)
+
     async def flush(self) -> None:
-        async with self._simulate_call("flush", effect=True):
-            return
+        await self._calls.change("flush", "", lambda _world: None)
 
     async def fetch_retention_leases(self, node: str) -> tuple[RetentionLease, ...]:
-        async with self._simulate_call("retained", node, master=False) as world:
+        async with self._calls.read("retained", node, master=False) as world:
             return tuple(
                 build_retention_lease(world, copy)
                 for copy in world.list_node_copies(node)
@@ -274,8 +285,15 @@ class _BaseSimEngine(Engine):
         self._world.advance()
         return self._world.requests.get(node, 0) if self._world.nodes[node].is_active_member else None
 
+    async def fetch_active_recoveries(self) -> tuple[ShardRecovery, ...]:
+        return tuple(recovery for recovery in await self.fetch_recoveries() if not recovery.done)
+
+    async def fetch_recoveries_on_node(self, node: str) -> tuple[ShardRecovery, ...]:
+        held = {copy.index for copy in await self.fetch_shards_on_node(node)}
+        return tuple(recovery for recovery in await self.fetch_recoveries() if recovery.index in held)
+
     async def fetch_recoveries(self) -> tuple[ShardRecovery, ...]:
-        async with self._simulate_call("recoveries") as world:
+        async with self._calls.read("recoveries") as world:
             return tuple(
                 ShardRecovery(
                     index=move.copy.index,
@@ -292,80 +310,53 @@ class _BaseSimEngine(Engine):
     async def add_repository(self, name: str, settings: Mapping[str, str]) -> None:
         """Do nothing: a simulated cluster always has one repository."""
         del settings
-        async with self._simulate_call("add_repository", name, effect=True):
-            return
+        await self._calls.change("add_repository", name, lambda _world: None)
 
     async def fetch_repository_definitions(self) -> Mapping[str, Mapping[str, object]]:
-        async with self._simulate_call("repository_definitions") as world:
+        async with self._calls.read("repository_definitions") as world:
             return snapshots.get_repository_definitions(world)
 
     async def reregister_repository(self, name: str, definition: Mapping[str, object]) -> None:
-        async with self._simulate_call("register_again", name, effect=True) as world:
-            snapshots.register_repository(world, name, definition)
+        await self._calls.change(
+            "register_again", name, lambda world: snapshots.register_repository(world, name, definition)
+        )
 
     async def verify_repository(self, name: str) -> str:
-        async with self._simulate_call(
-            "verify_repository", name
-        ) as world:  # Not a change: test files are removed again.
+        async with self._calls.read("verify_repository", name) as world:  # Not a change: test files are removed again.
             return snapshots.verify_repository(world)
 
     async def list_repositories(self) -> tuple[ObservedRepository, ...]:
-        async with self._simulate_call("repositories") as world:
+        async with self._calls.read("repositories") as world:
             return snapshots.REPOSITORY, *snapshots.list_read_only_repositories(world)
 
     async def list_snapshots(
         self, repository: str, detailed: Collection[str] | None = None
     ) -> tuple[ObservedSnapshot, ...]:
-        async with self._simulate_call("snapshots") as world:
+        async with self._calls.read("snapshots") as world:
             return snapshots.list_snapshots(_require_repository_enabled(world), repository, detailed)
 
     async def list_mounted_indices(self) -> tuple[Mount, ...]:
-        async with self._simulate_call("mounts") as world:
+        async with self._calls.read("mounts") as world:
             return find_mounted_indices({name: index.settings for name, index in world.indices.items()})
 
     async def take_snapshot(self, repository: str, name: str, indices: str, *, partial: bool = False) -> None:
-        async with self._simulate_call("take_snapshot", f"{repository}/{name}", effect=True) as world:
-            snapshots.start_snapshot(_require_repository_enabled(world), name, indices, may_be_empty=partial)
+        await self._calls.change(
+            "take_snapshot",
+            f"{repository}/{name}",
+            lambda world: snapshots.start_snapshot(
+                _require_repository_enabled(world), name, indices, may_be_empty=partial
+            ),
+        )
 
     async def delete_snapshot(self, repository: str, name: str) -> None:
-        async with self._simulate_call("delete_snapshot", f"{repository}/{name}", effect=True) as world:
-            snapshots.delete_snapshot(_require_repository_enabled(world), name)
+        await self._calls.change(
+            "delete_snapshot",
+            f"{repository}/{name}",
+            lambda world: snapshots.delete_snapshot(_require_repository_enabled(world), name),
+        )
 
     async def close(self) -> None:
         return None
-
-    @asynccontextmanager
-    async def _simulate_call(
-        self, call: str, where: str = "", *, effect: bool = False, master: bool = True
-    ) -> AsyncIterator[SimWorld]:
-        await self._interceptor.before_call(call, where, effect=effect)
-        if (effect or call in _BLOCKED_READS) and self._require_available_cluster(
-            master=master
-        ).recovers_at_s is not None:
-            raise EngineError(
-                "blocked by: [SERVICE_UNAVAILABLE/1/state not recovered / initialized]", status=_NO_MASTER
-            )
-        if effect:
-            with self._world.lock_for_update():
-                yield self._require_available_cluster(master=master)
-        else:
-            yield self._require_available_cluster(master=master)
-        await self._finish_call(call, where, effect=effect)
-
-    async def _finish_call(self, call: str, where: str, *, effect: bool) -> None:
-        # Sleep only after the work, so that no time passes between the caller's lease check and the change.
-        await self._interceptor.after_call(call, where, effect=effect)
-        await self._world.clock.sleep(_CALL_LATENCY_S)
-
-    def _require_available_cluster(self, *, master: bool = True) -> SimWorld:
-        world = self._world
-        world.advance()
-        world.ailments.log_in(world.nodes, self.logins, self._credentials)
-        if not any(node.serving and node.is_active_member for node in world.nodes.values()):
-            raise EngineError("no node answers", problem=ConnectionProblem.NO_RESPONSE)
-        if master and (world.elected is None or not world.nodes[world.elected].is_active_member):
-            raise EngineError("no elected master", status=_NO_MASTER, problem=ConnectionProblem.NO_MASTER)
-        return world
 
 
 class SimEngine(ClusterStateGuard, _BaseSimEngine):

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from typing import Any
 
@@ -12,6 +11,7 @@ from shardlift.model import IndexBody, ReindexTask
 from shardlift.model.index_roles import IndexRoles
 from shardlift.model.read_filters import ReadFilters
 from shardlift.simulator import reindexing
+from shardlift.simulator.calls import SimCalls
 from shardlift.simulator.entities import IndexSpec, SimIndex
 from shardlift.simulator.world import SimWorld
 
@@ -20,26 +20,23 @@ _NOT_FOUND = 404
 _SHARDS = "index.number_of_shards"
 _REPLICAS = "index.number_of_replicas"
 
-CallWrapper = Callable[..., AbstractAsyncContextManager[SimWorld]]
-
 
 class SimIndices:
     """The index API of a simulated cluster.
 
-    As in `SimEngine`, each request runs inside the context manager that `call` returns. Reindexing requires the source
-    and target to have the same number of shards.
+    Reindexing requires the source and target to have the same number of shards.
     """
 
-    def __init__(self, call: CallWrapper) -> None:
-        self._call = call
+    def __init__(self, calls: SimCalls) -> None:
+        self._calls = calls
 
     async def fetch_index(self, name: str) -> IndexBody | None:
-        async with self._call("read_index", name) as world:
+        async with self._calls.read("read_index", name) as world:
             index = world.indices.get(name)
             return None if index is None else _build_index_body(index)
 
     async def list_rebuilt_indices(self) -> tuple[IndexBody, ...]:
-        async with self._call("marked_indices") as world:
+        async with self._calls.read("marked_indices") as world:
             return tuple(
                 _build_index_body(index)
                 for index in world.indices.values()
@@ -47,38 +44,47 @@ class SimIndices:
             )
 
     async def create(self, body: IndexBody) -> None:
-        async with self._call("create_index", body.name, effect=True) as world:
-            _create_index(world, body)
+        await self._calls.change("create_index", body.name, lambda world: create_index(world, body))
 
     async def delete(self, name: str) -> None:
-        async with self._call("delete_index", name, effect=True) as world:
+        def apply(world: SimWorld) -> None:
             if name in world.indices:
                 world.delete_index(name)
 
+        await self._calls.change("delete_index", name, apply)
+
     async def put_settings(self, name: str, settings: Mapping[str, object]) -> None:
-        async with self._call("put_index_settings", name, effect=True) as world:
+        def apply(world: SimWorld) -> None:
             for key, value in settings.items():
                 world.put_index_setting(name, key, None if value is None else str(value))
 
+        await self._calls.change("put_index_settings", name, apply)
+
     async def put_meta(self, index: IndexBody) -> None:
-        async with self._call("put_meta", index.name, effect=True) as world:
+        def apply(world: SimWorld) -> None:
             stored = _get_index(world, index.name)
             stored.mappings = {**stored.mappings, "_meta": deepcopy(index.mappings["_meta"])}
 
+        await self._calls.change("put_meta", index.name, apply)
+
     async def block_writes(self, name: str) -> None:
-        async with self._call("block_writes", name, effect=True) as world:
-            world.put_index_setting(name, "index.blocks.write", "true")
+        await self._calls.change(
+            "block_writes", name, lambda world: world.put_index_setting(name, "index.blocks.write", "true")
+        )
+
+    async def wait_for_writes(self, name: str) -> None:
+        """Return immediately, because simulated writes take no time."""
 
     async def count(self, name: str) -> int:
-        async with self._call("count", name) as world:
+        async with self._calls.read("count", name) as world:
             return reindexing.count_documents(world, name)
 
     async def count_stored_documents(self, name: str, primaries: int) -> int:  # noqa: ARG002
-        async with self._call("count_stored", name) as world:
+        async with self._calls.read("count_stored", name) as world:
             return reindexing.count_documents(world, name)
 
     async def fetch_max_seq_nos(self, name: str, primaries: int) -> list[int]:
-        async with self._call("max_seq_nos", name) as world:
+        async with self._calls.read("max_seq_nos", name) as world:
             updates = world.ailments.updates[_get_index(world, name).name]
             return [world.shards[name, shard].acknowledged + updates - 1 for shard in range(primaries)]
 
@@ -93,20 +99,21 @@ class SimIndices:
         return IndexRoles()
 
     async def fetch_mapping_parts(self, paths: Sequence[str]) -> Mapping[str, Mapping[str, Any]]:  # noqa: ARG002
-        async with self._call("read_mappings") as world:
+        async with self._calls.read("read_mappings") as world:
             return {name: index.mappings for name, index in world.indices.items()}
 
     async def start_reindex(self, old: str, new: str, per_second: int) -> str:
-        async with self._call("begin_reindex", f"{old} {new}", effect=True) as world:
-            return reindexing.start_reindex(world, old, new, per_second)
+        return await self._calls.change(
+            "begin_reindex", f"{old} {new}", lambda world: reindexing.start_reindex(world, old, new, per_second)
+        )
 
     async def find_reindex_task(self, new: str) -> str | None:
-        async with self._call("find_reindex", new) as world:
+        async with self._calls.read("find_reindex", new) as world:
             task_ids = (task for task, reindex in world.reindexing.items() if reindex.running and reindex.new == new)
             return next(task_ids, None)
 
     async def fetch_reindex_task(self, task: str) -> ReindexTask:
-        async with self._call("reindex_task", task) as world:
+        async with self._calls.read("reindex_task", task) as world:
             reindex = world.reindexing.get(task)
             if reindex is None:
                 return ReindexTask(0, 0, running=False, failure="the engine has lost the task")
@@ -115,15 +122,13 @@ class SimIndices:
             )
 
     async def rethrottle(self, task: str, per_second: int) -> None:
-        async with self._call("rethrottle", task, effect=True) as world:
-            reindexing.rethrottle(world, task, per_second)
+        await self._calls.change("rethrottle", task, lambda world: reindexing.rethrottle(world, task, per_second))
 
     async def cancel_reindex(self, task: str) -> None:
-        async with self._call("cancel_reindex", task, effect=True) as world:
-            world.reindexing.pop(task, None)
+        await self._calls.change("cancel_reindex", task, lambda world: world.reindexing.pop(task, None))
 
     async def replace(self, old: str, new: str, aliases: Mapping[str, Mapping[str, Any]]) -> None:
-        async with self._call("replace_index", f"{old} {new}", effect=True) as world:
+        def apply(world: SimWorld) -> None:
             _get_index(world, new)
             if conflicts := [name for name in aliases if name in world.indices and name != old]:
                 raise EngineError(f"POST /_aliases: an index [{conflicts}] exists", status=_BAD_REQUEST)
@@ -131,27 +136,41 @@ class SimIndices:
             world.indices[new].aliases = {name: dict(fields) for name, fields in aliases.items()}
             world.indices[new].used = True
 
+        await self._calls.change("replace_index", f"{old} {new}", apply)
+
     async def delete_copy(self, new: str, old: str, guard: str) -> None:
-        async with self._call("delete_copy", f"{new} {old}", effect=True) as world:
+        def apply(world: SimWorld) -> None:
             guarded = _get_standalone_index(world, old)
             _remove_index(world, new)
             guarded.aliases[guard] = {}
 
+        await self._calls.change("delete_copy", f"{new} {old}", apply)
+
+    async def delete_standalone(self, name: str) -> None:
+        def apply(world: SimWorld) -> None:
+            _remove_index(world, _get_standalone_index(world, name).name)
+
+        await self._calls.change("delete_copy", name, apply)
+
     async def add_alias(self, index: str, alias: str) -> None:
-        async with self._call("add_alias", index, effect=True) as world:
+        def apply(world: SimWorld) -> None:
             _get_standalone_index(world, index).aliases[alias] = {}
 
+        await self._calls.change("add_alias", index, apply)
+
     async def remove_alias(self, index: str, alias: str) -> None:
-        async with self._call("remove_alias", index, effect=True) as world:
+        def apply(world: SimWorld) -> None:
             if index in world.indices:
                 world.indices[index].aliases.pop(alias, None)
 
+        await self._calls.change("remove_alias", index, apply)
+
     async def fetch_write_index(self, data_stream: str) -> str:
-        async with self._call("write_index", data_stream) as world:
+        async with self._calls.read("write_index", data_stream) as world:
             return _get_write_index(world, data_stream).name
 
     async def rollover(self, name: str, index: str) -> None:
-        async with self._call("rollover", name, effect=True) as world:
+        def apply(world: SimWorld) -> None:
             if world.indices[index].rolled_over_ms is not None:
                 return
             written = (
@@ -162,25 +181,29 @@ class SimIndices:
             newest = next(written, None) or _get_write_index(world, name)
             stem, _, generation = newest.name.rpartition("-")
             next_name = f"{stem}-{int(generation) + 1:06}"
-            _create_index(world, IndexBody(next_name, _build_index_body(newest).settings, newest.mappings))
+            create_index(world, IndexBody(next_name, _build_index_body(newest).settings, newest.mappings))
             created = world.indices[next_name]
             created.data_stream, created.used = newest.data_stream, True
             if name in newest.aliases:
                 created.aliases[name], newest.aliases[name] = {"is_write_index": True}, {"is_write_index": False}
             newest.used, newest.rolled_over_ms = False, int(world.now_s * 1000)
 
+        await self._calls.change("rollover", name, apply)
+
     async def fetch_rollover_time_ms(self, name: str) -> int | None:
-        async with self._call("rolled_over_ms", name) as world:
+        async with self._calls.read("rolled_over_ms", name) as world:
             return world.indices[name].rolled_over_ms
 
     async def replace_backing_index(self, data_stream: str, old: str, new: str) -> None:
-        async with self._call("replace_in_stream", f"{old} {new}", effect=True) as world:
+        def apply(world: SimWorld) -> None:
             if _get_index(world, old).data_stream != data_stream or _get_write_index(world, data_stream).name == old:
                 raise EngineError(f"POST /_data_stream/_modify: cannot remove [{old}]", status=_BAD_REQUEST)
             if _get_index(world, new).aliases:
                 raise EngineError(f"POST /_data_stream/_modify: [{new}] has an alias", status=_BAD_REQUEST)
             world.indices[old].data_stream = None
             world.indices[new].data_stream = data_stream
+
+        await self._calls.change("replace_in_stream", f"{old} {new}", apply)
 
 
 def _get_index(world: SimWorld, name: str) -> SimIndex:
@@ -204,7 +227,7 @@ def _remove_index(world: SimWorld, name: str) -> None:
     world.delete_index(name)
 
 
-def _create_index(world: SimWorld, body: IndexBody) -> None:
+def create_index(world: SimWorld, body: IndexBody) -> None:
     if body.name in world.indices:
         raise EngineError(f"resource_already_exists_exception: index [{body.name}]", status=_BAD_REQUEST)
     settings = {

@@ -8,22 +8,20 @@ from copy import deepcopy
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
 from shardlift.model.cluster_objects import Body, ClusterObjects, IndexLinks, ObjectKind
-from shardlift.simulator.indices import CallWrapper
+from shardlift.simulator.calls import SimCalls
+from shardlift.simulator.world import SimWorld
 
 _REFUSED = 400
 
 
 class SimObjects:
-    """The alias API of a simulated cluster.
+    """The alias API of a simulated cluster."""
 
-    Each request runs inside the context manager that `call` returns.
-    """
-
-    def __init__(self, call: CallWrapper) -> None:
-        self._call = call
+    def __init__(self, calls: SimCalls) -> None:
+        self._calls = calls
 
     async def read(self, engine: EngineKind) -> ClusterObjects:
-        async with self._call("objects", engine) as world:
+        async with self._calls.read("objects", engine) as world:
             indices = world.indices.values()
             return ClusterObjects(
                 aliases={index.name: deepcopy(index.aliases) for index in indices if index.aliases},
@@ -35,10 +33,12 @@ class SimObjects:
         raise EngineError(f"a simulated cluster cannot store {kind.path.format(name)}", status=_REFUSED)
 
     async def update_aliases(self, actions: Sequence[Body]) -> None:
-        async with self._call("update_aliases", effect=True) as world:
+        def apply(world: SimWorld) -> None:
             for definition in (dict(action["add"]) for action in actions):
                 index, alias = definition.pop("index"), definition.pop("alias")
                 world.indices[index].aliases[alias] = definition
+
+        await self._calls.change("update_aliases", "", apply)
 
     async def set_ism_policy(self, index: str, policy: str | None) -> None:
         raise EngineError(f"a simulated cluster has no ISM to assign {policy} to {index}", status=_REFUSED)

@@ -212,6 +212,8 @@ def evaluate_move(world: SimWorld, move: Move) -> MoveVerdict:
     target = world.nodes.get(move.target)
     if copy is None:
         decisions = [Decision("move_allocation_command", "NO", f"no such shard on {move.source}", move.target)]
+    elif copy.state is not CopyState.STARTED:
+        decisions = [Decision("move_allocation_command", "NO", "the shard has not been started", move.target)]
     elif target is None or not target.up:
         decisions = [Decision("move_allocation_command", "NO", "no such node", move.target)]
     else:

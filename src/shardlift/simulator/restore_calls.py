@@ -8,8 +8,8 @@ from shardlift.errors import EngineError
 from shardlift.model import EngineKind
 from shardlift.model.restore import NameKind, ObservedRestores, RestoreSpec, SnapshotContents
 from shardlift.simulator import restores
+from shardlift.simulator.calls import SimCalls
 from shardlift.simulator.entities import SimSnapshotIndex
-from shardlift.simulator.indices import CallWrapper
 from shardlift.simulator.snapshots import REPOSITORY, get_stored_snapshots
 from shardlift.simulator.world import SimWorld
 
@@ -19,16 +19,16 @@ _REFUSED = 400
 class SimRestores:
     """The snapshot restore API of a simulated cluster.
 
-    Each request runs inside the context manager that `call` returns. `others` is a function that returns the clusters
+    `others` is a function that returns the clusters
     whose repositories this cluster can read, keyed by repository name.
     """
 
-    def __init__(self, call: CallWrapper, others: Callable[[], Mapping[str, SimWorld]] = dict) -> None:
-        self._call = call
+    def __init__(self, calls: SimCalls, others: Callable[[], Mapping[str, SimWorld]] = dict) -> None:
+        self._calls = calls
         self._others = others
 
     async def locate_snapshot(self, snapshot: str, uuid: str = "") -> Mapping[str, str]:
-        async with self._call("holders", snapshot) as world:
+        async with self._calls.read("holders", snapshot) as world:
             worlds = {**dict.fromkeys((REPOSITORY.name, *world.archives), world), **(self._others() if uuid else {})}
             uuids = {
                 name: stored.uuid
@@ -38,24 +38,28 @@ class SimRestores:
             return {name: found_uuid for name, found_uuid in uuids.items() if uuid in {"", found_uuid}}
 
     async def fetch_contents(self, repository: str, snapshot: str) -> SnapshotContents:
-        async with self._call("contents", snapshot) as world:
+        async with self._calls.read("contents", snapshot) as world:
             return restores.summarize_snapshot(self._get_saved_indices(world, repository, snapshot))
 
     async def list_names(self) -> Mapping[str, NameKind]:
-        async with self._call("names") as world:
+        async with self._calls.read("names") as world:
             return restores.list_used_names(world)
 
     async def start_restore(self, order: RestoreSpec) -> None:
-        async with self._call("begin_restore", order.snapshot, effect=True) as world:
+        def apply(world: SimWorld) -> None:
             saved = self._get_saved_indices(world, order.repository, order.snapshot)
             restores.start_restore(world, order, saved, world.delete_index)
 
+        await self._calls.change("begin_restore", order.snapshot, apply)
+
     async def set_closed(self, index: str, *, closed: bool) -> None:
-        async with self._call("close_index" if closed else "open_index", index, effect=True) as world:
+        def apply(world: SimWorld) -> None:
             world.indices[index].closed = closed
 
+        await self._calls.change("close_index" if closed else "open_index", index, apply)
+
     async def fetch_progress(self) -> ObservedRestores:
-        async with self._call("restores") as world:
+        async with self._calls.read("restores") as world:
             return restores.observe_restores(world)
 
     async def find_missing_privileges(self, engine: EngineKind) -> tuple[str, ...]:

@@ -8,6 +8,7 @@ from shardlift.errors import (
     RefusedError,
 )
 from shardlift.execution.backend import ClusterBackend
+from shardlift.execution.changes import REPOSITORIES, ChangeSender
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.hosts.protocol import Provisioner, require_capability
 from shardlift.messages.formatting import format_names
@@ -23,9 +24,9 @@ from shardlift.model.abandoned_history import (
     list_snapshots_since,
 )
 from shardlift.model.backups import REPOSITORY, choose_default_repository
+from shardlift.model.changes import ClusterChange
 from shardlift.model.snapshot import VerificationResult
 from shardlift.planning.rules.backups import advise_repository_repair, advise_repository_rotation
-from shardlift.store.leases import Lease
 from shardlift.store.store import Store
 
 
@@ -89,7 +90,8 @@ async def require_safe_repository(store: Store, cluster: Cluster, engine: Engine
         )
 
 
-async def add_repository(backend: ClusterBackend, lease: Lease, cluster: Cluster, engine: Engine) -> None:
+async def add_repository(backend: ClusterBackend, changes: ChangeSender, cluster: Cluster) -> None:
+    engine = changes.engine
     provisioner = require_capability(
         backend.get_cluster_driver(cluster), Provisioner, "create a directory for snapshots"
     )
@@ -100,11 +102,14 @@ async def add_repository(backend: ClusterBackend, lease: Lease, cluster: Cluster
         "max_snapshot_bytes_per_sec": cluster.snapshots.max_snapshot_rate,
         "max_restore_bytes_per_sec": cluster.snapshots.max_restore_rate,
     }
-    lease.check()
+    settings = {"location": directory, **{key: rate for key, rate in rates.items() if rate}}
+
+    async def is_registered() -> bool:
+        return bool(await fetch_repository_location(cluster, engine))  # only the rates may still be on their way
+
+    change = ClusterChange(REPOSITORIES, f"register the snapshot repository {REPOSITORY}")
     try:
-        await engine.add_repository(
-            REPOSITORY, {"location": directory, **{key: rate for key, rate in rates.items() if rate}}
-        )
+        await changes.send(change, lambda: engine.add_repository(REPOSITORY, settings), is_registered)
     except EngineError as error:
         if "path.repo" not in error.message:
             raise

@@ -63,9 +63,8 @@ async def _rotate_affected_repositories(
             continue
         key = _PATH_SETTING[str(old["type"])]
         new, archive = _append_subdirectory(old, key, history.directory), f"{name}-before-{history.task_id[:8]}"
-        journal.lease.check()
         try:
-            await engine.reregister_repository(archive, _copy_with_setting(old, "readonly", "true"))
+            await undo_log.changes.reregister_repository(archive, _copy_with_setting(old, "readonly", "true"))
         except ProbeError as error:
             refused.append(f"repository {quote_name(name)} cannot be rotated: {error.message}")
             continue

@@ -11,11 +11,13 @@ from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 
 import structlog
 
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
+from shardlift.engine.outcomes import UnknownOutcomeError
 from shardlift.engine.protocol import Engine
 from shardlift.errors import (
     BusyError,
@@ -26,6 +28,7 @@ from shardlift.errors import (
     report_completed,
 )
 from shardlift.execution.backend import ClusterBackend
+from shardlift.execution.changes import ChangeSender
 from shardlift.execution.downtime.repositories import verify_repositories
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.formatting import format_names
@@ -39,6 +42,7 @@ from shardlift.model import (
     SnapshotState,
 )
 from shardlift.model.backups import Mount
+from shardlift.model.changes import ClusterChange, SnapshotResult, format_snapshot_subject
 from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.model.snapshot import VerificationResult, VerificationStatus
 from shardlift.model.values import parse_comma_list
@@ -153,8 +157,14 @@ class SnapshotService:
 
     @needs_permission(Permission.INTERNAL)
     async def create_snapshot_with_lease(self, lease: Lease, cluster: Cluster, name: str, description: str) -> Snapshot:
-        """Start a snapshot of all indices for a job that holds the lease. Raises the same errors as `create`."""
+        """Start a snapshot of all indices for a job that holds the lease. Raises the same errors as `create`.
+
+        If an earlier, unanswered request starts the snapshot, that one is returned.
+        """
         async with self._backend.open_engine(cluster) as engine:
+            await self._create_sender(lease, engine).settle(format_snapshot_subject(name))
+            if (existing := await self._lister.find_snapshot(cluster, engine, name)) is not None:
+                return existing
             await require_safe_repository(self._store, cluster, engine)
             return await self._create_snapshot(lease, cluster, engine, name, SnapshotNote(description))
 
@@ -213,7 +223,7 @@ class SnapshotService:
                 and await journal.load_abandoned_history()
                 and not await fetch_repository_location(cluster, engine)
             ):
-                await add_repository(self._backend, lease, cluster, engine)
+                await add_repository(self._backend, self._create_sender(lease, engine), cluster)
             return await rotate_repositories(engine, journal)
 
     @needs_permission(Permission.TAKE_SNAPSHOTS)
@@ -278,6 +288,7 @@ class SnapshotService:
     async def _take_scheduled_snapshot(self, schedule: AutomaticSnapshots, name: str) -> None:
         cluster = await self._store.load_cluster(schedule.cluster_id)
         async with self._lock_cluster(cluster) as (engine, lease):
+            await self._create_sender(lease, engine).settle(format_snapshot_subject(name))
             listed = await self._lister.list_snapshots_with_selected_details(cluster, engine, name)
             # If another cluster's snapshot has this name, this one fails and the error is logged.
             if name in {entry.observed.name for entry in listed if not entry.observed.foreign}:
@@ -342,6 +353,8 @@ class SnapshotService:
         partial: bool = False,
     ) -> Snapshot:
         repository = await resolve_repository(cluster, engine, writes=True)
+        changes = self._create_sender(lease, engine)
+        await changes.settle(format_snapshot_subject(name))
         listed = await engine.list_snapshots(repository, ())
         running = next((snapshot.name for snapshot in listed if snapshot.state is SnapshotState.RUNNING), None)
         if running is not None:
@@ -358,7 +371,7 @@ class SnapshotService:
             )
         await self._check_snapshot_limit(cluster, names, name)
         if get_cluster_type(cluster.driver).is_provisioned:
-            await add_repository(self._backend, lease, cluster, engine)
+            await add_repository(self._backend, self._create_sender(lease, engine), cluster)
         await verify_repositories(engine, self._create_journal(lease), repository)
         verification = await self._verify_repository(cluster, engine, repository)
         # Scheduled snapshots and restores go ahead, and so does an account that is not permitted to verify.
@@ -367,9 +380,14 @@ class SnapshotService:
         # Write the note first, so that an automatic snapshot still expires after a lost response or a crash.
         await self._snapshot_store.write_note(cluster.id, name, metadata, names)
         objects = await _read_objects(cluster, engine)
-        lease.check()
+        change = ClusterChange(
+            format_snapshot_subject(name), f"start the snapshot {name}", SnapshotResult(repository, name, exists=True)
+        )
         try:
-            await engine.take_snapshot(repository, name, indices or "*", partial=partial)
+            await changes.send(change, lambda: engine.take_snapshot(repository, name, indices or "*", partial=partial))
+        except UnknownOutcomeError as error:
+            error.remedy = advise("try again unless `shardlift snapshot list {}` shows {}", cluster.name, name)
+            raise
         except EngineError as error:
             if error.status == 404:  # noqa: PLR2004  # Not Found
                 known = sorted({copy.index for copy in await engine.fetch_shards()})
@@ -429,10 +447,15 @@ class SnapshotService:
         done: list[str] = []
         with report_completed(done):
             for snapshot in snapshots:
-                lease.check()
-                await engine.delete_snapshot(repository, snapshot.observed.name)
-                done.append(f"the snapshot {snapshot.observed.name} was deleted")
+                name = snapshot.observed.name
+                result = SnapshotResult(repository, name, exists=False)
+                change = ClusterChange(format_snapshot_subject(name), f"delete the snapshot {quote_name(name)}", result)
+                await self._create_sender(lease, engine).send(change, partial(engine.delete_snapshot, repository, name))
+                done.append(f"the snapshot {name} was deleted")
                 await self._objects.delete(cluster.project_id, snapshot.observed.uuid)
+
+    def _create_sender(self, lease: Lease, engine: Engine) -> ChangeSender:
+        return ChangeSender.from_journal(self._create_journal(lease), engine)
 
     def _create_journal(self, lease: Lease) -> RollbackJournal:
         return RollbackJournal(self._store.database, lease)

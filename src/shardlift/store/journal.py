@@ -20,6 +20,7 @@ from shardlift.store.codec import decode_policy, encode_wait, from_row
 from shardlift.store.database import Database, fetch_column, fetch_rows, fetch_value
 from shardlift.store.interruptions import add_failure, record_wait_interruption
 from shardlift.store.leases import Lease
+from shardlift.store.pending_changes import PendingChanges
 from shardlift.store.scheduling import IS_CANARY_EXCLUSION, SPARE
 from shardlift.store.tables import UtcTime, cluster, node, recovery, setting_change, step, task
 
@@ -121,6 +122,7 @@ class Journal:
 
     def __init__(self, database: Database, lease: Lease) -> None:
         self._database = database
+        self.pending_changes = PendingChanges(database, lease.cluster_id)
         self.lease = lease
         self._recovery_bytes: dict[str, dict[str, int]] = {}
 

@@ -416,6 +416,16 @@ setting_change = Table(
     Column("note", Text, nullable=False),
 )
 
+# A `model.changes.ClusterChange` that may have been sent, and whose outcome is not known yet.
+pending_change = Table(
+    "pending_change",
+    metadata,
+    Column("cluster_id", ForeignKey("cluster.id", ondelete="CASCADE"), primary_key=True),
+    Column("id", String(32), primary_key=True),
+    Column("subject", Text, nullable=False),
+    Column("change", Text, nullable=False),
+)
+
 # A `model.interruption.Interruption`. A retry or a resume overwrites these facts in `task` and `step`.
 interruption = Table(
     "interruption",

@@ -137,7 +137,7 @@ class ClusterState:
                 self.expected_down_nodes and is_recent and reading.connection_problem not in ACCESS_PROBLEMS
             )
             return None if may_be_election else ClusterProblem.SILENT
-        if reading.health.status is Health.RED and reading.unavailable_shards:
+        if reading.health.status is Health.RED and reading.has_unavailable_shards:
             return ClusterProblem.RED
         if self.down_nodes or self.unresponsive_nodes:
             return ClusterProblem.DOWN if self.down_nodes else ClusterProblem.UNRESPONSIVE

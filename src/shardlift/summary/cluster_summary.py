@@ -217,6 +217,8 @@ def summarize_cluster_problem(cluster_state: ClusterState, *, may_act: bool) -> 
 
 
 def describe_lost_shards(cluster_state: ClusterState) -> str:
+    if cluster_state.reading.has_uncounted_shards:
+        return "Some shards have no started copy"
     count = sum(cluster_state.reading.unavailable_shards.values())
     return f"{format_count(count, 'shard has', 'shards have')} no started copy"
 

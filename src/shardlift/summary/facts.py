@@ -70,9 +70,10 @@ def describe_client_impact(cluster_state: ClusterState) -> Fact:
     if reading.health is None:
         return Fact(label, *_describe_unreachable_impact(cluster_state))
     if cluster_state.problem is ClusterProblem.RED or reading.flood_stage_nodes:
-        lost = f"Searches fail on {format_count(len(reading.unavailable_shards), 'index', 'indices')}"
+        indices = format_count(len(reading.unavailable_shards), "index", "indices")
+        lost = f"Searches fail on {'some indices' if reading.has_uncounted_shards else indices}"
         full = Fact(label, "Possibly", "Writes fail on every index with a shard on a full disk")
-        return Fact(label, "Yes", lost) if reading.unavailable_shards else full
+        return Fact(label, "Yes", lost) if reading.has_unavailable_shards else full
     before = None if cluster_state.is_idle else cluster_state.series.before
     slow = "Requests that involve an unresponsive node can be delayed" if cluster_state.unresponsive_nodes else ""
     if (

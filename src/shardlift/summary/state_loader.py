@@ -31,7 +31,7 @@ from shardlift.summary.phase import Phase
 
 _MAX_RECOVERY_TASKS = 20
 _PATIENT_TIMEOUT_S = 12.0  # a request waits 10 s for an election
-_SNAPSHOTS_TIMEOUT_S = 8.0  # a command without a server has no earlier result to fall back on
+_SNAPSHOTS_TIMEOUT_S = 5.0  # a command without a server has no earlier result to fall back on
 
 
 @dataclass(frozen=True, slots=True)

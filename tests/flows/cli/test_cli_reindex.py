@@ -11,10 +11,11 @@ import pytest
 from shardlift.errors import BusyError, EngineError, RefusedError
 from shardlift.jobs.operations import OperationStatus
 from shardlift.model import EngineKind, Version
+from shardlift.model.claim import CLAIM_PREFIX
 from shardlift.model.requests import RestartRequest
 from shardlift.simulator.builder import make_sim_image
 from shardlift.store.copying import pause_restored_tasks
-from tests.support.clusters.worlds import Crash, SimulationLab
+from tests.support.clusters.worlds import Crash, SimulationLab, make_cluster
 
 VIRTUAL_TIME = True
 
@@ -84,6 +85,37 @@ async def test_crashed_rebuild_resumes_before_new_task_starts(lab: SimulationLab
     assert await wait_for_operation(lab, operation_id) is OperationStatus.SUCCESS
     assert {*lab.world.indices} == {"rebuilt-8-index-0", "rebuilt-8-index-1"}
     assert (await lab.reload_task(task)).begun_at is None
+
+
+@pytest.mark.lab(images=(ES_8, ES_9), runs=ES_8)
+async def test_rebuild_respects_and_holds_the_claim(lab: SimulationLab) -> None:
+    lab.world.persistent[f"{CLAIM_PREFIX}other"] = "books in state directory 0123456789ab"
+    backdate_indices(lab)
+    with pytest.raises(BusyError):
+        await lab.service.reindexing.start(lab.cluster, ES_9)
+    lab.world.persistent.clear()
+    operation_id = await crash_during_rebuild(lab)
+    assert [*lab.world.persistent] == [CLAIM_PREFIX + lab.cluster.id]
+    assert (await wait_for_operation(lab, operation_id), lab.world.persistent) == (OperationStatus.SUCCESS, {})
+
+
+@pytest.mark.slow
+@pytest.mark.lab(images=(ES_8, ES_9), runs=ES_8)
+@pytest.mark.parametrize("has_owner", [True, False])
+async def test_another_server_resumes_only_a_rebuild_without_an_owner(
+    lab: SimulationLab, tmp_path: Path, has_owner: bool
+) -> None:
+    await crash_during_rebuild(lab)
+    lab.remove_claim()
+    if not has_owner:
+        marker = lab.world.indices["rebuilt-8-index-0"].mappings["_meta"]["shardlift"]
+        del marker["record"], marker["state_dir"]
+    async with lab.use_state_dir(tmp_path) as elsewhere:
+        await elsewhere.service.store.add_project(lab.cluster.project_id, "lab", lab.clock.now())
+        await elsewhere.service.store.add_cluster(make_cluster(lab.cluster.project_id, 3, ("zone-a",), image=ES_8))
+        await elsewhere.service.reindexing.resume_orphaned_rebuilds()
+        await elsewhere.advance_jobs()
+    assert ("index-0" in lab.world.indices, "rebuilt-8-index-0" in lab.world.indices) == (has_owner, True)
 
 
 @pytest.mark.lab(images=(ES_8, ES_9), runs=ES_8)

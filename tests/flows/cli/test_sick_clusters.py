@@ -10,6 +10,8 @@ from shardlift.cli.commands import snapshots
 from shardlift.errors import ShardliftError
 from shardlift.simulator.driver import SimDriver
 from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
+from tests.support.clusters.rolling_server import serve_rolling_cluster
+from tests.support.clusters.rolling_state import RollingState
 
 pytestmark = pytest.mark.slow
 
@@ -40,6 +42,14 @@ def test_status_and_check_name_access_problem(shardlift, cluster, *, field, valu
         assert (remedy in printed, "diagnose" in printed) == (True, False)
 
 
+def test_check_of_slow_master_names_the_timeout_setting(shardlift, monkeypatch):
+    with serve_rolling_cluster(RollingState(), read_delay_s=5) as fake:
+        assert shardlift("cluster", "adopt", "prod", fake.url)[0] == 0
+        monkeypatch.setenv("SHARDLIFT_ENGINE_TIMEOUT_S", "2")
+        code, error, _ = shardlift("check", "prod", "--json")
+    assert (code, "SHARDLIFT_ENGINE_TIMEOUT_S" in error["remedy"]) == (3, True)
+
+
 def test_adoption_during_task_replaces_only_valid_credentials_of_same_cluster(shardlift, cluster, monkeypatch):
     url = f"http://{cluster.http_address}"
     assert shardlift("restart", "prod", "--by-hand")[0] == 0
@@ -55,6 +65,15 @@ def test_adoption_during_task_replaces_only_valid_credentials_of_same_cluster(sh
     code, adopted, _ = shardlift("cluster", "adopt", "prod", url, "--json")
     assert (code, adopted["credentials_only"], len(adopted["cluster"]["nodes"])) == (0, True, 3)
     assert shardlift("status", "prod", "--json")[1]["connection_problem"] is None
+
+
+def test_adoption_during_task_sends_stored_credentials_only_to_stored_addresses(shardlift, cluster, monkeypatch):
+    assert shardlift("restart", "prod", "--by-hand")[0] == 0
+    monkeypatch.delenv("SHARDLIFT_CLUSTER_TOKEN")
+    other = RestCluster(cluster.members, uuid="another", http_address=cluster.http_address)
+    with serve_cluster(other) as other_url:
+        assert shardlift("cluster", "adopt", "prod", other_url, "--insecure")[0] == 2
+    assert other.authorizations == {None}
 
 
 def test_status_and_check_mention_archived_settings(shardlift):

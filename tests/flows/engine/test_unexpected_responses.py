@@ -41,7 +41,7 @@ async def test_overdue_snapshot_is_logged_once(lab: SimulationLab, wording) -> N
     settings = SnapshotSettings(enabled=True, automatic=True, prefix="nightly", period="02:00 GMT+08:00", keep_days=3)
     await lab.service.snapshots.configure(lab.cluster, settings)
     await lab.clock.sleep(2 * 86400)
-    lab.fault = raise_unexpected_error
+    lab.service.backend.open_engine = raise_unexpected_error  # type: ignore[assignment, method-assign]
     with capture_logs() as logs:
         await lab.service.snapshots.take_due_snapshots()
         await lab.service.snapshots.take_due_snapshots()

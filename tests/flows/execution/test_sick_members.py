@@ -103,6 +103,18 @@ async def test_canary_outlasts_expired_credentials(lab):
     assert (await lab.service.approve(task.id)).status is TaskStatus.SUCCESS, "approval is idempotent"
 
 
+async def test_waiting_canary_does_not_excuse_failed_logins_through_a_load_balancer(lab):
+    url = "https://balancer:9200"
+    logins = lab.service.backend.open_engine(lab.cluster).logins
+    task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=Policy(canary=True))
+    async with lab.run_tasks_in_background():
+        await lab.wait_until_blocked(task, WaitKind.APPROVAL)
+        await lab.clock.sleep(5)
+        logins.record_refusal(url)
+        assert logins.select_endpoints([url]) == []
+        assert logins.is_rejected([url])
+
+
 @pytest.mark.parametrize("step", [SubStep.SAFETY_CHECK, SubStep.CLUSTER_REJOIN])
 async def test_abort_does_not_wait_for_credentials(lab, step):
     task = await lab.submit_upgrade(Strategy.IN_PLACE)

@@ -11,6 +11,8 @@ import httpx
 import pytest
 
 from benchmarks import slow_master
+from shardlift.engine.rest import RestEngine
+from shardlift.engine.transport import Transport
 from tests.support.clusters.filtered_json import render_json
 from tests.support.clusters.rolling_server import serve_rolling_cluster
 from tests.support.clusters.rolling_state import RollingState
@@ -53,6 +55,16 @@ def test_abandoned_reads_continue() -> None:
                 client.get(f"{fake.get_node_url(node)}/_recovery", timeout=httpx.Timeout(30, read=0.1))
         fake.wait_for_reads()
         assert (fake.identical_reads_max, [request.is_abandoned for request in fake.requests]) == (2, [True, True])
+
+
+@pytest.mark.slow
+async def test_client_of_large_cluster_reads_plugins_once_and_parts_of_the_routing_table() -> None:
+    with serve_rolling_cluster(RollingState(nodes=15, copies=3000)) as fake:
+        async with RestEngine(Transport({"any": fake.url}, request_timeout_s=30)) as engine:
+            assert await engine.fetch_members() == await engine.fetch_members()
+            held = {copy for copy in await engine.fetch_shards_on_node("data-003") if copy.node == "data-003"}
+            assert held == {copy for copy in await engine.fetch_shards() if copy.node == "data-003"} != set()
+        assert sum("plugins" in request.path for request in fake.requests) == 1
 
 
 @pytest.mark.slow

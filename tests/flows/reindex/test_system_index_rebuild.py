@@ -20,6 +20,7 @@ from shardlift.store.database import fetch_rows
 from shardlift.store.encryption import Encryption, parse_key_id
 from shardlift.store.jobs import JobStore
 from shardlift.store.keys import KeyStore
+from shardlift.store.saved_indices import SavedIndexJournal
 from tests.support.clusters.document_cluster import DocumentBackend, DocumentIndices, DocumentState
 from tests.support.clusters.worlds import NEW, OLD, Crash, SimulationLab
 
@@ -106,13 +107,14 @@ async def test_system_index_rebuild_loses_no_data_after_crash_at_any_point(
     site, visited = await create_site(lab, index), set()
 
     def crash_once(*point: str) -> None:
+        point = tuple(part.partition("-token-")[0] for part in point)  # each token has a new name
         if point not in visited:
             visited.add(point)
             raise Crash
 
     await site.start()
     lab.fault = crash_once
-    statuses = [await site.run() for _ in range(20)]
+    statuses = [await site.run() for _ in range(30)]
     assert statuses[-1] is JobStatus.SUCCESS
     assert (*DELETED, index.name) in visited
     assert {where for _, operation, where in visited if operation == "create_documents"} == {index.name}
@@ -150,9 +152,40 @@ async def test_aborting_running_rebuild_recreates_deleted_system_index(lab: Simu
     await site.assert_complete(OLD.version)
 
 
-async def test_aborted_rebuild_waits_for_delayed_index_deletion(lab: SimulationLab) -> None:
+@pytest.mark.parametrize("is_aborted", [False, True])
+async def test_delete_request_that_arrives_after_the_job_has_ended_fails(lab: SimulationLab, is_aborted: bool) -> None:
     site = await create_site(lab)
     await site.crash_at(("before", "delete_index"))
+    (token,) = lab.world.indices.keys() - {OBJECTS.name}
+    if is_aborted:
+        await site.jobs.abort(site.job_id, lab.clock.now())
+    await site.run()
+    with pytest.raises(EngineError):
+        await site.indices.delete_with_token(OBJECTS.name, token)
+    await site.assert_complete(FIRST.version if is_aborted else OLD.version)
+
+
+async def test_index_is_not_deleted_after_a_write_that_its_saved_documents_lack(lab: SimulationLab) -> None:
+    def write_when_token_is_created(_when: str, _what: str, where: str) -> None:
+        lab.world.ailments.updates[OBJECTS.name] += "-token-" in where
+
+    site = await create_site(lab)
+    await site.start()
+    lab.fault = write_when_token_is_created
+    assert await site.run() is JobStatus.FAILED
+    await site.assert_complete(FIRST.version)
+
+
+async def test_aborted_rebuild_waits_for_delayed_index_deletion_of_earlier_release(lab: SimulationLab) -> None:
+    site = await create_site(lab)
+    await site.crash_at(("before", "delete_index"))
+    service = lab.service
+    async with service.leases.hold(lab.cluster.id) as lease:
+        encryption = Encryption(service.settings.master_key_path)
+        journal = SavedIndexJournal(service.store.database, lease, encryption, lab.cluster.project_id, "simulated")
+        saved = await journal.load_state(OBJECTS.name)
+        lab.world.delete_index(saved.token)
+        await journal.save_state(replace(saved, token=None))
     await site.jobs.abort(site.job_id, lab.clock.now())
     asyncio.get_running_loop().call_later(20, lab.world.delete_index, OBJECTS.name)
     assert await site.run() is JobStatus.ABORTED

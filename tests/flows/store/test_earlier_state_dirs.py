@@ -233,10 +233,11 @@ async def test_interrupted_index_rebuild_completes(commit: str, fast_home: Path)
         _, old = await _fetch_index_states(service, "half-built")
         assert old == (True, DOCUMENTS)
         async with resume_clusters(service, "half-built"):
-            while await _has_index(service, "half-built", "index-1"):
+            jobs, cluster = JobStore(service.store.database), await service.load_cluster("half-built")
+            while await _has_index(service, "half-built", "index-1") or await jobs.list_running(cluster.id):
                 await service.clock.sleep(0.05)
         assert await _fetch_index_states(service, "half-built") == [(False, DOCUMENTS)]
-        plan = await service.reindexing.plan(await service.load_cluster("half-built"), service.backend.get_image(OS_3))
+        plan = await service.reindexing.plan(cluster, service.backend.get_image(OS_3))
         assert (plan.rebuilds, plan.findings) == ((), ())
 
 

@@ -15,11 +15,11 @@ from shardlift.demo.client import ClientRequest, ClusterClient
 from shardlift.engine.clients import open_engine
 from shardlift.engine.protocol import Engine
 from shardlift.errors import RefusedError, ShardliftError
+from shardlift.execution.changes import ChangeSender
 from shardlift.model import Rebuild
 from shardlift.reindex.copier import ProgressCallback
 from shardlift.reindex.rebuilder import IndexRebuilder
-from shardlift.reindex.requests import RebuildRequests
-from shardlift.timing.clock import SystemClock
+from tests.support.clusters.rebuilds import OWNER
 from tests.support.engine.cluster import LocalEngineCluster, get_shared_images_dir, run_real_cluster
 from tests.support.engine.managed_cluster import extract_remedy_request
 from tests.support.engine.reindex_module import prepare_images_with_reindex
@@ -52,8 +52,21 @@ async def create_books_index(client: ClusterClient) -> None:
         assert not outcome.body["errors"]
 
 
+class UnstoredChanges:
+    """Stands in for the database, which only a later process would read."""
+
+    async def add(self, _change: object) -> str:
+        return ""
+
+    async def remove(self, _change_id: str) -> None:
+        pass
+
+    async def find(self, _subject: str) -> dict:
+        return {}
+
+
 def create_rebuilder(engine: Engine, report: ProgressCallback) -> IndexRebuilder:
-    return IndexRebuilder(RebuildRequests(engine, SystemClock(), lambda: None), report)
+    return IndexRebuilder(ChangeSender(engine, UnstoredChanges()), OWNER, report)
 
 
 def get_minimal_images(_home: Path) -> Path:

@@ -80,7 +80,7 @@ def test_system_index_rebuild_succeeds(cluster: StalledCluster) -> None:
     cluster.run("snapshot", "create", "shop")
     cluster.run_with_stalls(STALLS, (*REINDEX, "--system-indices"), name=SYSTEM_INDEX)
     cluster.assert_rebuilt(SYSTEM_INDEX, snapshots=1)
-    cluster.assert_delayed(lambda request: request.path == f"/{SYSTEM_INDEX}")
+    cluster.assert_delayed(lambda request: request.path == "/_aliases")  # it deletes the index and its token
 
 
 @with_each_plan

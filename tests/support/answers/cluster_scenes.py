@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
@@ -28,7 +29,7 @@ from shardlift.model import (
     Version,
 )
 from shardlift.model.authentication import AuthenticationMethod
-from tests.support.answers.recording import ADMIN, READER
+from tests.support.answers.recording import ADMIN, READER, UPGRADER
 from tests.support.answers.scene_context import SceneContext
 
 RECOVERY_RATE = "indices.recovery.max_bytes_per_sec"
@@ -319,11 +320,37 @@ async def scene_relocation(stage: SceneContext) -> None:
     assert (health.relocating, health.is_stable) == (1, False)
     (active,) = (recovery for recovery in await engine.fetch_recoveries() if recovery.index == "moving")
     assert (active.shard, active.source, active.target, active.done) == (0, a, b, False)
+    assert [recovery.key for recovery in await engine.fetch_active_recoveries()] == [active.key]
     await stage.put_setting(RECOVERY_RATE, None)
     await stage.wait_until_stable()
     assert (await engine.fetch_health(wait_stable=True, timeout_s=30)).is_stable
     (done,) = (recovery for recovery in await engine.fetch_recoveries() if recovery.index == "moving")
     assert (done.key, done.done, done.bytes > 10_000, done.took_ms > 0) == (active.key, True, True, True)
+    assert await engine.fetch_active_recoveries() == ()
+    assert done in await engine.fetch_recoveries_on_node(b)
+    assert done not in await engine.fetch_recoveries_on_node(a) or not stage.facts.is_at_least("7.2.0")
+    on_target = [copy for copy in await engine.fetch_shards_on_node(b) if copy.index == "moving"]
+    assert [(copy.node, copy.state) for copy in on_target] == [(b, CopyState.STARTED)]
+    assert "moving" not in {copy.index for copy in await engine.fetch_shards_on_node(a)}
+
+
+async def scene_partial_reads(stage: SceneContext) -> None:
+    """Read parts of the state, as on a large cluster, with an index that is deleted between two requests."""
+    transport = stage.transports[UPGRADER]
+    await stage.create_index("books", {"number_of_replicas": 1})
+    await stage.wait_until_stable()
+    routing = await transport.request(calls.build_routing_call(["books", "deleted"]))
+    assert {copy.node for copy in parsers.parse_shard_copies(routing)} == {stage.a, stage.b}
+    assert parsers.parse_shard_copies(await transport.request(calls.build_routing_call(["deleted"]))) == ()
+    recoveries = await transport.request(calls.build_index_recoveries_call(["books", "deleted"]))
+    assert [recovery.index for recovery in parsers.parse_recoveries(recoveries)] == ["books"]
+    assert parsers.parse_node_indices(await transport.request(calls.build_node_indices_call("absent"))) is None
+    nodes = parsers.parse_members(
+        await transport.request(calls.MEMBERS), await transport.request(calls.NODES_WITHOUT_PLUGINS)
+    )
+    complete = [replace(node, plugins=(), processors=None) for node in await stage.upgrader.fetch_nodes()]
+    assert list(nodes) == complete
+    assert not await transport.lacks_master(stage.b, timeout_s=30)
 
 
 async def scene_before_a_stop(stage: SceneContext) -> None:

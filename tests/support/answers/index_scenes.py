@@ -44,6 +44,7 @@ async def scene_rebuild(stage: SceneContext) -> None:
     ]
     await indices.block_writes("books")
     await indices.block_writes("books")
+    await indices.wait_for_writes("books")
     assert await indices.fetch_max_seq_nos("books", 1) == [10]
     task = await indices.start_reindex("books", NEW.name, 10_000)
     if stage.facts.reindex:
@@ -75,6 +76,8 @@ async def scene_undo_or_swap(stage: SceneContext) -> None:
     await indices.remove_alias("books", "guard")
     await indices.remove_alias("books", "guard")
 
+    await indices.create(NEW)
+    await indices.delete_standalone(NEW.name)
     await indices.create(NEW)
     await indices.add_alias(NEW.name, "shelf")
     await indices.replace("books", NEW.name, {"books": {}})

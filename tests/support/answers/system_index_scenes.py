@@ -9,7 +9,11 @@ import pytest
 from shardlift.errors import EngineError
 from shardlift.model import IndexBody
 from shardlift.model.system_indices import IndexDocument
-from shardlift.reindex.system_indices.definitions import build_ingest_blocked_index, demote_write_aliases
+from shardlift.reindex.system_indices.definitions import (
+    build_ingest_blocked_index,
+    build_token_index,
+    demote_write_aliases,
+)
 from tests.support.answers.scene_context import SceneContext
 
 _INDEX = ".plugin-config"
@@ -41,6 +45,11 @@ async def scene_system_indices(stage: SceneContext) -> None:
     assert [page async for page in api.scroll_documents(_INDEX)] == [[valid]]
     assert await api.fetch_documents(_INDEX, [valid, invalid]) == [valid, None]
     await api.reload_security([stage.a, stage.b])
-    await api.delete_once(_INDEX)
+    token = replace(build_token_index(), name=".token")
+    with pytest.raises(EngineError, match="index_not_found"):
+        await api.delete_with_token(_INDEX, token.name)
+    await api.create_with_aliases(token)
+    await api.delete_with_token(_INDEX, token.name)
+    assert await stage.admin.indices.fetch_index(token.name) is None
     with pytest.raises(EngineError):
         await api.fetch_documents(_INDEX, [valid])

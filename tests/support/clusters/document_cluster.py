@@ -15,8 +15,10 @@ from shardlift.errors import EngineError
 from shardlift.model import Cluster, IndexBody, Version
 from shardlift.model.system_indices import IndexDocument
 from shardlift.simulator.backend import SimBackend
+from shardlift.simulator.calls import SimCalls
 from shardlift.simulator.engine import SimEngine
-from shardlift.simulator.indices import CallWrapper, SimIndices
+from shardlift.simulator.indices import SimIndices, create_index
+from shardlift.simulator.world import SimWorld
 
 _PAGE_SIZE = 2
 
@@ -41,22 +43,22 @@ class DocumentState:
 class DocumentIndices(SimIndices):
     """Implements both `IndicesApi` and `SystemIndicesApi`."""
 
-    def __init__(self, call: CallWrapper, state: DocumentState) -> None:
-        super().__init__(call)
+    def __init__(self, calls: SimCalls, state: DocumentState) -> None:
+        super().__init__(calls)
         self._state = state
 
     async def add_index(self, body: IndexBody, sources: Mapping[str, Any], version: Version | None = None) -> None:
         """Create an index as a plugin would. `version` overrides its creation version."""
         await self.create_with_aliases(body)
         await self.create_documents(body.name, [IndexDocument(*item) for item in sources.items()])
-        async with self._call("read_index", body.name) as world:
+        async with self._calls.read("read_index", body.name) as world:
             world.indices[body.name].created_on = version or world.indices[body.name].created_on
 
     async def fetch_index(self, name: str) -> IndexBody | None:
         body = await super().fetch_index(name)
         if body is None or name not in self._state.uuids:
             return body
-        async with self._call("read_index", name) as world:
+        async with self._calls.read("read_index", name) as world:
             internal_settings = {
                 "index.uuid": self._state.uuids[name],
                 "index.version.created": str(world.indices[name].created_on),
@@ -87,31 +89,44 @@ class DocumentIndices(SimIndices):
 
     async def create_documents(self, index: str, documents: Sequence[IndexDocument]) -> dict[str, str]:
         rejected = {doc.id: "mapper_parsing_exception" for doc in documents if doc.id in self._state.invalid}
-        async with self._call("create_documents", index, effect=True):
+
+        def apply(_world: SimWorld) -> None:
             for document in documents:
                 if document.id not in rejected:
                     self._state.documents[index].setdefault(document.id, document)
+
+        await self._calls.change("create_documents", index, apply)
         return rejected
 
     async def create_with_aliases(self, body: IndexBody) -> None:
-        async with self._call("create_index", body.name, effect=True) as world:
+        def apply(world: SimWorld) -> None:
             if body.aliases.keys() & world.indices.keys():
                 raise EngineError("an index exists with the same name as the alias", status=400)
-            await SimEngine(world).indices.create(body)
+            create_index(world, body)
             world.indices[body.name].aliases = {name: dict(fields) for name, fields in body.aliases.items()}
             self._state.documents[body.name] = {}
             self._state.uuids[body.name] = f"uuid-{next(self._state.numbers)}"
-            await asyncio.sleep(10)  # the engine responds once the primaries have started
 
-    async def delete_once(self, index: str) -> None:
-        await self.delete(index)
+        await self._calls.change("create_index", body.name, apply)
+        await asyncio.sleep(10)  # the engine responds once the primaries have started
+
+    async def delete_with_token(self, index: str, token: str) -> None:
+        def apply(world: SimWorld) -> None:
+            if not {index, token} <= world.indices.keys():
+                raise EngineError("index_not_found_exception", status=404)
+            world.delete_index(token)
+            world.delete_index(index)
+
+        await self._calls.change("delete_index", index, apply)
 
     async def flush(self, index: str) -> None:
         pass
 
     async def reload_security(self, nodes: Sequence[str]) -> None:
-        async with self._call("reload_security", effect=True):
+        def apply(_world: SimWorld) -> None:
             self._state.reloads += 1
+
+        await self._calls.change("reload_security", "", apply)
 
 
 class DocumentBackend(SimBackend):
@@ -123,5 +138,5 @@ class DocumentBackend(SimBackend):
 
     def open_engine(self, cluster: Cluster) -> SimEngine:
         engine = SimEngine(self.world, self._interceptor)
-        engine.indices = engine.system_indices = DocumentIndices(engine._simulate_call, self.state)
+        engine.indices = engine.system_indices = DocumentIndices(engine._calls, self.state)
         return engine

@@ -88,6 +88,7 @@ class RestCluster:
     http_address: str = ""  # shared by all nodes; required for adoption
     uuid: str = "8Sx0dJm1Rk2vYc5nT3hPqw"
     revoked: tuple[str, ...] = ()  # Authorization headers
+    authorizations: set[str | None] = field(default_factory=set)  # those that it has received
     requests: list[tuple[str, int]] = field(default_factory=list)
 
     def __post_init__(self) -> None:
@@ -139,7 +140,7 @@ class RestCluster:
         builders: dict[str, Callable[[], Any]] = {
             "/_cluster/health": self._build_health,
             "/_cluster/settings": lambda: {"persistent": self.persistent, "transient": {}, "defaults": DEFAULTS},
-            "/_cluster/state/": lambda: self._build_cluster_state(path.rpartition("/")[2].split(",")),
+            "/_cluster/state/": lambda: self._build_cluster_state(path.split("/")[3].split(",")),
             "/_nodes/stats": self._build_node_stats,
             "/_nodes": self._build_nodes_info,
             "/_tasks": lambda: {"tasks": []},
@@ -304,6 +305,7 @@ def serve_cluster(cluster: RestCluster) -> Iterator[str]:
         disable_nagle_algorithm = True  # otherwise each response body is delayed by 40 ms
 
         def do_GET(self) -> None:
+            cluster.authorizations.add(self.headers["Authorization"])
             is_revoked = self.headers["Authorization"] in cluster.revoked
             self.send_json(*((401, b"Unauthorized") if is_revoked else cluster.build_response(self.path)))
 

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from shardlift.engine import calls, explanations, parsers, snapshots
-from shardlift.engine.transport import format_engine_error
+from shardlift.engine.failures import format_engine_error
 from shardlift.model import CopyState, EngineKind, Health, ShardCopy, Version
 from shardlift.planning.safety import find_last_copies
 from tests.support.clusters.recorded_responses import apply_call_filter

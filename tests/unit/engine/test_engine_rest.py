@@ -196,13 +196,15 @@ async def test_observe_upgrade_readiness_on_elasticsearch() -> None:
     assert list(readiness.read_errors) == ["/_nodes/settings,jvm"]
 
 
-async def test_metadata_request_has_longer_master_timeout() -> None:
+async def test_cluster_state_requests_have_the_long_master_timeout() -> None:
+    """The engine discards a cluster state that took longer."""
     async with open_recorded_engine() as (engine, node):
         await engine.observe()
     limits_ms = {
         request.path: int(request.params.get("master_timeout", "0").removesuffix("ms")) for request in node.requests
     }
-    assert limits_ms["/_cluster/state/metadata"] > 60_000 > limits_ms["/_cluster/settings"]
+    assert limits_ms["/_cluster/state/metadata"] == limits_ms["/_cluster/state/nodes,routing_table"] == 60_000
+    assert limits_ms["/_cluster/settings"] < 60_000
 
 
 async def test_safety_check_does_not_fetch_templates_or_deprecations() -> None:

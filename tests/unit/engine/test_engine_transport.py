@@ -12,6 +12,7 @@ import pytest
 from shardlift.engine import calls, transport
 from shardlift.engine.calls import Call
 from shardlift.engine.clients import connect_to_cluster
+from shardlift.engine.failures import extract_missing_privilege
 from shardlift.engine.rest import RestEngine
 from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError, UsageError
@@ -100,9 +101,9 @@ async def test_fails_over_to_next_node_if_connection_is_refused() -> None:
 
 
 async def test_last_successful_node_is_tried_first() -> None:
-    first, second = FakeNode(respond_with(RESET)), FakeNode(respond_with(OK))
+    first, second = FakeNode(respond_with(NO_MASTER)), FakeNode(respond_with(OK))
     async with serve_nodes(first, second) as endpoints:
-        await send_call(endpoints, Call("POST", "/thing"), times=4)
+        await send_call(endpoints, times=4)
     assert (len(first.requests), len(second.requests)) == (1, 4)
 
 
@@ -150,7 +151,7 @@ async def test_long_poll_selects_responsive_node_and_sends_timeout() -> None:
     hanging, healthy = FakeNode(respond_with(HANG)), FakeNode(respond_with(OK))
     async with serve_nodes(hanging, healthy) as endpoints:
         await send_call(endpoints, Call("GET", "/poll", wait_s=30, accepts_master_timeout=True), timeout_s=1)
-    assert [request.path for request in hanging.requests] == ["/_cluster/health"]
+    assert [request.path for request in hanging.requests] == ["/_cluster/health", "/"]  # the second is a probe
     poll = healthy.requests[-1]
     assert 28_000 < int(poll.params["timeout"].removesuffix("ms")) <= 30_000
     assert int(poll.params["master_timeout"].removesuffix("ms")) < 1000
@@ -162,7 +163,7 @@ async def test_long_poll_fails_over_to_next_node() -> None:
 
     first, second = FakeNode(reset_on_poll), FakeNode(respond_with(OK))
     async with serve_nodes(first, second) as endpoints:
-        assert await send_call(endpoints, Call("POST", "/poll", wait_s=30)) == {"ok": True}
+        assert await send_call(endpoints, Call("GET", "/poll", wait_s=30)) == {"ok": True}
     assert [request.path for request in second.requests] == ["/poll"]
 
 
@@ -289,7 +290,7 @@ async def test_redirect_is_reported_and_not_followed(status: int, wording) -> No
     ],
 )
 def test_privilege_name_with_brackets_is_parsed(reason: str) -> None:
-    assert transport.extract_missing_privilege(reason) == "cluster:admin/snapshot/status[nodes]"
+    assert extract_missing_privilege(reason) == "cluster:admin/snapshot/status[nodes]"
 
 
 @pytest.mark.parametrize(

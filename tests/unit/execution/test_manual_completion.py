@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -48,6 +49,8 @@ class InterruptedNode:
     had: tuple[str, ...] = ()
     loaded: tuple[str, ...] = ()
     reopened: bool = False
+    pending_changes = None
+    lease = SimpleNamespace(check=None)
 
     async def fetch_node(self, _name) -> ObservedNode | None:
         return next(iter(await self.fetch_nodes()), None)

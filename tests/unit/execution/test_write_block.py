@@ -37,6 +37,7 @@ async def run_block_writes(version: str, block: dict[str, object], *writes: Fake
         transport = Transport(endpoints, request_timeout_s=60)
         try:
             await RestIndices(transport).block_writes("books")
+            await RestIndices(transport).wait_for_writes("books")
         finally:
             await transport.close()
     assert not remaining, "it did not wait for each write"
@@ -50,8 +51,9 @@ async def run_block_writes(version: str, block: dict[str, object], *writes: Fake
 CONFIRMED: dict[str, object] = {"acknowledged": True, "indices": [{"name": "books", "blocked": True}]}
 
 
-async def test_confirmed_write_block_needs_no_polling() -> None:
-    assert await run_block_writes("8.19.0", CONFIRMED) == ["PUT /books/_block/write"]
+async def test_write_block_without_writes_in_flight_needs_one_poll() -> None:
+    requests = await run_block_writes("8.19.0", CONFIRMED, make_tasks_response())
+    assert requests == ["PUT /books/_block/write", "GET /_tasks"]
 
 
 @pytest.mark.parametrize("version", ["8.19.0", "7.8.1"])

@@ -12,7 +12,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from shardlift.engine.explanations import parse_explanation
-from shardlift.engine.transport import format_engine_error
+from shardlift.engine.failures import format_engine_error
 from shardlift.engine_logs.failure_cause import find_cause
 from shardlift.hosts.agent.last_start import explain_local_failure, explain_sandbox_failure
 from shardlift.hosts.agent.node import AgentResponse, NodeAgent

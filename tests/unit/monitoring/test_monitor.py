@@ -70,6 +70,20 @@ async def test_outage_start_is_first_failed_poll_despite_polling_gaps() -> None:
     assert last.since == last.at
 
 
+async def test_red_cluster_is_reported_although_its_routing_table_cannot_be_read() -> None:
+    class RedBackend(FakeMonitorBackend):
+        async def fetch_health(self):
+            return SimpleNamespace(status=Health.RED, nodes=len(NODES), is_state_recovered=True)
+
+        async def fetch_shards(self):
+            raise EngineError("no node responded")
+
+    backend = RedBackend()
+    backend.fetch_nodes = NODES
+    reading = await Monitor(backend, ManualClock()).read(CLUSTER)
+    assert (reading.nodes, reading.has_unavailable_shards) == (NODES, True)
+
+
 async def test_flood_stage_follows_cluster_settings() -> None:
     backend, clock = FakeMonitorBackend(), ManualClock()
     monitor, full = Monitor(backend, clock), replace(NODES[0], disk_available_bytes=40)

@@ -16,6 +16,7 @@ from shardlift import model
 from shardlift.access.audit import AuditEntry
 from shardlift.hosts.compose.state import ProjectState
 from shardlift.jobs.operations import Operation
+from shardlift.model.changes import ClusterChange
 from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.model.interruption import Interruption
 from shardlift.model.job import Job
@@ -37,6 +38,7 @@ STORED = (
     AuditEntry,
     AuditRow,
     model.Cluster,
+    ClusterChange,
     ClusterObjects,
     Interruption,
     Job,

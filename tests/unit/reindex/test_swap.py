@@ -6,7 +6,8 @@ import asyncio
 
 import pytest
 
-from shardlift.errors import EngineError, ShardliftError
+from shardlift.engine.outcomes import UnknownOutcomeError
+from shardlift.errors import ShardliftError
 from shardlift.model import WRITE_BLOCK, Rebuild
 from shardlift.reindex.swap import OutdatedCopyError, UnfinishedSwapError
 from shardlift.simulator.engine import SimEngine
@@ -18,7 +19,7 @@ VIRTUAL_TIME = True
 
 OLD, NEW = "index-0", "rebuilt-2-index-0"
 REBUILD = Rebuild(OLD, NEW)
-UNANSWERED = EngineError("POST /_aliases: n1 did not respond")
+UNANSWERED = UnknownOutcomeError("POST /_aliases: n1 did not respond within 120.0 s")
 
 
 def fail_before(lab: SimulationLab, call: str, error: BaseException) -> None:

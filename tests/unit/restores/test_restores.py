@@ -203,7 +203,7 @@ async def test_index_is_not_left_closed_after_failure(lab: SimulationLab, when: 
             raise EngineError("no node could answer")
 
     lab.fault = fail_call
-    with nullcontext() if (when, call) == ("after", "begin_restore") else pytest.raises(EngineError):
+    with nullcontext() if when == "after" else pytest.raises(EngineError):  # a lost response only delays it
         await replace_index(lab)
     assert [index.closed for index in lab.world.indices.values()] == [False]
 

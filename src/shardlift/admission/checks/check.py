@@ -200,7 +200,7 @@ async def _observe_cluster(engine: Engine, cluster: Cluster, clock: Clock, *, re
         remedy = advise_connection(cluster, problem)
         refusal = RefusedError(
             f"cluster {cluster.name} {CONNECTION_PHRASES[problem]}: {error.message}",
-            remedy=remedy if error.connection_problem else error.remedy or remedy,
+            remedy=(error.remedy or remedy) if problem is ConnectionProblem.NO_RESPONSE else remedy,
         )
         refusal.connection_problem = error.connection_problem
         raise refusal from error

@@ -60,9 +60,13 @@ def reindex(
         cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
         with get_cli_session(context).run_cluster_tasks(cluster_id, [JobKind.REINDEX]):
             operation = client.post("clusters", cluster, "reindex", body=body)
-            abort_note = "the indices that were already rebuilt are kept. Run the command again for the rest"
             wait_for_operation_or_abort(
-                client, operation, "stopping the rebuild and allowing writes again ...", abort_note
+                client,
+                operation,
+                "stopping the rebuild and allowing writes again; a swap that was already sent is completed ...",
+                "the indices that were already rebuilt are kept. Run the command again for the rest",
+                "the cleanup is not finished, so an index may still reject writes. Keep its write block and its "
+                "rebuilt- copy, and run the command again",
             )
         done = True
     if as_json:

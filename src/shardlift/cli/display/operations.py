@@ -44,18 +44,21 @@ def wait_for_operation(client: NativeApiClient, operation: Document) -> Document
     return operation
 
 
-def wait_for_operation_or_abort(client: NativeApiClient, operation: Document, stopping: str, stopped: str = "") -> None:
+def wait_for_operation_or_abort(
+    client: NativeApiClient, operation: Document, stopping: str, stopped: str = "", unfinished: str = ""
+) -> None:
     """Wait for an operation, and abort it on Ctrl-C.
 
-    The `stopping` message is printed before the abort request, and the `stopped` message after it.
+    The `stopping` message is printed before the abort request, and the `stopped` message after it. If the cleanup has
+    not finished by then, `unfinished` is printed instead.
     """
     try:
         wait_for_operation(client, operation)
     except KeyboardInterrupt:
         print_notice(stopping)
-        client.delete("operations", operation["operation_id"])
-        if stopped:
-            print_notice(stopped)
+        is_running = client.delete("operations", operation["operation_id"])["status"] == "RUNNING"
+        if message := unfinished if is_running else stopped:
+            print_notice(message)
         raise
 
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 from shardlift.engine.parsers import infer_engine
 from shardlift.errors import EngineError
 from shardlift.execution.context import POLL_IDLE_FACTOR, RejectedError, StepContext, SuspendedError
-from shardlift.execution.shards.missing_copies import fetch_canary_shard_status
+from shardlift.execution.shards.canary_shards import CanaryShards
 from shardlift.model import EXCLUDE_NAME, ObservedNode, Version, Wait, WaitKind, make_pause_wait
 from shardlift.model.observation import Members
 from shardlift.model.task import WITHOUT_DATA
@@ -24,6 +24,7 @@ from shardlift.model.wait import (
 from shardlift.planning.rejection import find_version_obstacle
 
 _POLL_INTERVAL_S = 15.0
+_POLL_INTERVAL_MAX_S = 30.0  # the canary's death must be reported within a minute
 _LATEST_PROCESS = "canary_latest_ephemeral_id"
 _HISTORY = (WITHOUT_DATA, CANARY_PROCESS, _LATEST_PROCESS, CANARY_PROBLEM, CANARY_INCIDENTS, CANARY_CHANGED_AT)
 
@@ -43,33 +44,39 @@ async def wait_for_approval(
     """
     history = {key: earlier[key] for key in _HISTORY if key in earlier}
     history.setdefault(CANARY_CHANGED_AT, ctx.clock.now().isoformat())
-    wait = ctx.approval_wait or _describe_wait(ctx, history)
+    members = None
     reported = None
     verified = None
     read_at_s = -math.inf
-    async for _ in ctx.poll_until_timeout(math.inf):
-        if await _is_wait_over(ctx):
-            return
-        await ctx.undo_log.resume_jobs()
-        if ctx.plan.drained:
-            with suppress(EngineError):  # retried on the next poll
-                await ctx.undo_log.add_list_item(EXCLUDE_NAME, ctx.node.name)
-        if (start_s := ctx.clock.elapsed_s()) < read_at_s:
-            continue
-        with suppress(EngineError):
-            members = await ctx.engine.fetch_members()
-            if (canary := members.details.get(ctx.node.name)) and canary.ephemeral_id != verified:
-                await verify(canary)
-                verified = canary.ephemeral_id
-            if (updated := _update_history(history, members, ctx.node.name)) != history:
-                history = updated | {CANARY_CHANGED_AT: ctx.clock.now().isoformat()}
-            held, missing = await fetch_canary_shard_status(ctx)
-            offer = {CAN_REVERT: True} if not held and _can_revert(ctx, members) else {}
-            wait = _describe_wait(ctx, history | offer, held, missing)
-        read_at_s = start_s + max(_POLL_INTERVAL_S, POLL_IDLE_FACTOR * (ctx.clock.elapsed_s() - start_s))
-        if wait != reported:
-            await ctx.report(wait.as_progress())
-            reported = wait
+    async with CanaryShards(ctx, earlier) as shards:
+        async for _ in ctx.poll_until_timeout(math.inf):
+            if await _is_wait_over(ctx):
+                return
+            await _keep_canary_apart(ctx)
+            if (start_s := ctx.clock.elapsed_s()) >= read_at_s:
+                with suppress(EngineError):
+                    members = await ctx.engine.fetch_members()
+                    if (canary := members.details.get(ctx.node.name)) and canary.ephemeral_id != verified:
+                        await verify(canary)
+                        verified = canary.ephemeral_id
+                    if (updated := _update_history(history, members, ctx.node.name)) != history:
+                        history = updated | {CANARY_CHANGED_AT: ctx.clock.now().isoformat()}
+                pause_s = POLL_IDLE_FACTOR * (ctx.clock.elapsed_s() - start_s)
+                read_at_s = start_s + min(max(_POLL_INTERVAL_S, pause_s), _POLL_INTERVAL_MAX_S)
+            await shards.refresh()
+            can_revert = earlier.get(CAN_REVERT) if members is None else shards.held == 0 and _can_revert(ctx, members)
+            wait = _describe_wait(ctx, history | ({CAN_REVERT: True} if can_revert else {}), shards)
+            if wait != reported:
+                await ctx.report(wait.as_progress())
+                reported = wait
+
+
+async def _keep_canary_apart(ctx: StepContext) -> None:
+    """Let the paused jobs run again, and restore the canary's allocation exclusion if it was removed."""
+    await ctx.undo_log.resume_jobs()
+    if ctx.plan.drained:
+        with suppress(EngineError):  # retried on the next poll
+            await ctx.undo_log.add_list_item(EXCLUDE_NAME, ctx.node.name)
 
 
 async def _is_wait_over(ctx: StepContext) -> bool:
@@ -102,21 +109,15 @@ def _update_history(history: Mapping[str, object], members: Members, name: str) 
     return updated
 
 
-def _describe_wait(ctx: StepContext, history: Mapping[str, object], held: int | None = None, missing: str = "") -> Wait:
-    """Build the wait status. `held` is the number of shard copies on the canary, or None if unknown."""
+def _describe_wait(ctx: StepContext, history: Mapping[str, object], shards: CanaryShards) -> Wait:
     state = f"is running {ctx.image.engine} {ctx.image.version}"
     if CANARY_PROBLEM in history:
         state = CanaryProblem(str(history[CANARY_PROBLEM])).phrase
     reason = f"approval; the canary {state}, and receives no "
-    took = f"more shards until then; it received {held} when it was started after the task had failed"
-    reason += took if held else "shards until then"
-    evidence = {**history, "task_id": ctx.task_id}
-    if held is not None:
-        evidence["copies_held"] = held
-    if missing:
-        reason += f"; {missing}"
-        evidence["missing_replicas"] = missing
-    return Wait(WaitKind.APPROVAL, reason, evidence)
+    took = f"more shards until then; it received {shards.held} when it was started after the task had failed"
+    reason += took if shards.held else "shards until then"
+    reason += f"; {shards.missing}" if shards.missing else ""
+    return Wait(WaitKind.APPROVAL, reason, {**history, "task_id": ctx.task_id, **shards.evidence})
 
 
 def _can_revert(ctx: StepContext, members: Members) -> bool:

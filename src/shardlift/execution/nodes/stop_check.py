@@ -20,6 +20,9 @@ from shardlift.planning.rules.availability import report_last_started_copies
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.safety import build_electorate, find_last_copies, format_shard_names
 
+FRESH_READ_S = 0.4
+"""If the routing table takes longer, the cluster may have changed meanwhile, and cheaper reads check it again."""
+
 
 class UnreachableMemberError(StepFailedError):
     """A member responds to the other nodes, but not in time to Shardlift."""
@@ -49,7 +52,12 @@ async def find_stop_blocker(ctx: StepContext) -> StepFailedError | None:
             "_cluster/state?filter_path=metadata.cluster_coordination; when it includes all nodes, try again",
         )
     # An index created since the safety check may have its only copy on the node.
-    if unreplicated := format_shard_names(find_last_copies(await ctx.engine.fetch_shards(), ctx.down_nodes)):
+    start_s = ctx.clock.elapsed_s()
+    last_copies = find_last_copies(await ctx.engine.fetch_shards(), ctx.down_nodes)
+    is_stale = ctx.clock.elapsed_s() - start_s > FRESH_READ_S
+    for name in sorted(ctx.down_nodes & everyone.details.keys()) if is_stale else ():
+        last_copies |= find_last_copies(await ctx.engine.fetch_shards_on_node(name), ctx.down_nodes)
+    if unreplicated := format_shard_names(last_copies):
         finding = report_last_started_copies(ctx.node.name, unreplicated, (await ctx.engine.observe()).indices)
         return StepFailedError(
             f"{pluralize(len(unreplicated), 'shard has its', 'shards have their')} only started copy "
@@ -57,6 +65,10 @@ async def find_stop_blocker(ctx: StepContext) -> StepFailedError | None:
             findings=(finding,),
             remedy="retry" if ctx.plan.moves_last_copies else advise("{}, then try again", finding.remedy),
         )
+    if is_stale:
+        everyone = await ctx.engine.fetch_members()
+        if gone := sorted({member.name for member in members} - everyone.by_name.keys() - ctx.down_nodes):
+            return _make_down_nodes_error(ctx, gone, everyone.responding)
     return None
 
 

@@ -88,7 +88,7 @@ async def _drain_node(ctx: StepContext) -> StepResult:
         if len(remaining) != progress.left:  # a small copy can relocate between two polls
             progress.left, progress.allowed_since_s = len(remaining), None
         if not remaining:
-            await ctx.count_recoveries()
+            await ctx.count_recoveries(None)
             count = len(progress.groups)
             return StepResult(
                 f"{SubStep.DATA_MIGRATION.desc} Relocated {pluralize(count, 'shard copy', 'shard copies')}.",
@@ -104,7 +104,7 @@ async def _drain_node(ctx: StepContext) -> StepResult:
             continue
         done = await _evaluate_remaining_copies(ctx, remaining, shards, progress)
         if done is not None:
-            await ctx.count_recoveries()
+            await ctx.count_recoveries(None)
             return done
     raise StepFailedError(
         f"the node still held shards after {ctx.settings.drain_timeout_s:.0f} s",

@@ -66,7 +66,7 @@ async def move_all_copies(ctx: StepContext, deadline: Deadline) -> Mapping[Group
     async for _ in ctx.poll_until_timeout(deadline, pause_last_s=_PAUSE_S):
         await ctx.raise_if_aborted("while shards were being relocated off the node")
         start_s = ctx.clock.elapsed_s()
-        shards = await ctx.engine.fetch_shards()
+        shards = await _fetch_node_shards(ctx)
         took_s = ctx.clock.elapsed_s() - start_s
         waiting = _find_movable_shards(shards, ctx.node.name)
         moving = _find_relocating_shards(shards, ctx.node.name)
@@ -96,14 +96,16 @@ async def move_unreplicated_shards(ctx: StepContext) -> StepResult:
     """Move the copies that have no other started copy, and wait until every shard is started elsewhere."""
     state = _EvacuationState(moves_all_copies=False)
     moved_s = ctx.clock.elapsed_s()
+    has_moved = False
     async for _ in ctx.poll_until_timeout(ctx.settings.drain_timeout_s):
         await ctx.raise_if_aborted("while shards were being relocated off the node")
         start_s = ctx.clock.elapsed_s()
-        shards = await ctx.engine.fetch_shards()
+        shards = await _fetch_node_shards(ctx)
         unreplicated = _find_last_copy_shards(shards, ctx.node.name, ctx.down_nodes)
         moving = _find_relocating_shards(shards, ctx.node.name)
         if not unreplicated and not moving:
-            await ctx.count_recoveries()
+            if has_moved:
+                await ctx.count_recoveries(None)
             return build_partial_evacuation_result(ctx, len(state.started))
         started = await _start_next_moves(ctx, state, unreplicated - moving, moving)
         detail = f"; {state.stuck[0].reason} ({state.stuck[0].evidence})" if state.stuck else ""
@@ -112,7 +114,7 @@ async def move_unreplicated_shards(ctx: StepContext) -> StepResult:
             ctx, len(unreplicated), len(moving) + started, detail, description="unreplicated shards"
         )
         if moving or started:
-            moved_s = ctx.clock.elapsed_s()
+            has_moved, moved_s = True, ctx.clock.elapsed_s()
             await ctx.engine.fetch_health(wait_stable=True, timeout_s=_LONG_POLL_S)
         elif state.waits_for_snapshot:
             moved_s = ctx.clock.elapsed_s()
@@ -122,6 +124,11 @@ async def move_unreplicated_shards(ctx: StepContext) -> StepResult:
         f"the node still held the last copy of some shards after {ctx.settings.drain_timeout_s:.0f} s",
         remedy="find out why relocation is slow, increase SHARDLIFT_DRAIN_TIMEOUT_S, then try again",
     )
+
+
+async def _fetch_node_shards(ctx: StepContext) -> tuple[ShardCopy, ...]:
+    """Return the copies of at least the node's indices. Later checks read the whole routing table."""
+    return await (ctx.engine.fetch_shards_on_node(ctx.node.name) if ctx.is_large_cluster else ctx.engine.fetch_shards())
 
 
 async def _start_next_moves(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections import Counter
 from contextlib import suppress
 
 from shardlift.engine.explanations import extract_blocking_setting
@@ -84,23 +83,3 @@ def _find_blocking_decision(explanation: Explanation, node: str) -> Decision | N
     against = [decision for decision in explanation.decisions if decision.verdict == "NO"]
     occupied = {decision.node for decision in against if decision.decider == "same_shard"}
     return min(against, key=lambda decision: (decision.node in occupied, decision.node != node), default=None)
-
-
-async def fetch_canary_shard_status(ctx: StepContext) -> tuple[int, str]:
-    """Return the number of shard copies on the canary, and a description of any missing replicas.
-
-    A canary normally has no shards, but it may have received some if it was started manually after its task failed.
-    Raises EngineError.
-    """
-    shards = await ctx.engine.fetch_shards()
-    shard_count = sum(copy.node == ctx.node.name for copy in shards)
-    missing = [copy.group for copy in shards if copy.node is None and not copy.primary]
-    if not missing:
-        return shard_count, ""
-    started = Counter(copy.group for copy in shards if copy.is_serving)
-    single = sum(started[group] == 1 for group in set(missing))
-    return shard_count, (
-        f"{pluralize(len(missing), 'replica is', 'replicas are')} unassigned until then "
-        f"({format_names(format_shard_names(set(missing)))}), "
-        f"and {pluralize(single, 'shard has', 'shards have')} only one copy"
-    )

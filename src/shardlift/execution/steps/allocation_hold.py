@@ -8,7 +8,8 @@ from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext, StepResult
 from shardlift.execution.shards.retention_leases import wait_for_retention_leases
 from shardlift.messages.formatting import pluralize
-from shardlift.model import ALLOCATION_ENABLE
+from shardlift.model import ALLOCATION_ENABLE, SubStep
+from shardlift.model.task import HAS_JOBS
 
 _MAX_LISTED = 10
 
@@ -22,7 +23,9 @@ async def pause_jobs_and_replica_allocation(ctx: StepContext) -> StepResult:
     May run twice: jobs that are already paused are not listed as active.
     """
     notes = ""
-    for feature in sorted(await ctx.engine.fetch_active_features()):
+    # This request makes the master serialize all mappings, and the safety check has just made a similar one.
+    may_have_jobs = ctx.get_evidence(SubStep.SAFETY_CHECK).get(HAS_JOBS, True)
+    for feature in sorted(await ctx.engine.fetch_active_features() if may_have_jobs else ()):
         refusal = await ctx.undo_log.pause_jobs(feature)
         notes += f" {feature} jobs {'are paused' if refusal is None else f'could not be paused: {refusal}'}."
     result = await _disable_replica_allocation(ctx)

@@ -61,7 +61,7 @@ async def wait_for_cluster_rejoin(ctx: StepContext) -> StepResult:
     # Shards can recover on the node only once its exclusion is removed: by ID, or by name for a canary.
     notes += [*await ctx.undo_log.revert_changes(key=EXCLUDE_ID), *await ctx.undo_log.revert_changes(key=EXCLUDE_NAME)]
     status = await _wait_until_stable(ctx, progress, notes)
-    await ctx.count_recoveries()
+    await ctx.count_recoveries(ctx.node.name if ctx.is_large_cluster else None)
     # Restore traffic last, so that the node does not serve requests while its copies are still recovering.
     hook_response = await restore_client_traffic(ctx)
     clients = f" It is receiving client traffic again: {hook_response}." if hook_response else ""
@@ -95,6 +95,7 @@ async def _join_as_canary(ctx: StepContext, notes: list[str]) -> tuple[ObservedN
         member, progress = await _join(ctx, notes)
         earlier: Mapping[str, object] = {**progress, CANARY_PROCESS: member.ephemeral_id}
     else:
+        ctx.record_join()
         earlier = ctx.approval_wait.evidence
     await wait_for_approval(ctx, earlier, partial(require_node_matches_plan, ctx))
     progress = {APPROVED_AT: ctx.clock.now().isoformat()}  # keeps the approval wait out of later nodes' estimates
@@ -140,6 +141,7 @@ async def _wait_for_join(ctx: StepContext, progress: Mapping[str, object]) -> Ob
             remedy=await advise_discovery_fix(ctx.hosts, ctx.node, members)
             or "check the logs of the node and the elected master, then try again",
         )
+    ctx.record_join()
     await require_node_matches_plan(ctx, member)
     return member
 
@@ -311,7 +313,7 @@ class _ShardRecoveryProgress:
         start_s = self._ctx.clock.elapsed_s()
         if start_s < self._read_at_s and not self.is_stalled:
             return
-        copied = sum(recovery.bytes for recovery in await self._ctx.engine.fetch_recoveries())
+        copied = sum(recovery.bytes for recovery in await self._ctx.engine.fetch_active_recoveries())
         now_s = self._ctx.clock.elapsed_s()
         self._read_at_s = start_s + POLL_IDLE_FACTOR * (now_s - start_s)
         if self._last_state != (state := (health.initializing, health.relocating, copied)):

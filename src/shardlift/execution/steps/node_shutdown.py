@@ -7,7 +7,7 @@ from dataclasses import replace
 from shardlift.execution.context import StepContext, StepFailedError, StepResult
 from shardlift.execution.host_work import get_host_operations
 from shardlift.execution.nodes.spare_nodes import add_temporary_master
-from shardlift.execution.nodes.stop_check import UnreachableMemberError, find_stop_blocker
+from shardlift.execution.nodes.stop_check import FRESH_READ_S, UnreachableMemberError, find_stop_blocker
 from shardlift.execution.nodes.versions import require_same_version
 from shardlift.execution.shards.late_copies import LateCopies, relocate_new_shards
 from shardlift.hosts.concurrency import map_concurrently
@@ -89,6 +89,8 @@ async def _require_safe_to_stop(ctx: StepContext) -> float:
         start_s = ctx.clock.elapsed_s()
         problem = await find_stop_blocker(ctx)
         if problem is None:
+            if ctx.clock.elapsed_s() - start_s > FRESH_READ_S and await ctx.engine.is_snapshot_running():
+                continue
             return start_s
         late = await relocate_new_shards(ctx) if problem.findings else LateCopies()
         if late.leaving:
@@ -102,8 +104,7 @@ async def _require_safe_to_stop(ctx: StepContext) -> float:
             moved_s = ctx.clock.elapsed_s()
         elif start_s - moved_s >= (ctx.settings.safety_timeout_s if may_be_slow else _GRACE_PERIOD_S):
             break
-    assert problem is not None, "the loop ran at least once"
-    raise problem
+    raise problem or StepFailedError("a snapshot has started during each check", remedy="try again when none is due")
 
 
 async def wait_for_running_snapshots(ctx: StepContext) -> None:

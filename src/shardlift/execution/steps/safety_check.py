@@ -7,6 +7,7 @@ from shardlift.execution.nodes.stop_check import fetch_stop_rule_input
 from shardlift.execution.shards.late_copies import relocate_new_shards
 from shardlift.messages.formatting import pluralize
 from shardlift.model import Finding, Health, Observation, Severity
+from shardlift.model.task import HAS_JOBS
 from shardlift.planning.rules.registry import check_node
 
 # Findings of these rules can clear without intervention, such as shards pinned for a shrink. A red cluster gets less
@@ -44,9 +45,8 @@ async def run_safety_check(ctx: StepContext) -> StepResult:
     if member is None:
         hung = (await ctx.engine.fetch_members()).by_name.get(ctx.node.name) if state.unresponsive else None
         return StepResult(outcome, {"ephemeral_id": hung.ephemeral_id, "node_id": hung.id} if hung else {})
-    return StepResult(
-        outcome, {"ephemeral_id": member.ephemeral_id, "node_id": member.id, "version": str(member.version)}
-    )
+    identity = {"ephemeral_id": member.ephemeral_id, "node_id": member.id, "version": str(member.version)}
+    return StepResult(outcome, {**identity, HAS_JOBS: bool(state.active_features)})
 
 
 async def _wait_for_safety_checks_to_pass(ctx: StepContext) -> tuple[Observation, tuple[Finding, ...]]:

@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from shardlift.model import IndexBody
 
 _GUARDED_NAME_BYTES_MAX = 240  # an alias name has at most 255 bytes
+
+
+@dataclass(frozen=True, slots=True)
+class RebuildOwner:
+    """An installation of Shardlift, identified by its record of the cluster and its state directory."""
+
+    record: str
+    state_dir: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,6 +26,7 @@ class RebuildMarker:
     `rebuilds`, `uuid`: the name and UUID of the old index.
     `blocked`: whether the old index already had a write block.
     `unfiltered`: false if an earlier release started the copy without checking the account's security filters.
+    `record`, `state_dir`: the cluster record and the state directory that own the rebuild, as in their claim.
     `max_seq_nos`: the `max_seq_no` of each old primary, read after the write block and before the copy began.
     `swapping`: whether a request that swaps the indices may have been sent, and was not refused. It is None if an
     earlier release created the index, because those did not record it.
@@ -27,8 +36,17 @@ class RebuildMarker:
     uuid: str | None = None
     blocked: bool = False
     unfiltered: bool = False
+    record: str | None = None
+    state_dir: str | None = None
     max_seq_nos: list[int] | None = None
     swapping: bool | None = None
+
+    def is_foreign(self, owner: RebuildOwner) -> bool:
+        """Return whether a different installation owns the rebuild. Workers that share a database share the record."""
+        return self.record not in {None, owner.record} and self.state_dir != owner.state_dir
+
+    def assign(self, owner: RebuildOwner) -> RebuildMarker:
+        return replace(self, record=owner.record, state_dir=owner.state_dir)
 
 
 def get_rebuild_marker(new: IndexBody) -> RebuildMarker:

@@ -24,6 +24,9 @@ from shardlift.reindex.system_indices.requirements import (
 from shardlift.reindex.system_indices.security_settings import is_protected_index
 from shardlift.store.database import Database
 from shardlift.store.saved_indices import list_saved_indices
+from shardlift.timing.deadlines import Deadline
+
+_POLL_INTERVAL_S = 1.0
 
 
 class SystemIndexChecker:
@@ -77,7 +80,11 @@ class SystemIndexChecker:
         return exclude_blocked_rebuilds(plan, dict.fromkeys(protected, obstacle))
 
     async def require_ready(self, index: IndexBody) -> None:
-        """Raise RefusedError unless the index may be deleted now."""
+        """Raise RefusedError unless the index may be deleted now. First waits for members that are stalled."""
+        engine = self._engine
+        deadline = Deadline(engine.pending_timeout_s, engine.clock.elapsed_s)
+        while (await engine.fetch_members()).unresponsive and not deadline.has_expired():
+            await engine.clock.sleep(_POLL_INTERVAL_S)
         if findings := await self._check_indices([index]):
             first = findings[0]
             raise RefusedError(f"{index.name}: {first.reason} ({first.evidence})", findings, remedy=first.remedy)

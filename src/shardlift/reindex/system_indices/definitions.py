@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
@@ -32,6 +33,12 @@ def build_validation_index(old: IndexBody) -> IndexBody:
     name = f"{old.name}-shardlift-trial"
     aliases = {f"{name}-{number}": fields for number, fields in enumerate(old.aliases.values())}
     return replace(build_ingest_blocked_index(old), name=name, aliases=aliases)
+
+
+def build_token_index() -> IndexBody:
+    """Build the definition of the empty index that permits one delete request. Its name is never used again."""
+    settings = {"index.number_of_shards": "1", "index.number_of_replicas": "0", "index.hidden": "true"}
+    return IndexBody(f".shardlift-token-{secrets.token_hex(8)}", settings)
 
 
 def build_final_settings(saved: SavedIndex) -> dict[str, object]:

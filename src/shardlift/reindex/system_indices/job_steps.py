@@ -36,8 +36,7 @@ async def create_system_index_rebuilder(
         cluster.project_id,
         await engine.system_indices.fetch_cluster_uuid(),
     )
-    clock = admission.backend.get_clock(cluster, admission.clock)
-    return SystemIndexRebuilder(engine, journal, clock, prepare_deletion, report)
+    return SystemIndexRebuilder(engine, journal, prepare_deletion, report)
 
 
 async def clean_up_hosts_after_rebuild(ctx: JobContext, engine: Engine) -> None:

@@ -8,6 +8,9 @@
 
 Each attempt uses the stored state and the index UUID to determine which step to resume from. An abort during steps 1
 and 2 undoes them. Once the index has been deleted, an abort completes the rebuild instead.
+
+The new index has the old one's name, so a late delete request could delete it too. Each such request therefore also
+deletes an empty token index, and fails without it. An attempt deletes any remaining token before it reads the index.
 """
 
 from __future__ import annotations
@@ -22,18 +25,22 @@ from http import HTTPStatus
 
 import structlog
 
+from shardlift.engine.outcomes import ChangeRefusedError, UnknownOutcomeError
 from shardlift.engine.protocol import Engine, IndicesApi, SystemIndicesApi
 from shardlift.engine.state_recovery import GATEWAY_REMEDY, NOT_RECOVERED
 from shardlift.errors import EngineError, FencedError, RefusedError, ShardliftError
+from shardlift.execution.changes import ChangeSender
 from shardlift.messages.formatting import format_names
 from shardlift.model import WRITE_BLOCK, IndexBody, Rebuild
-from shardlift.model.system_indices import DELETE_TIMEOUT_S, SavedIndex
+from shardlift.model.changes import ClusterChange, IndexResult, format_index_subject
+from shardlift.model.system_indices import SavedIndex
 from shardlift.planning.reindex.marker import is_replacement_for
 from shardlift.planning.reindex.obstacles import has_complete_source
 from shardlift.reindex.copier import ProgressCallback
 from shardlift.reindex.system_indices.definitions import (
     build_final_settings,
     build_ingest_blocked_index,
+    build_token_index,
     build_validation_index,
     demote_write_aliases,
     has_same_creation_version,
@@ -43,7 +50,6 @@ from shardlift.reindex.system_indices.documents import DocumentTransfer
 from shardlift.reindex.system_indices.requirements import build_certificate_obstacle, is_security_index
 from shardlift.store.database import StoreError
 from shardlift.store.saved_indices import SavedIndexJournal
-from shardlift.timing.clock import Clock
 
 _log = structlog.get_logger(__name__)
 
@@ -76,7 +82,6 @@ class SystemIndexRebuilder:
         self,
         engine: Engine,
         journal: SavedIndexJournal,
-        clock: Clock,
         require_ready: Callable[[IndexBody], Awaitable[None]],
         report: ProgressCallback,
     ) -> None:
@@ -84,7 +89,8 @@ class SystemIndexRebuilder:
         self._engine = engine
         self._system_api = engine.system_indices
         self._journal = journal
-        self._clock = clock
+        self._clock = engine.clock
+        self._changes = ChangeSender.from_journal(journal, engine)
         self._require_ready = require_ready
         self._documents = DocumentTransfer(engine.indices, engine.system_indices, journal, report)
 
@@ -124,16 +130,19 @@ class SystemIndexRebuilder:
 
     async def _advance(self, rebuild: Rebuild) -> None:
         await self._require_unrestricted_access(rebuild.index)
-        saved = await self._journal.load_state(rebuild.index)
+        saved = await self._load_settled_state(rebuild.index)
         current = await self._find_index(rebuild.index)
         if saved is None and current is not None and current.uuid == rebuild.uuid:
-            saved = SavedIndex(current, blocked=current.is_write_blocked)
+            saved = SavedIndex(current, blocked=current.is_write_blocked, token="")
             await self._journal.save_state(saved)
         if saved is None:
             return
         if current is not None and current.uuid == saved.definition.uuid:
+            await self._test_index_definition(current)
+            max_seq_nos = await self._block_writes(current)
+            _log_step(saved, RebuildStep.BLOCKED)
             saved = await self._save_original_documents(saved, current)
-            await self._replace_index(current, saved)
+            saved = await self._replace_index(current, max_seq_nos, saved)
         if saved.documents is None:  # another client has deleted the index
             await self._complete_or_undo_rebuild(rebuild.index)
         else:
@@ -141,18 +150,50 @@ class SystemIndexRebuilder:
 
     async def _complete_or_undo_rebuild(self, name: str) -> None:
         """Undo the rebuild if the original index still exists. Otherwise complete it."""
-        if (saved := await self._journal.load_state(name)) is None:
+        if await self._journal.load_state(name) is None:
             return
         await self._require_unrestricted_access(name)
+        saved = await self._load_settled_state(name)
+        assert saved is not None, "only the holder of the cluster lease discards it"
         await self._delete_trial_index(saved.definition)
-        if saved.documents is not None and await self._has_original_index(saved):
-            await self._clock.sleep(DELETE_TIMEOUT_S)  # a delete request may still be waiting on the master
-        if not saved.blocked and await self._has_original_index(saved):
-            await self._indices.put_settings(name, {WRITE_BLOCK: None})
-        if saved.documents is None or await self._has_original_index(saved):
+        has_original = await self._has_original_index(saved)
+        if has_original and not saved.blocked:
+            await self._changes.put_index_settings(name, {WRITE_BLOCK: None})
+        if saved.documents is None or has_original:
             await self._journal.discard(name)
         else:
             await self._complete_rebuild(saved)
+
+    async def _load_settled_state(self, name: str) -> SavedIndex | None:
+        """Load the state of a rebuild, and make sure that no earlier request can still change or delete the index."""
+        await self._changes.settle(format_index_subject(name))
+        if (saved := await self._journal.load_state(name)) is None:
+            return None
+        if saved.token is None:
+            if saved.documents is not None and await self._has_original_index(saved):
+                await self._clock.sleep(self._engine.pending_timeout_s)
+            saved = replace(saved, token="")
+            await self._journal.save_state(saved)
+        if saved.token:
+            await self._changes.delete_index(saved.token)
+        return saved
+
+    async def _issue_token(self, saved: SavedIndex) -> tuple[SavedIndex, str]:
+        """Create the token for one delete request. Returns the updated state and the token's name."""
+        token = build_token_index()
+        saved = replace(saved, token=token.name)
+        await self._journal.save_state(saved)
+        await self._create_helper_index(token)
+        return saved, token.name
+
+    async def _create_helper_index(self, index: IndexBody) -> None:
+        change = ClusterChange.of_index(index.name, f"create {index.name}", IndexResult(index.name))
+        await self._changes.send(change, lambda: self._system_api.create_with_aliases(index))
+
+    async def _block_writes(self, index: IndexBody) -> list[int]:
+        """Block writes, and return the sequence numbers that the index must still have when it is deleted."""
+        await self._changes.block_writes(index.name)
+        return await self._indices.fetch_max_seq_nos(index.name, index.primaries)
 
     async def _require_unrestricted_access(self, name: str) -> None:
         if not await self._api.is_unrestricted():
@@ -176,14 +217,11 @@ class SystemIndexRebuilder:
         return current is not None and current.uuid == saved.definition.uuid
 
     async def _save_original_documents(self, saved: SavedIndex, old: IndexBody) -> SavedIndex:
-        """Block writes to the original index and save its documents.
+        """Save the documents of the write-blocked original index.
 
         Documents saved by an earlier attempt are not reused, because the write block may have been removed in the
         meantime.
         """
-        await self._test_index_definition(old)
-        await self._indices.block_writes(old.name)
-        _log_step(saved, RebuildStep.BLOCKED)
         documents = await self._documents.save(await self._fetch_write_blocked_index(old), saved)
         await self._require_ready(old)
         replicated = await self._count_started_copies(old) > 1
@@ -197,7 +235,7 @@ class SystemIndexRebuilder:
     async def _test_index_definition(self, old: IndexBody) -> None:
         trial = build_validation_index(old)
         await self._delete_trial_index(old)
-        await self._api.create_with_aliases(trial)
+        await self._create_helper_index(trial)
         created = await self._find_index(trial.name)
         copies = await self._count_started_copies(trial)
         await self._delete_trial_index(old)
@@ -209,9 +247,11 @@ class SystemIndexRebuilder:
         _require_complete_source(created)
 
     async def _delete_trial_index(self, old: IndexBody) -> None:
-        trial = await self._find_index(build_validation_index(old).name)
+        name = build_validation_index(old).name
+        await self._changes.settle(format_index_subject(name))
+        trial = await self._find_index(name)
         if trial is not None and is_replacement_for(trial, old):
-            await self._indices.delete(trial.name)
+            await self._changes.delete_index(name)
 
     async def _fetch_write_blocked_index(self, index: IndexBody) -> IndexBody:
         current = await self._find_index(index.name)
@@ -222,25 +262,33 @@ class SystemIndexRebuilder:
             )
         return current
 
-    async def _replace_index(self, obsolete: IndexBody, saved: SavedIndex) -> None:
+    async def _replace_index(self, obsolete: IndexBody, max_seq_nos: list[int], saved: SavedIndex) -> SavedIndex:
         """Delete a write-blocked index, and try to recreate it before a plugin does.
 
         Create requests are sent while the deletion is still in progress. The master processes requests in order, so one
         that is queued behind the deletion runs before any that a plugin sends in reaction to the deletion. A create
         request that arrives before the deletion fails without effect.
         """
+        saved, token = await self._issue_token(saved)
+        if await self._indices.fetch_max_seq_nos(obsolete.name, obsolete.primaries) != max_seq_nos:
+            raise ShardliftError(
+                f"another client wrote to {obsolete.name} while its write block was removed",
+                remedy="do not modify the index until it has been rebuilt",
+            )
         await self._fetch_write_blocked_index(obsolete)
         new = build_ingest_blocked_index(saved.definition)
-        deletion = asyncio.create_task(self._api.delete_once(obsolete.name))
+        deletion = asyncio.create_task(self._api.delete_with_token(obsolete.name, token))
         try:
-            while not (await asyncio.wait({deletion}, timeout=_CREATE_INTERVAL_S))[0]:
-                with suppress(EngineError):  # `_create_index` reports a persistent error
-                    await self._api.create_with_aliases(new)
-                    break
+            with suppress(UnknownOutcomeError):  # a late create request does the same, or fails
+                while not (await asyncio.wait({deletion}, timeout=_CREATE_INTERVAL_S))[0]:
+                    with suppress(ChangeRefusedError):  # `_create_index` reports a persistent error
+                        await self._api.create_with_aliases(new)
+                        break
             await deletion
         finally:
             deletion.cancel()
             await asyncio.gather(deletion, return_exceptions=True)
+        return saved
 
     async def _complete_rebuild(self, saved: SavedIndex) -> None:
         """Create and fill the new index, replacing any index that a plugin has created under its name or aliases."""
@@ -257,8 +305,9 @@ class SystemIndexRebuilder:
                 saved = replace(saved, verified=False)
                 await self._journal.save_state(saved)
             if interim := current or await self._find_index_named_like_alias(saved):
-                saved = await self._save_interim_index(saved, interim)
-                await self._replace_index(interim, saved)
+                _log.warning("another client created an index during its rebuild", index=interim.name)
+                max_seq_nos = await self._block_writes(interim)
+                saved = await self._replace_index(interim, max_seq_nos, await self._save_interim_index(saved, interim))
             else:
                 await self._create_index(build_ingest_blocked_index(saved.definition))
         raise ShardliftError(
@@ -274,8 +323,6 @@ class SystemIndexRebuilder:
         return None
 
     async def _save_interim_index(self, saved: SavedIndex, index: IndexBody) -> SavedIndex:
-        _log.warning("another client created an index during its rebuild", index=index.name)
-        await self._indices.block_writes(index.name)
         if is_security_index(saved.definition):  # never keep a default configuration
             return saved
         _require_complete_source(index)
@@ -288,7 +335,7 @@ class SystemIndexRebuilder:
         """Create the index, ignoring the error if another client has just taken its name or an alias name."""
         try:
             await self._api.create_with_aliases(new)
-        except EngineError as error:
+        except ChangeRefusedError as error:
             if (demoted := demote_write_aliases(new, error.message)) != new:
                 await self._create_index(demoted)
             elif not any(cause in error.message for cause in ("already_exists", "same name")):
@@ -302,7 +349,7 @@ class SystemIndexRebuilder:
         if is_security_index(saved.definition):
             await self._api.reload_security([node.name for node in await self._engine.fetch_all_nodes()])
         if is_guarded(new):
-            await self._indices.put_settings(new.name, build_final_settings(saved))
+            await self._changes.put_index_settings(new.name, build_final_settings(saved))
             _log_step(saved, RebuildStep.OPENED)
         if await self._count_started_copies(new) < (2 if saved.replicated else 1):
             raise EngineError(
@@ -324,10 +371,11 @@ class SystemIndexRebuilder:
         If a document that a plugin wrote during the rebuild conflicts with an original, the original is kept, because
         the plugin could not see it at the time.
         """
-        assert saved.documents is not None, "the index is deleted only after its documents are saved"
         if is_guarded(new) and not has_complete_source(new):
-            await self._api.delete_once(new.name)  # it is still empty
+            saved, token = await self._issue_token(saved)
+            await self._api.delete_with_token(new.name, token)  # it is still empty
         _require_complete_source(new)
+        assert saved.documents is not None, "the index is deleted only after its documents are saved"
         rejected = await self._documents.restore_saved_documents(new.name, saved.documents)
         conflicts = list[str]()
         for documents in saved.interim:

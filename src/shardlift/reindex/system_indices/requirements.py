@@ -81,7 +81,10 @@ def _check_cluster(facts: RebuildFacts) -> _Unmet:
     observation = facts.observation
     if not facts.has_unrestricted_access:
         yield Requirement.ADMIN_CERTIFICATE, build_certificate_obstacle()
-    if missing := sorted({node.name for node in facts.cluster.nodes} - {node.name for node in observation.nodes}):
+    if slow := observation.unresponsive:
+        remedy = "check their load and logs"
+        yield Requirement.ALL_NODES, CopyObstacle("nodes do not respond in time", format_names(slow), remedy)
+    elif missing := sorted({node.name for node in facts.cluster.nodes} - {node.name for node in observation.nodes}):
         remedy = "start these nodes, or adopt the cluster again if they were removed"
         yield Requirement.ALL_NODES, CopyObstacle("nodes are missing from the cluster", format_names(missing), remedy)
     if observation.health.status is Health.RED:

@@ -257,7 +257,7 @@ async def check_existing_cluster(caller: CallerDep) -> ExistingAnswer:
     """
     body = parse_native_body(ExistingBody, caller.body)
     request = replace(body.build_request(""), policy=Policy(canary=body.canary, downtime=body.downtime))
-    report = await check_cluster_by_url(caller.service.backend, body.to_access(), request)
+    report = await check_cluster_by_url(caller.service.backend, caller.service.settings, body.to_access(), request)
     report = report if body.image else replace(report, check=report.check.clear_findings_if_up_to_date())
     return attach_summary(ExistingAnswer.from_report(report), build_url_check_verdict(report, named=bool(body.image)))
 

@@ -206,7 +206,7 @@ class Adoption:
 
         try:
             access = await asyncio.to_thread(resolve_pinned_certificate, access)
-            engine, _ = await connect_to_cluster(access)
+            engine, _ = await connect_to_cluster(access, timeout_s=self._settings.engine_timeout_s)
         except NotListeningError as error:
             raise NotListeningError(error.url, access.ssh) from None
         async with engine:

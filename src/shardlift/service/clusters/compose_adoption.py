@@ -52,7 +52,7 @@ async def discover_compose_cluster(access: Access, settings: Settings) -> Discov
                 remedy="check that the image has bash, and that the node listens on loopback or its own host name",
             ) from None
         access = replace(access, urls=tuple(urls[name] for name in selected), unverified=access.ca_pem is None)
-        engine, _ = await connect_to_cluster(access, docker.connect)
+        engine, _ = await connect_to_cluster(access, docker.connect, timeout_s=settings.engine_timeout_s)
         async with engine:
             access = replace(access, cluster_uuid=await engine.fetch_cluster_uuid())
             members = await engine.fetch_all_nodes()

@@ -8,12 +8,14 @@ from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.errors import NotFoundError, RefusedError
 from shardlift.execution.backend import ClusterBackend
+from shardlift.execution.changes import ChangeSender
 from shardlift.execution.claims import ClusterClaim
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.protocol import Driver, require_capability
 from shardlift.messages.formatting import format_names
 from shardlift.model import ALLOCATION_ENABLE, Cluster, Task, TaskStatus
 from shardlift.store.cluster_status import require_not_busy
+from shardlift.store.journal import Journal
 from shardlift.store.leases import LeaseAcquirer, retry_on_late_renewal
 from shardlift.store.store import Store
 
@@ -78,12 +80,14 @@ class Repairs:
         await retry_on_late_renewal(lambda: self._enable_allocation(cluster))
 
     async def _enable_allocation(self, cluster: Cluster) -> None:
-        async with self._hold_lease(cluster.id), self._backend.open_engine(cluster) as engine:
+        async with self._hold_lease(cluster.id) as lease, self._backend.open_engine(cluster) as engine:
             require_not_busy(await self._store.load_cluster(cluster.id))
+            changes = ChangeSender.from_journal(Journal(self._store.database, lease), engine)
+            await changes.settle(ALLOCATION_ENABLE)
             settings = await engine.fetch_settings(defaults=True)
             if (settings.get_effective_value(ALLOCATION_ENABLE) or "all").lower() == "all":
                 return
             layer = "transient" if ALLOCATION_ENABLE in settings.transient else "persistent"
-            await engine.put_setting(
+            await changes.put_setting(
                 layer, ALLOCATION_ENABLE, None if ALLOCATION_ENABLE in settings.get_layer(layer) else "all"
             )

@@ -12,6 +12,7 @@ from shardlift.admission.checks.observation import observe_cluster_for_check
 from shardlift.admission.checks.path_check import check_hops, fetch_rebuild_input, find_hops
 from shardlift.admission.checks.reports import CheckReport, UpgradePathReport
 from shardlift.admission.checks.threads import run_in_thread_if_large
+from shardlift.config.settings import Settings
 from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.this_machine import is_local_address
 from shardlift.model import (
@@ -71,7 +72,9 @@ class UrlCheckReport:
 
 
 @needs_permission(Permission.CHECK_BY_URL)
-async def check_cluster_by_url(backend: ClusterBackend, access: Access, request: UpgradeRequest) -> UrlCheckReport:
+async def check_cluster_by_url(
+    backend: ClusterBackend, settings: Settings, access: Access, request: UpgradeRequest
+) -> UrlCheckReport:
     """Observe the cluster once, apply every rule, and plan the upgrade. The request has no `cluster_id`.
 
     Raises UsageError, NotFoundError or EngineError. Raises RefusedError if no upgrade path leads through `via`.
@@ -79,7 +82,7 @@ async def check_cluster_by_url(backend: ClusterBackend, access: Access, request:
     from shardlift.engine.clients import connect_to_cluster  # noqa: PLC0415  (slow to import, and most commands do not need it)
 
     validate_full_restart_options(request.policy, request.strategy, request.batch_size)
-    engine, name = await connect_to_cluster(access)
+    engine, name = await connect_to_cluster(access, timeout_s=settings.engine_timeout_s)
     async with engine:
         observation = await observe_cluster_for_check(engine, SystemClock(), readiness=True)
         upgrade = _resolve_upgrade(backend, name, observation, request)

@@ -159,7 +159,7 @@ async def check_by_url(visit: VisitorDep) -> HTMLResponse:
         return render_add_cluster_page(visit, form)
     try:
         access = replace(_parse_connection_settings(form), ssh=None)
-        engine, name = await connect_to_cluster(access)
+        engine, name = await connect_to_cluster(access, timeout_s=service.settings.engine_timeout_s)
         async with engine:
             members = await engine.fetch_nodes()
             zone = detect_zone_attribute(await engine.fetch_settings(defaults=True), members)
@@ -181,7 +181,7 @@ async def check_by_url(visit: VisitorDep) -> HTMLResponse:
                 "{} runs {}, the latest known release", name, format_engine_version(cluster.engine, cluster.version)
             )
             return render_add_cluster_page(visit, form, summary=Summary(SummaryState.OK, newest), warnings=())
-        report = await check_cluster_by_url(service.backend, access, UpgradeRequest("", target.id))
+        report = await check_cluster_by_url(service.backend, service.settings, access, UpgradeRequest("", target.id))
     except ShardliftError as error:
         form.add_error(visit, error, *_FIELDS)
         return render_add_cluster_page(visit, form)

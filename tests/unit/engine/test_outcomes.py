@@ -1,0 +1,105 @@
+"""Tests that a change is done, refused or unknown, and that slow requests get time without flooding the master."""
+
+from __future__ import annotations
+
+import pytest
+
+from shardlift.engine import calls
+from shardlift.engine.calls import Call
+from shardlift.engine.outcomes import ChangeRefusedError, UnknownOutcomeError
+from shardlift.engine.transport import Transport
+from shardlift.errors import EngineError
+from tests.support.clusters.engine_servers import (
+    HANG,
+    NO_MASTER,
+    RESET,
+    FakeNode,
+    FakeResponse,
+    find_unused_url,
+    respond_in_sequence,
+    respond_with,
+    serve_nodes,
+)
+
+OK = FakeResponse(200, {"ok": True})
+DELETE = calls.build_delete_index_call("books")
+QUEUE_TIMEOUT = FakeResponse(503, {"error": {"type": "process_cluster_event_timeout_exception", "reason": "30s"}})
+
+
+async def send(endpoints: dict[str, str], *requests: Call, timeout_s: float = 30, slow_s: float = 60) -> object:
+    transport = Transport(endpoints, request_timeout_s=timeout_s, slow_timeout_s=slow_s)
+    try:
+        return [await transport.request(call) for call in requests][-1]
+    finally:
+        await transport.close()
+
+
+def count_requests(nodes: list[FakeNode], call: Call) -> int:
+    return sum(request.path == call.path for node in nodes for request in node.requests)
+
+
+@pytest.mark.parametrize(
+    "response",
+    [RESET, NO_MASTER, FakeResponse(502, raw=b"Bad Gateway"), FakeResponse(504, raw=b"Gateway Timeout")],
+    ids=["broken connection", "master lost", "502", "504"],
+)
+async def test_change_that_may_have_arrived_is_unknown_and_not_sent_again(response: FakeResponse) -> None:
+    """The first request leaves an open connection, on which the HTTP library would repeat a DELETE by itself."""
+    nodes = [FakeNode(respond_in_sequence(OK, response, OK)), FakeNode(respond_with(OK))]
+    async with serve_nodes(*nodes) as endpoints:
+        with pytest.raises(UnknownOutcomeError) as raised:
+            await send(endpoints, calls.ROOT, DELETE)
+    assert (raised.value.status, count_requests(nodes, DELETE)) == (None, 1)
+
+
+async def test_change_that_times_out_is_unknown() -> None:
+    nodes = [FakeNode(respond_with(HANG)), FakeNode(respond_with(OK))]
+    async with serve_nodes(*nodes) as endpoints:
+        with pytest.raises(UnknownOutcomeError):
+            await send(endpoints, DELETE, slow_s=0.05)
+    assert not nodes[1].requests
+
+
+async def test_change_is_refused_if_no_node_has_received_or_accepted_it() -> None:
+    with pytest.raises(ChangeRefusedError):
+        await send({"gone": await find_unused_url()}, DELETE)
+    async with serve_nodes(FakeNode(respond_with(FakeResponse(400, {"error": "no"})))) as endpoints:
+        with pytest.raises(ChangeRefusedError):
+            await send(endpoints, DELETE)
+
+
+@pytest.mark.parametrize(("call", "response"), [(DELETE, QUEUE_TIMEOUT), (calls.REMOVE_ARCHIVED, RESET)])
+async def test_change_is_sent_again_if_it_was_dropped_or_is_harmless_twice(call: Call, response: FakeResponse) -> None:
+    async with serve_nodes(FakeNode(respond_with(response)), FakeNode(respond_with(OK))) as endpoints:
+        assert await send(endpoints, call) == {"ok": True}
+
+
+async def test_refusal_of_a_repeated_change_does_not_settle_the_first_attempt() -> None:
+    refusing = FakeNode(respond_with(FakeResponse(400, {"error": "no"})))
+    async with serve_nodes(FakeNode(respond_with(RESET)), refusing) as endpoints:
+        with pytest.raises(UnknownOutcomeError):
+            await send(endpoints, calls.REMOVE_ARCHIVED)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("response", "asked"), [(HANG, 1), (FakeResponse(429, {"error": "busy"}), 3)])
+async def test_read_does_not_flood_a_slow_or_overloaded_master(response: FakeResponse, asked: int) -> None:
+    nodes = [FakeNode(lambda request: OK if request.path == "/" else response) for _ in range(6)]
+    async with serve_nodes(*nodes) as endpoints:
+        with pytest.raises(EngineError):
+            await send(endpoints, calls.STATS, timeout_s=2, slow_s=1)
+    assert sum(count_requests([node], calls.STATS) > 0 for node in nodes) == asked
+
+
+@pytest.mark.slow
+async def test_dead_node_is_skipped_although_reads_have_a_long_timeout() -> None:
+    async with serve_nodes(FakeNode(respond_with(HANG)), FakeNode(respond_with(OK))) as endpoints:
+        assert await send(endpoints, calls.ROUTING, timeout_s=2, slow_s=86_400) == {"ok": True}
+
+
+@pytest.mark.slow
+async def test_missing_master_is_reported_although_reads_have_a_long_timeout() -> None:
+    node = FakeNode(lambda request: HANG if request.path == calls.ROUTING.path else FakeResponse(200, {}))
+    async with serve_nodes(node) as endpoints:
+        with pytest.raises(EngineError, match="has no master"):
+            await send(endpoints, calls.ROUTING, timeout_s=2, slow_s=86_400)
