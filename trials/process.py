@@ -203,6 +203,10 @@ class _FreezableCoroutine(Coroutine[Any, Any, Any]):
         return next(iter(frozen))  # waits until `resume`, as `await` would
 
 
+def get_current_process() -> SimulatedProcess | None:
+    return _current.get()
+
+
 def create_process_task(loop: asyncio.AbstractEventLoop, coro: Any, **more: Any) -> asyncio.Task[Any]:
     """Create an asyncio task that belongs to the current simulated process and stops with it."""
     process = more["context"].get(_current) if more.get("context") is not None else _current.get()

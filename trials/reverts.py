@@ -10,7 +10,7 @@ from shardlift.service.service import Service
 from shardlift.simulator.reverting_driver import RevertingDriver
 from trials.cluster import OLD, TARGET
 from trials.interceptors import TrialInterceptor
-from trials.scenario import Rest, generate_scenario, has_ailments
+from trials.scenario import Rest, generate_scenario, has_ailments, has_delays, has_only_delays
 from trials.trial import Trial
 
 FIRST_REVERT_SEED = 3_000_000
@@ -26,10 +26,10 @@ class RevertTrial(Trial):
     """
 
     def __init__(self, seed: int, home: Path, template: Path) -> None:
-        scenario = replace(generate_scenario(seed), move=None)
+        scenario = replace(generate_scenario(seed), move=None, must_succeed=False)
         if scenario.strategy is Strategy.SURGE:
             scenario = replace(scenario, strategy=Strategy.AUTO)
-        self._predictable = bool(seed % 2) and not has_ailments(seed)
+        self._predictable = has_only_delays(seed) or bool(seed % 2 and not (has_ailments(seed) or has_delays(seed)))
         if self._predictable:
             scenario = replace(scenario, faults=(), rest=Rest())
         super().__init__(scenario, home, template)
@@ -55,6 +55,8 @@ class RevertTrial(Trial):
 
     async def _run_scenario(self, service: Service) -> str:
         outcome = await super()._run_scenario(service)
+        if has_only_delays(self.scenario.seed) and (self.retries > 1 or outcome not in {"SUCCESS", "refused"}):
+            self.invariants.report_violation(f"delays make the task {outcome} after {self.retries} failures")
         return f"{outcome} after a revert" if self._reverted else outcome
 
     async def _repair_cluster(self, service: Service) -> None:

@@ -27,6 +27,7 @@ _EXTRA_FAULT_MODULUS, _ALONE, _LOGS = 13, 3, 8  # a node forms its own cluster; 
 _INDEX_FAULT_MODULUS, _PINNED, _SINGLE = 17, 7, 14  # an index is pinned to a node; new indices have no replicas
 _SEEDS_PER_KIND = 1_000_000
 _FIRST_AILMENT_SEED = 500_000
+_FIRST_DELAY_SEED = 250_000  # in each half of a kind's seeds
 _EXTRA_MASTER = "trial-spare-master"
 _MOVES = (
     ("ess-master", MULTI_AZ_CHANGE, "zone-a,zone-b,zone-c"),
@@ -220,6 +221,16 @@ def has_ailments(seed: int) -> bool:
     return seed % _SEEDS_PER_KIND >= _FIRST_AILMENT_SEED
 
 
+def has_delays(seed: int) -> bool:
+    """Return whether the trial also has the faults of `trials.delays`."""
+    return seed % _FIRST_AILMENT_SEED >= _FIRST_DELAY_SEED
+
+
+def has_only_delays(seed: int) -> bool:
+    """Return whether short delays are the trial's only faults, so that it must succeed."""
+    return has_delays(seed) and not has_ailments(seed) and seed % 2 == 0
+
+
 def generate_scenario(seed: int) -> TrialScenario:
     """Generate the scenario for a seed. The result for a given seed must never change."""
     rng = random.Random(seed)  # noqa: S311  (seeded for reproducibility)
@@ -250,7 +261,8 @@ def generate_scenario(seed: int) -> TrialScenario:
         loads=_generate_load_changes(seed, names) if raised else (),
     )
     scenario = replace(scenario, faults=_add_index_fault(seed, names, _add_extra_fault(seed, names, scenario.faults)))
-    if _FIRST_AILMENT_SEED <= seed < _SEEDS_PER_KIND and seed % 2 == 0:
+    has_only_mild_ailments = has_ailments(seed) and not has_delays(seed) and seed < _SEEDS_PER_KIND and seed % 2 == 0
+    if has_only_mild_ailments or has_only_delays(seed):
         scenario = replace(scenario, faults=(), kills=(), rest=Rest(), abort_at_s=None, must_succeed=True)
     return _convert_to_zone_migration(scenario) if moves else scenario
 

@@ -28,15 +28,18 @@ from shardlift.store.sync_connection import NullConnectionHooks, SynchronousConn
 from shardlift.store.tables import cluster
 from trials.ailments import AilmentInjector
 from trials.cluster import IMAGES, OLD, PROJECT, TARGET, build_cluster_record, build_simulated_cluster
+from trials.delays import DelayInjector
 from trials.faults import inject_faults
 from trials.interceptors import TrialInterceptor
 from trials.invariants import Invariants
 from trials.process import SimulatedProcess, create_process_task
-from trials.scenario import TrialScenario, has_ailments
+from trials.scenario import TrialScenario, has_ailments, has_delays, has_only_delays
 from trials.virtual_time import VirtualClock
 
 _TRIAL_TIMEOUT_S = 2 * 3600.0
+_SLOW_TIME_FACTOR = 5  # for the time limit of a trial in which most requests are slow
 _POLL_INTERVAL_S = 10.0
+_REQUEST_S = 1.0  # a prompt first request ends before any ailment begins
 _REPAIR_S = 20.0
 _RETRIES_MAX = 8
 _RESTART_DELAY_S = (0.2, 15.0)
@@ -92,6 +95,8 @@ class Trial:
         self.retries = 0
         self._background: list[asyncio.Task[None]] = []
         self._ailments: asyncio.Task[None] | None = None
+        self._delays: DelayInjector | None = None
+        self.time_factor = _SLOW_TIME_FACTOR if has_delays(scenario.seed) else 1
         self.violation_event = asyncio.Event()
         self.invariants.on_violation = self.violation_event.set
 
@@ -144,6 +149,9 @@ class Trial:
             injector = AilmentInjector(self, service, self.cluster, seed, mild=self.scenario.must_succeed)
             self._run_in_background(injector.run())
             self._ailments = self._background[-1]
+        if has_delays(seed):
+            self._delays = DelayInjector(self, seed, self._run_in_background, mild=has_only_delays(seed))
+            self._run_in_background(self._delays.run(after_s=_REQUEST_S if has_ailments(seed) else 0))
         try:
             return self._build_result(await self._run_scenario(service))
         except Exception as error:  # noqa: BLE001  (reported as this trial's result; other trials continue)
@@ -212,7 +220,7 @@ class Trial:
     async def _monitor_task(self, service: Service, task: Task) -> Task:
         latest = ""
         mark = -1
-        while self.clock.elapsed_s() < _TRIAL_TIMEOUT_S and not self.invariants.violations:
+        while self.clock.elapsed_s() < _TRIAL_TIMEOUT_S * self.time_factor and not self.invariants.violations:
             if (now := service.store.database.get_change_counter()) != mark:  # reload only if the database has changed
                 task, mark = await service.load_task(task.id), now
             latest = self._log_progress(task, latest)
@@ -274,6 +282,8 @@ class Trial:
         if self._ailments is not None:
             await self._ailments
             await self._sleep(_POLL_INTERVAL_S)
+        if self._delays is not None:
+            await self._delays.finish()
         for _ in range(200):
             if not await service.leases.list_claimable() and await self._is_lease_free(service):
                 return

@@ -19,6 +19,8 @@ from trials.scenario import (
     TriggeredFault,
     flip_coin,
     has_ailments,
+    has_delays,
+    has_only_delays,
 )
 
 FIRST_SEED = 1_000_000
@@ -92,13 +94,14 @@ class PathScenario(TrialScenario):
     snapshot_due_s: float | None
 
     @property
-    def has_only_database_outages(self) -> bool:
-        """Whether database outages are the scenario's only faults.
+    def is_only_delayed(self) -> bool:
+        """Whether database outages and short delays are the scenario's only faults.
 
         In such a scenario, any failure that a broken host did not cause is an invariant violation.
         """
         others = any(triggered_fault.fault.kind != OUTAGE for triggered_fault in self.mishaps)
-        return not others and self.rest == Rest() and self.snapshot_due_s is None and not has_ailments(self.seed)
+        others |= has_ailments(self.seed) or (has_delays(self.seed) and not has_only_delays(self.seed))
+        return not others and self.rest == Rest() and self.snapshot_due_s is None
 
     def __str__(self) -> str:
         lines = [f"{' to '.join(image.reference for image in self.images)}, {self.request_mode}"]
@@ -113,8 +116,8 @@ class PathScenario(TrialScenario):
 def generate_path_scenario(seed: int) -> PathScenario:
     """Generate the scenario for a seed. Out of ten seeds, one has no faults and two have only database outages."""
     rng = random.Random(seed)  # noqa: S311  (seeded for reproducibility)
-    no_faults = seed % 10 == 0
-    delayed = seed % 10 in {1, 2}
+    no_faults = seed % 10 == 0 or has_only_delays(seed)
+    delayed = seed % 10 in {1, 2} and not no_faults
     all_faults = not (no_faults or delayed)
     images = rng.choice(_PATHS)
     mode = rng.choice((PathRequestMode.PATH, PathRequestMode.PATH, PathRequestMode.QUEUE, PathRequestMode.SINGLY))

@@ -67,6 +67,10 @@ class PathTrial(TriggeredFaultTrial):
         self._operation: str | None = None
         self._wants_abort = False
 
+    @property
+    def _has_time(self) -> bool:
+        return self.clock.elapsed_s() < _TRIAL_TIMEOUT_S * self.time_factor
+
     def _build_driver(self, interceptor: TrialInterceptor) -> SlowStagingDriver:
         return SlowStagingDriver(self.staging, interceptor)
 
@@ -83,10 +87,10 @@ class PathTrial(TriggeredFaultTrial):
     def _handle_failure(self, what: str, reason: str) -> None:
         """Repair the hosts if they caused the failure.
 
-        Otherwise, report a violation if database outages are the only faults, because those must never cause a failure.
+        Otherwise, report a violation if the faults only delay the work, because those must never cause a failure.
         """
         super()._handle_failure(what, reason)
-        if not self.staging.repair_host(reason) and self.scenario.has_only_database_outages:
+        if not self.staging.repair_host(reason) and self.scenario.is_only_delayed:
             self.invariants.report_violation(f"{what} has failed, but the work was only delayed: {reason}")
 
     async def _send_control_request(self, kind: str) -> None:
@@ -124,7 +128,7 @@ class PathTrial(TriggeredFaultTrial):
         if self.scenario.second:
             self.spawn(reap=False)
         outcome = ""
-        while not outcome and not self.invariants.violations and self.clock.elapsed_s() < _TRIAL_TIMEOUT_S:
+        while not outcome and not self.invariants.violations and self._has_time:
             outcome = await self._poll_and_act(service)
             await self._sleep(_POLL_INTERVAL_S)
         if self.invariants.violations:
@@ -255,7 +259,7 @@ class PathTrial(TriggeredFaultTrial):
         if operation is None:
             return
         self._operation = operation.id
-        while operation.status is OperationStatus.RUNNING and self.clock.elapsed_s() < _TRIAL_TIMEOUT_S:
+        while operation.status is OperationStatus.RUNNING and self._has_time:
             await self.clock.sleep(_POLL_INTERVAL_S)
             operation = await service.operations.show(operation.id)
         self._operation = None

@@ -19,6 +19,7 @@ from trials.scenario import (
     ScenarioNode,
     TrialScenario,
     TriggeredFault,
+    has_only_delays,
 )
 
 FIRST_SEED = 2_000_000
@@ -153,7 +154,7 @@ def generate_recovery_scenario(seed: int) -> RecoveryScenario:
     first = rng.choices((RequestedAction.UPGRADE, RequestedAction.REJECTION, RequestedAction.RESTART), (7, 2, 1))[0]
     actions = (first, *(rng.choice(_FOLLOW_UP_ACTIONS) if first is RequestedAction.UPGRADE else ()))
     rejects = first is RequestedAction.REJECTION
-    no_faults = rng.random() < 1 / 10
+    no_faults = rng.random() < 1 / 10 or has_only_delays(seed)
     shape = rng.choice(_ROLLING if rejects else _SMALL)
     nodes = tuple(ScenarioNode(roles, "zone-a", rng.choice((2.0, 4.0, 8.0))) for roles in shape)
     names = [f"node-{at}" for at in range(1, len(nodes) + 1)]
@@ -191,7 +192,8 @@ def generate_recovery_scenario(seed: int) -> RecoveryScenario:
         target=rng.choice(_TARGETS),
         wishes=actions,
         mishaps=make_step_crashes(rng.choice(tasks)) if no_faults and seed % 2 else mishaps,
-        broken=broken,
+        broken="" if has_only_delays(seed) else broken,
+        must_succeed=has_only_delays(seed),
         gives_up=rng.random() < 1 / 2,
         meddles=rng.random() < 1 / 4,
         hooked=rng.random() < 1 / 2,

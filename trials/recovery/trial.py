@@ -118,7 +118,7 @@ class RecoveryTrial(TriggeredFaultTrial):
 
     @property
     def _should_continue(self) -> bool:
-        return not self.invariants.violations and self.clock.elapsed_s() < _TRIAL_TIMEOUT_S
+        return not self.invariants.violations and self.clock.elapsed_s() < _TRIAL_TIMEOUT_S * self.time_factor
 
     async def _request_until_accepted(self, action: RequestedAction) -> None:
         """Repeat a request until it is accepted.
@@ -206,6 +206,8 @@ class RecoveryTrial(TriggeredFaultTrial):
         scenario = self.scenario
         self.retries += 1
         self._handle_failure(f"the {invariants.action}", task.fail_message or "")
+        if scenario.must_succeed:
+            invariants.report_violation(f"the {invariants.action} fails instead of waiting: {task.fail_message}")
         if not task.aborting and not any(row.status is StepStatus.FAILED for row in task.steps):
             invariants.report_violation(f"the {invariants.action} has failed, but none of its sub-steps")
         gives_up = (scenario.gives_up and invariants.action is RequestedAction.UPGRADE) or failures % 3 == 0

@@ -28,7 +28,7 @@ SEED_BY_BUG = {
     "other claims are ignored": 3_500_000,
     "extra master keeps its vote": 10,
     "nonempty spare node is deleted": 45,
-    "interrupted sub-step is skipped": 2,
+    "interrupted sub-step is skipped": 1,
     "no last-copy check": 22,
     "no wait for the temporary master": 10,
     "no fencing": 6,
@@ -53,7 +53,9 @@ SEED_BY_PATH_BUG = {
     "no wait for a stalled database": (1_000_021, "database is locked"),
     "upgrade option is dropped": (1_000_073, "has the batch size 1"),
     "task does not prepare": (1_000_014, "without a good rehearsal"),
-    "write block is leaked": (1_000_289, "half-built indices are left"),
+    "write block is leaked": (1_000_457, "half-built indices are left"),
+    "unanswered swap is undone": (1_250_001, "documents, and has 0"),
+    "lifted write block is ignored": (1_250_003, "documents, and has"),
 }
 SEED_BY_RECOVERY_BUG = {
     "exclusion ends with the upgrade": (240, "takes a shard copy with the new version"),
@@ -89,7 +91,7 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
 
 @pytest.mark.parametrize(
     "seed",
-    [1676, 1_000_368, 1_000_423, 2_000_358, 500_041, 500_320, 1_500_122, 3_500_498],
+    [1676, 1_000_368, 1_000_423, 2_000_358, 500_041, 500_320, 1_500_122, 3_500_498, 1_250_001, 1_250_003],
     ids=[
         "the wait for requests ends",
         "the wait for a lease ends",
@@ -99,6 +101,8 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
         "the only node is slow",
         "the last old node is refused",
         "a member is slow during a revert",
+        "a swap is applied late",
+        "the write block is lifted before the swap",
     ],
 )
 def test_regression_seed_finds_no_violations(seed: int, template: Path) -> None:

@@ -11,10 +11,12 @@ from unittest.mock import patch
 from shardlift.execution import executor
 from shardlift.jobs import hop_stages
 from shardlift.jobs.context import JobContext
-from shardlift.model import Task
+from shardlift.model import IndexBody, Task
 from shardlift.model.job import Job
 from shardlift.reindex.copier import DocumentCopier
 from shardlift.reindex.rebuilder import IndexRebuilder
+from shardlift.reindex.swap import IndexSwap
+from shardlift.reindex.undo import RebuildUndo
 from shardlift.runner import job_processor
 from shardlift.store import sqlite
 from shardlift.store.jobs import JobJournal
@@ -88,7 +90,33 @@ def skip_reindex_wait() -> Iterator[None]:
         yield
 
 
+@contextmanager
+def undo_unanswered_swap() -> Iterator[None]:
+    """Take a swap without a response for one that has failed, and undo the rebuild with a plain deletion."""
+
+    async def swap_once(self: IndexSwap) -> None:
+        await self._check_and_send()
+
+    async def delete_copy(self: RebuildUndo, _old: IndexBody, new: IndexBody) -> None:
+        await self.requests.indices.delete(new.name)
+        await self._allow_writes()
+
+    with patch.object(IndexSwap, "run", swap_once), patch.object(RebuildUndo, "_discard_copy", delete_copy):
+        yield
+
+
+def skip_swap_checks() -> Any:
+    """Check the write block only after the copy, and not before each attempt to swap."""
+
+    async def get_old_index(self: IndexSwap) -> IndexBody:
+        return self._old
+
+    return patch.object(IndexSwap, "_require_current_copy", get_old_index)
+
+
 PATH_MUTATIONS: Mapping[str, MutationFactory] = {
+    "unanswered swap is undone": undo_unanswered_swap,
+    "lifted write block is ignored": skip_swap_checks,
     "hop is not recorded atomically": split_hop_transaction,
     "abort is missed": skip_abort_check,
     "hop result is ignored": ignore_hop_result,
