@@ -167,7 +167,9 @@ class Settings(BaseSettings):
         "no node is busy; 1: never raise it",
     )
     safety_timeout_s: float = Field(
-        default=600, gt=0, description="how long sub-step 1 waits for snapshots and relocations to finish"
+        default=600,
+        gt=0,
+        description="how long a task waits for a snapshot, a recovery, or a node that is slow or has left the cluster",
     )
     handover_timeout_s: float = Field(
         default=30, gt=0, description="timeout for electing a different master in sub-step 2"

@@ -5,11 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from shardlift.diagnosis.evidence import NodeEvidence
-from shardlift.model import EngineKind, Version
 from shardlift.releases.engine_release import EngineRelease
 
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")
-_FIRST_WITH_VERSION_BARRIER = Version(7, 14, 0)  # elastic/elasticsearch#73582
 
 
 def list_cluster_members(node: NodeEvidence, nodes: Sequence[NodeEvidence]) -> list[NodeEvidence]:
@@ -55,11 +53,7 @@ def find_required_release(node: NodeEvidence, members: Sequence[NodeEvidence]) -
 
 
 def _excludes(cluster: EngineRelease | None, joining: EngineRelease | None) -> bool:
-    """Return whether a cluster in which all nodes run one release refuses a node with the other."""
-    if cluster is None or joining is None or cluster <= joining:
-        return False
-    is_strict = cluster.engine is EngineKind.ELASTICSEARCH and cluster.version >= _FIRST_WITH_VERSION_BARRIER
-    return is_strict or cluster.version.major != joining.version.major
+    return cluster is not None and joining is not None and cluster.refuses(joining)
 
 
 def _has_address(node: NodeEvidence, seed_host: str) -> bool:

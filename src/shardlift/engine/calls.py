@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import Any, Protocol, TypeVar
@@ -625,6 +625,16 @@ def build_reroute_call(moves: tuple[Move, ...], *, dry_run: bool, metric: bool) 
         {"move": {"index": move.index, "shard": move.shard, "from_node": move.source, "to_node": move.target}}
         for move in moves
     ]
+    return _build_commands_call(commands, dry_run=dry_run, metric=metric)
+
+
+def build_cancel_moves_call(moves: tuple[Move, ...], *, metric: bool) -> Call:
+    """Build a reroute request that cancels relocations on their targets. On a source, it would fail the copy itself."""
+    commands = [{"cancel": {"index": move.index, "shard": move.shard, "node": move.target}} for move in moves]
+    return _build_commands_call(commands, dry_run=False, metric=metric)
+
+
+def _build_commands_call(commands: Sequence[Mapping[str, object]], *, dry_run: bool, metric: bool) -> Call:
     params = {"explain": "true", **_build_metric_params(metric=metric), "filter_path": "explanations"}
     if dry_run:
         params["dry_run"] = "true"

@@ -414,6 +414,12 @@ class Engine(Protocol):
         Pass at most 100 moves per call. Raises EngineError if a copy is not started on its source node.
         """
 
+    async def cancel_moves(self, moves: tuple[Move, ...]) -> None:
+        """Cancel the relocations of primaries on their target nodes, so that the sources keep serving.
+
+        The engine ignores a relocation that has finished, because the request does not allow it to fail a primary.
+        """
+
     async def flush(self) -> None:
         """Flush all indices to minimize differences between shard copies. Uses a synced flush on older engines."""
 

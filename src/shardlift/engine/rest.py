@@ -327,6 +327,11 @@ class RestEngine(RestSnapshots, Engine):
     async def move_shards(self, moves: tuple[Move, ...]) -> tuple[MoveVerdict, ...]:
         return await self._reroute(moves, dry_run=False)
 
+    async def cancel_moves(self, moves: tuple[Move, ...]) -> None:
+        selected = [replace(move, target=await self._resolve_node_selector(move.target)) for move in moves]
+        call = calls.build_cancel_moves_call(tuple(selected), metric=await self._has_state_in_reroute_response())
+        await self._fetch(call, lambda body: explanations.parse_reroute_explanations(moves, body))
+
     async def _reroute(self, moves: tuple[Move, ...], *, dry_run: bool) -> tuple[MoveVerdict, ...]:
         selected = [
             replace(

@@ -165,6 +165,7 @@ class StepContext:
     `upgraded_batches`: the names of the nodes that this task has upgraded, by batch.
     `is_restart`: the task only restarts nodes.
     `rejected_task_id`: for a rejection, the ID of the upgrade whose canary is reverted.
+    `waits_for_absent_nodes`: false during the cleanup after a task, which must not depend on a node that is down.
     `adjust_rate`: call it on every poll during relocations, passing whether any copies are moving.
     `recheck_stop`: call it right before a stop. It repeats outdated safety checks, and returns whether it did.
     """
@@ -197,6 +198,7 @@ class StepContext:
     upgraded_batches: tuple[frozenset[str], ...] = ()
     is_restart: bool = False
     rejected_task_id: str | None = None
+    waits_for_absent_nodes: bool = True
     adjust_rate: Callable[[bool], Awaitable[None]] = _skip_rate_adjustment
     recheck_stop: Callable[[], Awaitable[bool]] = _skip_recheck
 

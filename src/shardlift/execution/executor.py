@@ -31,6 +31,7 @@ from shardlift.execution.context import (
 )
 from shardlift.execution.gates import NextNodeGate
 from shardlift.execution.last_step import is_last_step
+from shardlift.execution.nodes.absent_nodes import OutdatedChecksError
 from shardlift.execution.nodes.new_hosts import list_pending_moves, prepare_new_hosts
 from shardlift.execution.preparation import prepare_task, run_with_host_progress
 from shardlift.execution.procedures import create_procedure
@@ -44,6 +45,17 @@ from shardlift.store.database import StoreError
 
 _log = structlog.get_logger(__name__)
 _LOGINS_FAIL = "the nodes reject Shardlift's credentials, so they have no master or the credentials are invalid"
+
+# These end a sub-step without failing it.
+_INTERRUPTIONS = (
+    FencedError,
+    StoreError,
+    AbortedError,
+    RejectedError,
+    SuspendedError,
+    NewExecutorNeededError,
+    OutdatedChecksError,
+)
 
 T = TypeVar("T")
 
@@ -246,12 +258,20 @@ class Executor:
         a crash or failure are brought back before the others continue.
         """
         self._run.batch = batch
+        while True:  # the safety check limits the wait for each absent node
+            try:
+                await self._run_batch_steps(batch)
+                break
+            except OutdatedChecksError:
+                await self._run_between_steps(lambda: self._run.retry(self._run.reopen_batch))
+        for plan in batch:
+            await self._context.journal.record_node_image(plan.node_id, self._context.image.id, plan.to_zone)
+
+    async def _run_batch_steps(self, batch: tuple[NodePlan, ...]) -> None:
         groups = await self._run_between_steps(lambda: self._run.retry(lambda: self._procedure.resume(batch)))
         for number, group in enumerate(groups):
             self._resuming = self._resuming or number > 0
             await self._run_steps(group)
-        for plan in batch:
-            await self._context.journal.record_node_image(plan.node_id, self._context.image.id, plan.to_zone)
 
     async def _run_steps(self, group: tuple[NodePlan, ...]) -> None:
         self._active_nodes = [plan.name for plan in group]
@@ -283,8 +303,8 @@ class Executor:
             *(self._run_step(plan, step, resuming=resuming) for plan in pending), return_exceptions=True
         )
         errors = [end for end in results if isinstance(end, BaseException)]
-        # Losing the cluster lease or the database takes precedence over a failed sub-step.
-        for error in sorted(errors, key=lambda failure: isinstance(failure, StopRun)):
+        # Losing the cluster lease or the database takes precedence over a failed sub-step, and that over a repetition.
+        for error in sorted(errors, key=lambda end: (isinstance(end, OutdatedChecksError), isinstance(end, StopRun))):
             raise error
 
     async def _run_step(self, plan: NodePlan, step: SubStep, *, resuming: bool) -> None:
@@ -300,7 +320,7 @@ class Executor:
         try:
             self._observer(StepEvent("begun", plan.name, step))
             outcome = await self._procedure.run_step(ctx, step, resuming=resuming)
-        except (FencedError, StoreError, AbortedError, RejectedError, SuspendedError, NewExecutorNeededError):
+        except _INTERRUPTIONS:
             raise
         except ShardliftError as error:
             if await self._should_retry_later(error):

@@ -104,10 +104,12 @@ class TaskRun:
         context = self.context
         deadline = None
         while True:
+            start_s = context.clock.elapsed_s()
             try:
                 return await work()
             except UnresponsiveMemberError as error:
-                deadline = deadline or Deadline(context.settings.safety_timeout_s, context.clock.elapsed_s)
+                if deadline is None or context.clock.elapsed_s() - start_s > _RETRY_RESET_S:
+                    deadline = Deadline(context.settings.safety_timeout_s, context.clock.elapsed_s)
                 if deadline.has_expired() or await self.is_aborting():
                     raise
                 await self._wait_for_members(error, deadline)
@@ -134,6 +136,14 @@ class TaskRun:
             or self.resume_state.has_replacement_started(name)
             if not self.is_step_done(name, SubStep.CLUSTER_REJOIN)
         ]
+
+    async def reopen_batch(self) -> None:
+        """Send the running nodes of the batch back to sub-step 0, and let them serve clients until their next stop."""
+        running = [plan.name for plan in self.batch if await self.resume_state.is_node_running(plan.name)]
+        await self.resume_state.reopen_steps(
+            [name for name in running if not self.is_step_done(name, SubStep.NODE_SHUTDOWN)], self.batch
+        )
+        await self.context.load_balancer.restore_all_nodes()
 
     async def apply_cluster_settings(self) -> None:
         """Apply the cluster settings that stay in effect for the duration of the task."""

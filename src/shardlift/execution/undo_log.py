@@ -299,8 +299,10 @@ class UndoLog:
         with suppress(EngineError):
             await self.revert_changes(kind=JOBS)
 
-    async def revert_changes(self, *, key: str | None = None, kind: str | None = None) -> tuple[str, ...]:
-        """Revert open changes, newest first, optionally only those with the given key or kind.
+    async def revert_changes(
+        self, *, key: str | None = None, kind: str | None = None, item: str | None = None
+    ) -> tuple[str, ...]:
+        """Revert open changes, newest first, optionally only those with the given key, kind or list item.
 
         A rejected canary's exclusion is reverted only if its key is given. Returns a note for each setting that another
         client has changed since.
@@ -309,7 +311,7 @@ class UndoLog:
         voting_cleared = False
         changes = await self._list_setting_changes()
         for change in changes if key or kind else await self._journal.omit_canary_exclusions(changes):
-            if (key is not None and change.key != key) or (kind is not None and change.kind != kind):
+            if key not in {None, change.key} or kind not in {None, change.kind} or item not in {None, change.ours}:
                 continue
             self._journal.lease.check()
             # One request clears all voting exclusions.

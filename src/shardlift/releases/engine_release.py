@@ -9,6 +9,8 @@ from shardlift.messages.formatting import format_release
 from shardlift.model import EngineKind, Image, Version
 from shardlift.releases.references import parse_release_reference
 
+_FIRST_WITH_VERSION_BARRIER = Version(7, 14, 0)  # elastic/elasticsearch#73582
+
 
 @total_ordering
 @dataclass(frozen=True, slots=True)
@@ -41,6 +43,11 @@ class EngineRelease:
         image = parse_release_reference(self.reference)
         assert image is not None, "the reference has a full version"
         return image
+
+    def refuses(self, joining: EngineRelease) -> bool:
+        """Return whether a cluster in which all nodes run this release refuses a node with the other."""
+        is_strict = self.engine is EngineKind.ELASTICSEARCH and self.version >= _FIRST_WITH_VERSION_BARRIER
+        return self > joining and (is_strict or self.version.major != joining.version.major)
 
     def is_at_least(self, elasticsearch: str, opensearch: str) -> bool:
         return self.version >= Version.parse(opensearch if self.is_opensearch else elasticsearch)

@@ -270,6 +270,9 @@ class _BaseSimEngine(Engine):
 
         return await self._calls.change("move", "", apply)
 
+    async def cancel_moves(self, moves: tuple[Move, ...]) -> None:
+        await self._calls.change("cancel_move", "", lambda world: movement.cancel_recoveries(world, moves))
+
     async def flush(self) -> None:
         await self._calls.change("flush", "", lambda _world: None)
 

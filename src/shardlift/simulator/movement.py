@@ -190,6 +190,15 @@ def start_manual_move(cluster: SimClusterState, move: Wish) -> None:
     _schedule_transfer_event(cluster)
 
 
+def cancel_recoveries(cluster: SimClusterState, moves: Sequence[Wish]) -> None:
+    """Cancel whatever recovery of each shard is running on the target node."""
+    wanted = {(move.group, move.target) for move in moves}
+    for recovery in [*cluster.moves]:
+        if (recovery.copy.group, recovery.target) in wanted:
+            _cancel_recovery(cluster, recovery)
+    reroute(cluster)
+
+
 def _allocate_to_best_node(cluster: SimClusterState, copy: SimShardCopy) -> None:
     target = _find_best_node(cluster, copy)
     if target is not None:
@@ -332,7 +341,7 @@ def _cancel_recovery(cluster: SimClusterState, move: SimShardRecovery) -> None:
 def _auto_expand_replicas(cluster: SimClusterState) -> None:
     """Adjust the replica count of indices that use `auto_expand_replicas`.
 
-    The setting is treated as `0-all`: each data node that the allocation filters allow gets one copy of each shard.
+    Within the setting's bounds, each data node that is not excluded gets one copy of each shard.
     """
     for index in cluster.indices.values():
         if not index.has_auto_expand_replicas:
@@ -340,7 +349,8 @@ def _auto_expand_replicas(cluster: SimClusterState) -> None:
         eligible = [
             node for node in cluster.nodes.values() if node.up and node.is_data_node and not _is_excluded(cluster, node)
         ]
-        wanted = max(len(eligible) - 1, 0)
+        low, _, high = index.settings["index.auto_expand_replicas"].partition("-")
+        wanted = max(min(len(eligible) - 1, int(high) if high.isdecimal() else len(eligible)), int(low))
         if wanted != index.replicas:
             set_replicas(cluster, index, wanted, frozenset(node.name for node in eligible))
 

@@ -10,10 +10,22 @@ from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.formatting import format_names, format_release
 from shardlift.messages.quoting import command
 from shardlift.messages.remedy import read_remedy
-from shardlift.model import Cluster, ClusterStatus, EngineKind, Health, Image, ReindexPlan, TaskKind, Version, WaitKind
+from shardlift.model import (
+    Cluster,
+    ClusterStatus,
+    EngineKind,
+    Health,
+    Image,
+    ReindexPlan,
+    StepStatus,
+    TaskKind,
+    Version,
+    WaitKind,
+)
 from shardlift.model.containers import advise_adoption
 from shardlift.model.downtime import has_left_cluster_down
 from shardlift.model.upgrade_path import UpgradePath
+from shardlift.model.wait import ABSENT_NODES
 from shardlift.planning.advice.diagnose_commands import build_diagnose_command
 from shardlift.planning.rules.archived_settings import format_archived_settings_removal
 from shardlift.service.clusters.repairs import get_interrupted_nodes
@@ -191,7 +203,9 @@ def summarize_cluster_problem(cluster_state: ClusterState, *, may_act: bool) -> 
         and cluster.busy_with is not None
         and cluster_state.problem is not ClusterProblem.FLOODED
     ):
-        detail = text("{} The {} will not stop another node until this is resolved.", detail, NOUNS[task.kind])
+        waits = any(ABSENT_NODES in row.progress for row in task.steps if row.status is StepStatus.RUNNING)
+        then = "is waiting, and continues by itself once" if waits else "will not stop another node until"
+        detail = text("{} The {} {} this is resolved.", detail, NOUNS[task.kind], then)
     facts = (
         build_action_required_fact(cluster_state, may_act=may_act),
         describe_client_impact(cluster_state),

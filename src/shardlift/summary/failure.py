@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from shardlift.engine_logs.failure_cause import extract_logged_prefix
-from shardlift.model import StepRow, StepStatus, SubStep, Task
+from shardlift.model import Severity, StepRow, StepStatus, SubStep, Task
 from shardlift.model.task import get_failure_cause
 from shardlift.summary.wording import truncate_cause
 
@@ -28,6 +28,18 @@ def describe_failed_step(row: StepRow) -> str:
 
 def get_full_failure_cause(row: StepRow) -> str:
     return get_failure_cause(row.desc, row.evidence)
+
+
+def list_awaited_nodes(row: StepRow) -> list[str]:
+    """Return the nodes whose absence from the cluster has failed the sub-step."""
+    findings = row.evidence.get("findings")
+    names = row.evidence.get("missing")
+    if isinstance(names, list):
+        return [str(name) for name in names]
+    absences = (
+        (entry for entry in findings if entry.get("rule") == "nodes_present") if isinstance(findings, list) else ()
+    )
+    return [entry["subject"] for entry in absences if entry.get("severity") == Severity.BLOCK]
 
 
 def get_failure_log(row: StepRow) -> tuple[str, ...]:

@@ -60,7 +60,7 @@ async def test_node_is_not_stopped_while_another_node_is_down(lab: SimulationLab
     task = await lab.submit_upgrade(Strategy.IN_PLACE)
     other = lab.world.nodes[task.total[1]]
     await lab.run_tasks(trigger_once(StepEvent("begun", task.total[0], 6), lambda: lab.world.stop(other)))
-    assert other.name in await assert_failed_at_step(lab, task, 6)
+    assert other.name in await assert_failed_at_step(lab, task, 1), "the task goes back, and waits in the safety check"
     assert lab.list_affected_nodes("stop") == []
 
 

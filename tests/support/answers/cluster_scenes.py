@@ -298,7 +298,7 @@ async def scene_explanations(stage: SceneContext) -> None:
 
 
 async def scene_relocation(stage: SceneContext) -> None:
-    """Observe a throttled shard relocation while it runs and after it completes."""
+    """Cancel a throttled shard relocation, and observe another while it runs and after it completes."""
     engine, a, b = stage.upgrader, stage.a, stage.b
     await stage.put_setting("cluster.routing.rebalance.enable", "none")
     await stage.create_index("moving", {REQUIRE_NAME: a}, pages=6)
@@ -306,6 +306,13 @@ async def scene_relocation(stage: SceneContext) -> None:
     await stage.send_request("PUT moving/_settings", {REQUIRE_NAME: None})
     await stage.put_setting(RECOVERY_RATE, "1kb")
     moves = (Move("moving", 0, a, b),)
+    await engine.move_shards(moves)
+    await engine.cancel_moves(moves)
+    (copy,) = (candidate for candidate in await engine.fetch_shards() if candidate.index == "moving")
+    assert (copy.state, copy.node) == (CopyState.STARTED, a)
+    await stage.wait_until(
+        "moving/_recovery?active_only=true", lambda response: not response.get("moving", {}).get("shards")
+    )
     assert [verdict.allowed for verdict in (*await engine.validate_moves(moves), *await engine.move_shards(moves))] == [
         True,
         True,
@@ -328,6 +335,9 @@ async def scene_relocation(stage: SceneContext) -> None:
     assert (done.key, done.done, done.bytes > 10_000, done.took_ms > 0) == (active.key, True, True, True)
     assert await engine.fetch_active_recoveries() == ()
     assert done in await engine.fetch_recoveries_on_node(b)
+    await engine.cancel_moves(moves)  # a late request does not fail the primary
+    (copy,) = (candidate for candidate in await engine.fetch_shards() if candidate.index == "moving")
+    assert (copy.state, copy.node) == (CopyState.STARTED, b)
     assert done not in await engine.fetch_recoveries_on_node(a) or not stage.facts.is_at_least("7.2.0")
     on_target = [copy for copy in await engine.fetch_shards_on_node(b) if copy.index == "moving"]
     assert [(copy.node, copy.state) for copy in on_target] == [(b, CopyState.STARTED)]

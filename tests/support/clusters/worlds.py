@@ -130,9 +130,11 @@ class SimulationLab:
         async with _open_test_service(settings, self.service.backend, self.clock, virtual=virtual) as service:  # type: ignore[arg-type]  # always a `SimBackend`
             yield replace(self, service=service)
 
+    def make_upgrade_request(self, strategy: Strategy = Strategy.DRAIN, **more: object) -> UpgradeRequest:
+        return UpgradeRequest(cluster_id=self.cluster.id, image=NEW.id, strategy=strategy, **more)  # type: ignore[arg-type]
+
     async def submit_upgrade(self, strategy: Strategy = Strategy.DRAIN, **more: object) -> Task:
-        request = UpgradeRequest(cluster_id=self.cluster.id, image=NEW.id, strategy=strategy, **more)  # type: ignore[arg-type]
-        return await self.service.upgrade(request)
+        return await self.service.upgrade(self.make_upgrade_request(strategy, **more))
 
     async def crash_at_every_step(self, task_id: str, *, not_at: Collection[str] = ()) -> tuple[set[object], int]:
         """Run one task to completion, crashing once at each event and once before and after each side effect.

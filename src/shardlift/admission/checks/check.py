@@ -238,9 +238,12 @@ async def _dry_run_first_relocations(engine: Engine, rule_input: RuleInput, fore
 
     The engine cannot evaluate the moves off later nodes, because they start from a state that does not exist yet.
     """
-    if not forecast.first_moves:
+    # The engine refuses to move a copy that is already relocating, which the dry run counts on its target.
+    relocating = {copy.group for copy in rule_input.observation.shards if copy.relocating_to}
+    moves = tuple(move for move in forecast.first_moves if move.group not in relocating)
+    if not moves:
         return ()
     try:
-        return report_rejected_moves(rule_input, await engine.validate_moves(forecast.first_moves))
+        return report_rejected_moves(rule_input, await engine.validate_moves(moves))
     except EngineError as error:
         return (report_unverified_moves(rule_input, error.message),)

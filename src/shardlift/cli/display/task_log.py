@@ -11,7 +11,7 @@ from shardlift.messages.formatting import format_size, pluralize
 from shardlift.messages.remedy import Remedy
 from shardlift.model import StepStatus, SubStep, WaitAction, WaitKind, build_wait_commands
 from shardlift.model.sub_step import STOPPING
-from shardlift.model.wait import CANARY_PROBLEM, CanaryProblem
+from shardlift.model.wait import ABSENT_NODES, CANARY_PROBLEM, CanaryProblem
 from shardlift.summary.wording import format_count
 
 _STOP_HEARTBEAT_INTERVAL_S = 20  # a stop usually takes a few seconds
@@ -52,6 +52,8 @@ class TaskLog:
                 self._log_sub_step(row)
             if event := self._describe_event(row):
                 self._log_once(row, "event", event)
+            if not self._verbose and row["status"] == StepStatus.RUNNING and ABSENT_NODES in row["progress"]:
+                self._log_once(row, ABSENT_NODES, f"waiting for {row['progress']['waiting_for']}")
         if self._tracker.is_running:
             self._log_task_state(self._tracker.task)
 
@@ -75,7 +77,7 @@ class TaskLog:
         if row["status"] == StepStatus.RUNNING and order == SubStep.DATA_MIGRATION and progress.get("shards_left"):
             copies = format_count(progress["shards_left"], "copy", "copies")
             bytes_left = progress.get("bytes_left")
-            return f"relocating {copies}{f' ({format_size(bytes_left)})' if bytes_left else ''} to other nodes"
+            return f"evacuating {copies}{f' ({format_size(bytes_left)})' if bytes_left else ''}"
         return self._describe_result(row) if is_step_done(row) else ""
 
     def _describe_result(self, row: Document) -> str:

@@ -211,6 +211,10 @@ class ResumeState:
             return
         running = [name for name in unfinished if name in started or await self.is_node_running(name)]
         _log.info("partially upgraded nodes were started, stopping them again", task=self.task_id, nodes=started)
+        await self.reopen_steps(running, batch)
+
+    async def reopen_steps(self, running: list[str], batch: tuple[NodePlan, ...]) -> None:
+        """Reset the sub-steps up to the shutdown for these running nodes of the batch."""
         if len(running) == len(batch):  # let their replicas recover, or the safety check would time out
             await UndoLog(self.journal, self.engine, self.task_id).revert_changes(key=ALLOCATION_ENABLE)
         await self.journal.reopen_steps(self.task_id, running, last=SubStep.NODE_SHUTDOWN)

@@ -17,6 +17,7 @@ from dataclasses import replace
 
 from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext, StepFailedError
+from shardlift.execution.nodes.absent_nodes import wait_for_absent_nodes
 from shardlift.execution.nodes.process_exit import make_engine_exit_error
 from shardlift.execution.nodes.stop_check import observe_responding_cluster
 from shardlift.execution.nodes.temporary_master import wait_for_quorum_with_spare, wait_for_quorum_without_spare
@@ -81,6 +82,8 @@ async def take_over_spare_node_data(ctx: StepContext) -> None:
     if await ctx.hosts.find_process(spare) is not None:
         spare_ctx = _make_unabortable(create_spare_context(ctx, spare, also_down=frozenset({ctx.node.name})))
         await run_with_raised_recovery_limit(spare_ctx, move_unreplicated_shards)
+        while await wait_for_absent_nodes(spare_ctx):
+            await run_with_raised_recovery_limit(spare_ctx, move_unreplicated_shards)
         await _stop_spare(spare_ctx)
     ctx.check_lease()
     await ctx.provisioner.transfer_data(spare, ctx.node, task_id=ctx.task_id)
@@ -120,7 +123,7 @@ async def decommission_all_spares(ctx: StepContext) -> tuple[str, ...]:
     for change in await ctx.undo_log.list_spare_nodes():
         spare = decode_spare_node(change.ours)
         try:
-            await decommission_spare(replace(ctx, report=ignore_progress), spare)
+            await decommission_spare(replace(ctx, report=ignore_progress, waits_for_absent_nodes=False), spare)
         except StepFailedError as error:
             reason = "its shards cannot be relocated" if is_data_node(spare, None) else "the cluster needs its vote"
             notes.append(f"the spare node {spare.name} stays in the cluster, because {reason}: {error.message}")

@@ -13,11 +13,12 @@ It has also stalled if the engine allows a move but never makes it, because the 
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from shardlift.execution.context import StepContext, StepFailedError, StepResult
+from shardlift.execution.nodes.absent_nodes import list_absent_nodes, list_refused_nodes
 from shardlift.execution.shards.explicit_moves import (
     build_partial_evacuation_result,
     make_stalled_evacuation_error,
@@ -25,15 +26,17 @@ from shardlift.execution.shards.explicit_moves import (
     move_unreplicated_shards,
     report_relocation,
 )
+from shardlift.execution.shards.irreversible_moves import fetch_node_shards, wait_until_moves_are_safe
 from shardlift.execution.shards.recovery_rate import run_with_raised_recovery_limit
-from shardlift.messages.formatting import pluralize
+from shardlift.messages.formatting import format_names, pluralize
 from shardlift.model import EXCLUDE_ID, EXCLUDE_NAME, CopyState, Explanation, ObservedNode, ShardCopy, SubStep
 from shardlift.model.observation import UnresponsiveNode
 from shardlift.planning.advice.blocked_copies import report_stalled_copies
-from shardlift.planning.safety import find_last_copies
+from shardlift.planning.safety import Shard, find_last_copies
 from shardlift.timing.deadlines import Deadline
 
 _LONG_POLL_S = 5.0
+_INCOMING_POLL_S = 15.0
 _EXPLAINED_MAX = 200
 _NAMED_MAX = 20
 # Allocation deciders whose "no" is permanent. Others, such as disk, throttling or snapshots, can clear by themselves.
@@ -44,6 +47,8 @@ _PERMANENT_DECIDERS = frozenset(
 _REASSERTED_MAX = 5
 # A multiple of `drain_stalled_s`. The balancer of a large cluster can take minutes to start a move.
 _ALLOWED_STALL_FACTOR = 20
+# The safety check blocks if the node has taken the only copy of a shard with it.
+_NOT_IN_CLUSTER = StepResult("Not needed: the node is not in the cluster, and other nodes hold its shards.")
 
 
 @dataclass(slots=True)
@@ -64,7 +69,8 @@ async def evacuate_node(ctx: StepContext) -> StepResult:
     """Relocate shard copies off the node as planned: none, only the last started copies, or all."""
     await ctx.undo_log.reapply_settings()
     if ctx.plan.repair:
-        return StepResult("Not needed: the node is not in the cluster, and other nodes hold its shards.")
+        return _NOT_IN_CLUSTER
+    await _wait_for_incoming_copies(ctx)
     if ctx.plan.moves_last_copies:
         return await run_with_raised_recovery_limit(ctx, move_unreplicated_shards)
     if not ctx.plan.drained:
@@ -72,13 +78,39 @@ async def evacuate_node(ctx: StepContext) -> StepResult:
     return await run_with_raised_recovery_limit(ctx, _drain_node)
 
 
+async def _wait_for_incoming_copies(ctx: StepContext) -> None:
+    """Wait for relocations to the node, which rebalancing has started before the task.
+
+    Such a copy counts as started on its source until it arrives, which could be just as the node stops.
+    """
+    async for _ in ctx.poll_until_timeout(ctx.settings.drain_timeout_s):
+        if not (await ctx.engine.fetch_health()).relocating:
+            return
+        incoming = [copy for copy in await ctx.engine.fetch_shards() if copy.relocating_to == ctx.node.name]
+        if not incoming:
+            return
+        await ctx.raise_if_aborted("before the node was stopped")
+        await ctx.report({"waiting_for": f"relocations to the node: {format_names(_format_shard_names(incoming))}"})
+        await ctx.engine.fetch_health(wait_stable=True, timeout_s=_INCOMING_POLL_S)
+    raise StepFailedError(
+        f"shards were still relocating to the node after {ctx.settings.drain_timeout_s:.0f} s",
+        remedy="find out why relocation is slow, increase SHARDLIFT_DRAIN_TIMEOUT_S, then try again",
+    )
+
+
 async def _drain_node(ctx: StepContext) -> StepResult:
+    await wait_until_moves_are_safe(ctx)
+    if ctx.node.name in list_refused_nodes(ctx, await ctx.engine.fetch_members()):
+        return _NOT_IN_CLUSTER
     member = await require_cluster_member(ctx)
+    copies_before = Counter(copy.group for copy in await fetch_node_shards(ctx))
     deadline = Deadline(ctx.settings.drain_timeout_s, ctx.clock.elapsed_s)
     moved = await move_all_copies(ctx, deadline)
     progress = _Progress(groups=set(moved))
     async for _ in ctx.poll_until_timeout(deadline):
         await ctx.raise_if_aborted("while shards were being relocated off the node")
+        if await wait_until_moves_are_safe(ctx):
+            progress = _Progress(groups=progress.groups)
         await _ensure_exclusion(ctx, member, progress)
         await ctx.engine.fetch_health(wait_stable=True, timeout_s=_LONG_POLL_S)
         progress.observed_s = ctx.clock.elapsed_s()
@@ -87,14 +119,15 @@ async def _drain_node(ctx: StepContext) -> StepResult:
         progress.groups |= {copy.group for copy in remaining}
         if len(remaining) != progress.left:  # a small copy can relocate between two polls
             progress.left, progress.allowed_since_s = len(remaining), None
+        members = await ctx.engine.fetch_members()
+        if list_absent_nodes(ctx, members):  # a node that has left also seems to be empty
+            continue
+        if ctx.node.name in list_refused_nodes(ctx, members):
+            return _NOT_IN_CLUSTER
         if not remaining:
             await ctx.count_recoveries(None)
-            count = len(progress.groups)
-            return StepResult(
-                f"{SubStep.DATA_MIGRATION.desc} Relocated {pluralize(count, 'shard copy', 'shard copies')}.",
-                {"copies_moved": count, "bytes_moved": sum(moved.values())},
-            )
-        member = await require_cluster_member(ctx)
+            return _build_evacuation_result(progress.groups, copies_before, shards, sum(moved.values()))
+        member = members.by_name.get(ctx.node.name) or await require_cluster_member(ctx)
         moving = any(copy.state in (CopyState.RELOCATING, CopyState.INITIALIZING) for copy in remaining)
         await ctx.adjust_rate(moving)
         relocating = sum(copy.state is CopyState.RELOCATING for copy in remaining)
@@ -115,6 +148,19 @@ async def _drain_node(ctx: StepContext) -> StepResult:
         },
         remedy="find out why relocation is slow, increase SHARDLIFT_DRAIN_TIMEOUT_S, then try again",
     )
+
+
+def _build_evacuation_result(
+    groups: set[Shard], copies_before: Counter[Shard], shards: tuple[ShardCopy, ...], bytes_moved: int
+) -> StepResult:
+    """Describe a finished evacuation. Shards that have fewer copies than before were not relocated."""
+    copies = Counter(copy.group for copy in shards)
+    dropped = {group for group, count in copies_before.items() if 0 < copies[group] < count}
+    count = len(groups - dropped)
+    desc = f"{SubStep.DATA_MIGRATION.desc} Relocated {pluralize(count, 'shard copy', 'shard copies')}."
+    if dropped:
+        desc += f" The engine removed {pluralize(len(dropped), 'copy', 'copies')} because of auto_expand_replicas."
+    return StepResult(desc, {"copies_moved": count, "bytes_moved": bytes_moved})
 
 
 async def _ensure_exclusion(ctx: StepContext, member: ObservedNode | UnresponsiveNode, progress: _Progress) -> None:

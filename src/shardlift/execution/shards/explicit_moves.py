@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from shardlift.execution.context import POLL_IDLE_FACTOR, StepContext, StepFailedError, StepResult
 from shardlift.execution.nodes.stop_check import observe_responding_cluster
 from shardlift.execution.shards.in_flight_limit import Group, start_relocations
+from shardlift.execution.shards.irreversible_moves import fetch_node_shards, wait_until_moves_are_safe
 from shardlift.messages.formatting import pluralize
 from shardlift.messages.remedy import advise
 from shardlift.model import CopyState, Finding, Move, ShardCopy
@@ -66,13 +67,15 @@ async def move_all_copies(ctx: StepContext, deadline: Deadline) -> Mapping[Group
     async for _ in ctx.poll_until_timeout(deadline, pause_last_s=_PAUSE_S):
         await ctx.raise_if_aborted("while shards were being relocated off the node")
         start_s = ctx.clock.elapsed_s()
-        shards = await _fetch_node_shards(ctx)
+        shards = await fetch_node_shards(ctx)
         took_s = ctx.clock.elapsed_s() - start_s
         waiting = _find_movable_shards(shards, ctx.node.name)
         moving = _find_relocating_shards(shards, ctx.node.name)
         if not waiting and not moving:
             break
         started = await _start_next_moves(ctx, state, waiting, moving)
+        if started is None:
+            continue
         detail = (
             "; the others are waiting for a snapshot to finish"
             if state.waits_for_snapshot and not state.planned
@@ -100,7 +103,7 @@ async def move_unreplicated_shards(ctx: StepContext) -> StepResult:
     async for _ in ctx.poll_until_timeout(ctx.settings.drain_timeout_s):
         await ctx.raise_if_aborted("while shards were being relocated off the node")
         start_s = ctx.clock.elapsed_s()
-        shards = await _fetch_node_shards(ctx)
+        shards = await fetch_node_shards(ctx)
         unreplicated = _find_last_copy_shards(shards, ctx.node.name, ctx.down_nodes)
         moving = _find_relocating_shards(shards, ctx.node.name)
         if not unreplicated and not moving:
@@ -108,6 +111,9 @@ async def move_unreplicated_shards(ctx: StepContext) -> StepResult:
                 await ctx.count_recoveries(None)
             return build_partial_evacuation_result(ctx, len(state.started))
         started = await _start_next_moves(ctx, state, unreplicated - moving, moving)
+        if started is None:
+            moved_s = ctx.clock.elapsed_s()
+            continue
         detail = f"; {state.stuck[0].reason} ({state.stuck[0].evidence})" if state.stuck else ""
         detail += "; primaries are waiting for a snapshot to finish" if state.waits_for_snapshot else ""
         await report_relocation(
@@ -126,18 +132,20 @@ async def move_unreplicated_shards(ctx: StepContext) -> StepResult:
     )
 
 
-async def _fetch_node_shards(ctx: StepContext) -> tuple[ShardCopy, ...]:
-    """Return the copies of at least the node's indices. Later checks read the whole routing table."""
-    return await (ctx.engine.fetch_shards_on_node(ctx.node.name) if ctx.is_large_cluster else ctx.engine.fetch_shards())
-
-
 async def _start_next_moves(
     ctx: StepContext, state: _EvacuationState, waiting: frozenset[Group], moving: frozenset[Group]
-) -> int:
-    """Start as many relocations as the in-flight limit allows, planning more if needed. Returns the count."""
+) -> int | None:
+    """Start as many relocations as the in-flight limit allows, planning more if needed.
+
+    Returns the count, or None if the evacuation was suspended, so that the shards must be read again.
+    """
     state.planned = [(move, size) for move, size in state.planned if move.group in waiting]
     if waiting and not state.planned and not moving and ctx.clock.elapsed_s() >= state.plan_at_s:
         await _plan_moves(ctx, state, waiting)
+    if await wait_until_moves_are_safe(ctx):
+        state.planned, state.stuck, state.plan_at_s = [], (), 0.0
+        state.attempts.clear()
+        return None
     verdicts = await start_relocations(ctx, state.planned, state.sizes_bytes, moving)
     state.attempts.update({verdict.move.group: 1 if verdict.allowed else _TRIES_MAX for verdict in verdicts})
     started = {

@@ -13,6 +13,7 @@ from shardlift.execution.context import (
     StepFailedError,
     StepResult,
 )
+from shardlift.execution.nodes.absent_nodes import describe_absence, list_refused_nodes
 from shardlift.execution.nodes.approval_wait import wait_for_approval
 from shardlift.execution.nodes.join_wait import JOIN_POLL_INTERVAL_S, wait_for_new_member
 from shardlift.execution.nodes.missing_member import (
@@ -34,17 +35,19 @@ from shardlift.model import (
     EXCLUDE_ID,
     EXCLUDE_NAME,
     Health,
+    Observation,
     ObservedHealth,
     ObservedNode,
+    ShardCopy,
     SubStep,
 )
 from shardlift.model.observation import Members
 from shardlift.model.task import APPROVED_AT
 from shardlift.model.wait import CANARY_PROCESS
-from shardlift.planning.rules.unassigned import find_unexpected_unassigned_copies
+from shardlift.planning.rules.unassigned import find_unexpected_unassigned_copies, is_replica_awaiting_rejoin
 
 _LONG_POLL_S = 2.0
-# How long a node that has left the cluster state may take to rejoin before the sub-step fails.
+# How long a repair, a rejection or an abort waits for a node that has left the cluster.
 _MISSING_NODE_TIMEOUT_S = 10.0
 
 
@@ -110,7 +113,7 @@ async def _wait_for_join(ctx: StepContext, progress: Mapping[str, object]) -> Ob
     old = ctx.get_evidence(SubStep.SAFETY_CHECK).get("ephemeral_id")
     await ctx.report({**progress, "waiting_for": "the node to join the cluster"})
     members = Members()
-    async for _ in ctx.poll_until_timeout(ctx.settings.rejoin_timeout_s, pause_last_s=JOIN_POLL_INTERVAL_S):
+    async for left_s in ctx.poll_until_timeout(ctx.settings.rejoin_timeout_s, pause_last_s=JOIN_POLL_INTERVAL_S):
         try:
             members = await ctx.engine.fetch_members()
         except EngineError as error:
@@ -129,7 +132,8 @@ async def _wait_for_join(ctx: StepContext, progress: Mapping[str, object]) -> Ob
         if await wait_for_new_member(ctx, members):
             continue
         await require_no_cluster_uuid_mismatch(ctx.engine, [ctx.node])
-        if await ctx.hosts.find_process(ctx.node) is None:
+        # An approved canary has already joined once, so a service manager gets time to start it again.
+        if (APPROVED_AT not in progress or not left_s) and await ctx.hosts.find_process(ctx.node) is None:
             message = "the engine process exited before it joined the cluster"
             remedy = "fix the cause shown in the log, start the node, then try again"
             raise await make_engine_exit_error(ctx, ctx.node, message, remedy=remedy)
@@ -210,6 +214,10 @@ async def _wait_until_stable(ctx: StepContext, progress: Mapping[str, object], n
             health = await ctx.engine.fetch_health(wait_stable=True, wait_status=Health.GREEN, timeout_s=_LONG_POLL_S)
             if obstacle := await attendance.find_obstacle(health, observed_s):
                 reason, remedy = obstacle, "check that node's load and log"
+                if attendance.awaited:
+                    await ctx.report({**progress, **describe_absence(ctx, attendance.awaited)})
+                    recoveries, is_last = _ShardRecoveryProgress(ctx), False
+                    continue
             elif health.is_stable:
                 if health.status is Health.GREEN:
                     notes += attendance.absence_notes
@@ -218,7 +226,7 @@ async def _wait_until_stable(ctx: StepContext, progress: Mapping[str, object], n
                 if start_s < read_at_s and not is_last:
                     continue
                 observation = await ctx.engine.observe()
-                unexplained = find_unexpected_unassigned_copies(observation)
+                unexplained = attendance.omit_replicas_of_refused_nodes(observation)
                 read_at_s = start_s + POLL_IDLE_FACTOR * (ctx.clock.elapsed_s() - start_s)
                 if health.status is Health.YELLOW and not unexplained:
                     notes += attendance.absence_notes
@@ -248,25 +256,37 @@ async def _wait_until_stable(ctx: StepContext, progress: Mapping[str, object], n
 class _AbsentNodeTracker:
     """Tracks the nodes that have left the cluster or do not respond.
 
-    `absence_notes` describes those that were not awaited.
+    `awaited` names those that get `safety_timeout_s` to return. `absence_notes` describes those that were not awaited.
     """
 
     def __init__(self, ctx: StepContext) -> None:
         self._ctx = ctx
         self._gone_since_s: float | None = None
+        self._refused: list[str] = []
+        self.awaited: list[str] = []
         self.absence_notes: list[str] = []
 
     async def find_obstacle(self, health: ObservedHealth, observed_s: float) -> str:
         """Describe the nodes to wait for, if any. Raises StepFailedError if a node has left and does not return."""
         ctx = self._ctx
         members = await ctx.engine.fetch_members()
-        missing = [node.name for node in ctx.cluster.nodes if node.name not in members]
+        refused = [name for name in list_refused_nodes(ctx, members) if name not in ctx.down_nodes]
+        self._refused = refused if refused and not (await ctx.control()).aborting else []
+        missing = [
+            node.name for node in ctx.cluster.nodes if node.name not in members and node.name not in self._refused
+        ]
         gone = [name for name in missing if name not in ctx.also_down]
+        is_patient = bool(gone) and not (ctx.plan.repair or ctx.rejected_task_id or (await ctx.control()).aborting)
+        self.awaited = gone if is_patient else []
         if not gone:
             self._gone_since_s = None
         elif self._gone_since_s is None:
             self._gone_since_s = ctx.clock.elapsed_s()
-        elif observed_s - self._gone_since_s >= _MISSING_NODE_TIMEOUT_S:
+            if is_patient and ctx.node.name in members.details:  # the remaining nodes must not carry all requests
+                await restore_client_traffic(ctx)
+        elif observed_s - self._gone_since_s >= (
+            ctx.settings.safety_timeout_s if is_patient else _MISSING_NODE_TIMEOUT_S
+        ):
             when = "after it had rejoined" if gone == [ctx.node.name] else f"while {ctx.node.name} was down"
             raise StepFailedError(
                 f"{', '.join(gone)} left the cluster {when}",
@@ -281,6 +301,14 @@ class _AbsentNodeTracker:
         if not self.absence_notes or ctx.plan.repair or ctx.rejected_task_id or (await ctx.control()).aborting:
             return ""
         return self.absence_notes[0]
+
+    def omit_replicas_of_refused_nodes(self, observation: Observation) -> tuple[ShardCopy, ...]:
+        """Return the unexpected unassigned copies, except replicas that wait for the upgrade of the last old node."""
+        return tuple(
+            copy
+            for copy in find_unexpected_unassigned_copies(observation)
+            if not (self._refused and is_replica_awaiting_rejoin(copy, observation.groups[copy.group]))
+        )
 
     def _advise_repair(self, members: Members) -> str:
         """Return the alternative for the last old node, which a cluster of newer nodes may not accept again."""

@@ -6,12 +6,15 @@ from dataclasses import replace
 
 from shardlift.execution.context import StepContext, StepFailedError, StepResult
 from shardlift.execution.host_work import get_host_operations
+from shardlift.execution.nodes.absent_nodes import OutdatedChecksError, list_absent_nodes
 from shardlift.execution.nodes.spare_nodes import add_temporary_master
 from shardlift.execution.nodes.stop_check import FRESH_READ_S, UnreachableMemberError, find_stop_blocker
 from shardlift.execution.nodes.versions import require_same_version
 from shardlift.execution.shards.late_copies import LateCopies, relocate_new_shards
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.ssh.scripts import load_script
+from shardlift.planning.rules.unassigned import is_waiting_for_node
+from shardlift.planning.safety import find_last_copies
 from shardlift.timing.deadlines import STOP_CHECK_VALID_S
 
 # A node that is only briefly unresponsive does not count as down.
@@ -92,6 +95,7 @@ async def _require_safe_to_stop(ctx: StepContext) -> float:
             if ctx.clock.elapsed_s() - start_s > FRESH_READ_S and await ctx.engine.is_snapshot_running():
                 continue
             return start_s
+        await _raise_if_node_has_left(ctx)
         late = await relocate_new_shards(ctx) if problem.findings else LateCopies()
         if late.leaving:
             await ctx.raise_if_aborted("before the node was stopped")
@@ -105,6 +109,19 @@ async def _require_safe_to_stop(ctx: StepContext) -> float:
         elif start_s - moved_s >= (ctx.settings.safety_timeout_s if may_be_slow else _GRACE_PERIOD_S):
             break
     raise problem or StepFailedError("a snapshot has started during each check", remedy="try again when none is due")
+
+
+async def _raise_if_node_has_left(ctx: StepContext) -> None:
+    """Raise OutdatedChecksError if another node is absent, or has returned and is still waiting for its replicas."""
+    members = await ctx.engine.fetch_members()
+    if ctx.plan.repair or ctx.node.name not in members:
+        return
+    if list_absent_nodes(ctx, members):
+        raise OutdatedChecksError
+    shards = await ctx.engine.fetch_shards()
+    last_copies = find_last_copies(shards, ctx.down_nodes)
+    if any(copy.group in last_copies and is_waiting_for_node(copy) for copy in shards):
+        raise OutdatedChecksError
 
 
 async def wait_for_running_snapshots(ctx: StepContext) -> None:

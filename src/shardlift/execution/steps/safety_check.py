@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from shardlift.execution.context import POLL_IDLE_FACTOR, StepContext, StepFailedError, StepResult
+from shardlift.execution.nodes.absent_nodes import list_absent_nodes, wait_for_absent_nodes
 from shardlift.execution.nodes.stop_check import fetch_stop_rule_input
 from shardlift.execution.shards.late_copies import relocate_new_shards
 from shardlift.messages.formatting import pluralize
 from shardlift.model import Finding, Health, Observation, Severity
+from shardlift.model.observation import Members
 from shardlift.model.task import HAS_JOBS
 from shardlift.planning.rules.registry import check_node
 
@@ -28,8 +30,8 @@ _LAST_COPY = "last_started_copy"
 async def run_safety_check(ctx: StepContext) -> StepResult:
     """Evaluate every node rule on a fresh observation, and record the node's identity.
 
-    If only transient conditions such as a snapshot block the stop, the sub-step waits for a limited time. Any other
-    finding of severity `block` fails the task.
+    If only transient conditions such as a snapshot block the stop, or if a node has left the cluster, the sub-step
+    waits for a limited time. Any other finding of severity `block` fails the task.
 
     Checks first: whether our cluster settings are still in effect. May run twice: apart from these settings, it only
     moves the last copies of new indices. A resumed task repeats it, because the earlier result may be outdated.
@@ -51,6 +53,13 @@ async def run_safety_check(ctx: StepContext) -> StepResult:
 
 async def _wait_for_safety_checks_to_pass(ctx: StepContext) -> tuple[Observation, tuple[Finding, ...]]:
     """Poll until no rule blocks, and return that observation with its warnings. Raises StepFailedError."""
+    while True:  # a node that has returned gets the whole timeout for its recovery
+        if passed := await _poll_safety_checks(ctx):
+            return passed
+
+
+async def _poll_safety_checks(ctx: StepContext) -> tuple[Observation, tuple[Finding, ...]] | None:
+    """Like `_wait_for_safety_checks_to_pass`, but return None after a wait for an absent node."""
     blocking: tuple[Finding, ...] = ()
     next_check_s = ctx.clock.elapsed_s()
     red_since_s = None
@@ -65,6 +74,9 @@ async def _wait_for_safety_checks_to_pass(ctx: StepContext) -> tuple[Observation
         blocking = tuple(finding for finding in findings if finding.severity is Severity.BLOCK)
         if not blocking:
             return state, findings
+        if _depends_on_absent_node(ctx, state):
+            await wait_for_absent_nodes(ctx)
+            return None
         now_s = ctx.clock.elapsed_s()
         red_since_s = None if state.health.status is not Health.RED else red_since_s or now_s
         stays_red = red_since_s is not None and start_s - red_since_s >= ctx.settings.drain_stalled_s
@@ -80,6 +92,12 @@ async def _wait_for_safety_checks_to_pass(ctx: StepContext) -> tuple[Observation
     )
 
 
+def _depends_on_absent_node(ctx: StepContext, state: Observation) -> bool:
+    """Return whether a node must return first. The node itself is repaired instead, unless a shard is missing."""
+    absent = set(list_absent_nodes(ctx, Members(state.nodes))).difference(state.unresponsive)
+    return bool(absent if state.health.status is Health.RED else absent - {ctx.node.name})
+
+
 async def _find_wait_reason(ctx: StepContext, blocking: tuple[Finding, ...]) -> str | None:
     """Return the reason to keep waiting, or None if waiting cannot resolve the blocking findings.
 
@@ -92,6 +110,7 @@ async def _find_wait_reason(ctx: StepContext, blocking: tuple[Finding, ...]) -> 
             return late.wait_reason
         if late.stuck:
             return None
-    if not rules <= _TRANSIENT_RULES | ({_LAST_COPY} if ctx.plan.moves_last_copies else set()):
+    may_get_replica = ctx.plan.moves_last_copies or "cluster_healthy" in rules
+    if not rules <= _TRANSIENT_RULES | ({_LAST_COPY} if may_get_replica else set()):
         return None
     return f"{blocking[0].reason} ({blocking[0].evidence}); {blocking[0].remedy}"

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from functools import partial
 
 from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import quote_name, request
 from shardlift.messages.remedy import advise, join_remedies
-from shardlift.model import Finding, ObservedIndex, Strategy, TaskKind
+from shardlift.model import Cluster, Finding, Node, ObservedIndex, Strategy, TaskKind
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.diagnose_commands import advise_diagnosis
 from shardlift.planning.advice.remedy_requests import format_index_update
@@ -50,21 +51,26 @@ def nodes_present(rule_input: RuleInput) -> Iterator[Finding]:
         if node.name in rule_input.observation.unresponsive:
             yield report_unresponsive_member(rule_input, node.name)
             continue
+        report = partial(report_missing_node, rule_input.cluster, node, rule_input.observation.members)
         if node.name not in repaired:
-            report = blocks
-            then = "this task does not include it"
-            remedy = f"check its log and start it; when {node.url} responds and GET _cat/nodes lists it, try again"
+            yield report("this task does not include it" if rule_input.node is None else "no other node may stop")
         elif rule_input.kind is TaskKind.REPLACING:
-            report, then, remedy = warns, "Shardlift will replace it", "make sure that its old engine stays stopped"
+            yield report("Shardlift will replace it", advice="make sure that its old engine stays stopped")
         else:
-            report, then = warns, "Shardlift will repair it first"
-            remedy = "find the cause in its log and fix it; the task will start the node"
-        yield report(
-            node.name,
-            reason=f"the node is not in the cluster; {then}",
-            evidence=f"current nodes: {format_names(sorted(rule_input.observation.members)) or 'none'}",
-            remedy=advise_diagnosis(rule_input.cluster, remedy, [node.name]),
-        )
+            advice = "find the cause in its log and fix it; the task will start the node"
+            yield report("Shardlift will repair it first", advice=advice)
+
+
+def report_missing_node(cluster: Cluster, node: Node, members: Iterable[str], then: str, advice: str = "") -> Finding:
+    """Return the `nodes_present` finding about a node that has left. With `advice` for its repair, it only warns."""
+    remedy = advice or f"check its log and start it; when {node.url} responds and GET _cat/nodes lists it, try again"
+    return (warns if advice else blocks)(
+        node.name,
+        reason=f"the node is not in the cluster; {then}",
+        evidence=f"current nodes: {format_names(sorted(members)) or 'none'}",
+        remedy=advise_diagnosis(cluster, remedy, [node.name]),
+        rule="nodes_present",
+    )
 
 
 def report_unresponsive_member(rule_input: RuleInput, name: str) -> Finding:

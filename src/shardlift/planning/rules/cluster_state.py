@@ -34,8 +34,9 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
     Three explanations are accepted: no node of a compatible version can hold the replica, it is waiting for a node that
     the task repairs, or `auto_expand_replicas` requests more copies than allocation awareness allows. In those cases,
     waiting for green could take forever, while accepting any yellow status could stop the last copy of a shard. No copy
-    may be initializing, or relocating before a task, unless the node itself is under repair. Red always blocks, because
-    the missing primary may be on a disk that the task empties. With `--downtime`, only red blocks.
+    may be initializing, unless the node itself is under repair. Relocations only cause a warning, because the task
+    waits for them where it must. Red always blocks, because the missing primary may be on a disk that the task empties.
+    With `--downtime`, only red blocks.
     """
     health = rule_input.observation.health
     if health.status is Health.RED:
@@ -51,8 +52,13 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
         return
     if rule_input.downtime:
         return
-    moving = health.initializing or (health.relocating and rule_input.node is None)
-    if moving and not rule_input.is_repair:
+    if health.relocating and not health.initializing and rule_input.node is None:
+        yield warns(
+            reason="shards are relocating, which may delay the first node",
+            evidence=f"{health.relocating} relocating",
+            remedy="no action is needed: the task disables rebalancing, and waits for these relocations",
+        )
+    if health.initializing and not rule_input.is_repair:
         report = warns if rule_input.nodes_to_repair else blocks
         yield report(
             reason="shards are initializing or relocating",

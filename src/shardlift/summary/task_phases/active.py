@@ -162,7 +162,7 @@ class ActiveTaskSummarizer(TaskSummarizer):
             ),
             (0, 0),
         )
-        if remaining_bytes:
+        if remaining_bytes and (row.waits is None or "shards_left" in row.progress):
             so_far = format_byte_progress(moved, moved + remaining_bytes)
             return text("Evacuating {}: {}. The node is still serving requests.", as_node_name(row.node), so_far)
         activity = describe_node_activity(row, self._target if self.task.kind in IMAGE_CHANGING_KINDS else "")

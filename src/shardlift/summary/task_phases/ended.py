@@ -29,6 +29,7 @@ from shardlift.summary.failure import (
     get_full_failure_cause,
     get_log_excerpt,
     get_short_failure_cause,
+    list_awaited_nodes,
 )
 from shardlift.summary.task_phases.summarizer import TaskSummarizer
 from shardlift.summary.task_phases.waiting import describe_closed_gate
@@ -39,6 +40,7 @@ from shardlift.summary.wording import (
     format_bytes,
     format_count,
     format_ms,
+    format_node_list,
     format_time_phrase,
     format_timespan,
     join_text,
@@ -92,6 +94,11 @@ class EndedTaskSummarizer(TaskSummarizer):
             headline, detail, phase_fact, required_action="Yes", reason="The task does not continue automatically"
         )
         steps = (*self._build_remedy_steps(row), Step("Then retry the task", actions=(retry,)))
+        if returned := self._list_returned_nodes(row):
+            verb = "has" if len(returned) == 1 else "have"
+            steps = (
+                Step("Retry the task", text("{} {} rejoined.", format_node_list(returned), verb), actions=(retry,)),
+            )
         return replace(
             summary,
             steps=steps,
@@ -99,6 +106,13 @@ class EndedTaskSummarizer(TaskSummarizer):
             cause=get_full_failure_cause(row),
             error="\n".join((f"{self._cluster_name}: {row.node}: {row.name}: {row.desc}", *log)),
         )
+
+    def _list_returned_nodes(self, row: StepRow) -> list[str]:
+        """Return the nodes whose absence has failed the sub-step, if all of them have rejoined since."""
+        absent = list_awaited_nodes(row)
+        reading = self.cluster_state.reading
+        is_current = row.end is not None and reading.at >= row.end
+        return absent if is_current and {*absent} <= {node.name for node in reading.nodes} else []
 
     def _build_remedy_steps(self, row: StepRow) -> tuple[Step, ...]:
         cluster = self.cluster_state.cluster
