@@ -91,6 +91,7 @@ class Forecast:
     `exhaustive`: whether every node was tried as a target for every copy. If not, a stuck copy may still be movable.
     `leaving`: the copies that move off each node before it stops, by node name.
     `balancing`: the final rebalancing after the last node, or None if none is needed.
+    `single_copy_indices`: the replicated indices in which a shard has only one copy while the canary waits.
     """
 
     strategy: Strategy
@@ -104,6 +105,7 @@ class Forecast:
     exhaustive: bool
     leaving: Mapping[str, OutgoingCopies] = field(default_factory=dict)
     balancing: FinalBalancing | None = None
+    single_copy_indices: tuple[str, ...] = ()
 
     @property
     def copies(self) -> int:

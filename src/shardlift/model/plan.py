@@ -106,6 +106,7 @@ class NodePlan:
     `leaving`: the copies that the dry run expects to move off the node, or None without a dry run. Used only for the
     ETA.
     `lacks_old_version`: whether the check found that the host could not restore the running version.
+    `single_copy_indices`: for a canary, see `Forecast.single_copy_indices`.
 
     With the `surge` strategy, a group of nodes shares one spare node, whose name is in `spare`. `fills` names the node
     that receives this node's copies. The group's first node sends its copies to the spare node, and each later node
@@ -134,6 +135,7 @@ class NodePlan:
     host: NewHost | None = None
     leaving: OutgoingCopies | None = None
     lacks_old_version: bool = False
+    single_copy_indices: tuple[str, ...] = ()
 
     @property
     def has_temporary_master(self) -> bool:

@@ -220,7 +220,7 @@ async def verify_canary_leaves_replicas_unassigned(cluster: ManuallyOperatedClus
         await real.driver.switch_image(canary, image, task_id="person", fresh_data=False)
         await real.driver.start(canary)
         message = await cluster.wait_for_message(
-            task, "approval", "2 replicas are unassigned", "2 shards have only one copy"
+            task, "approval", "2 replicas are unassigned", "only one copy of a shard: books"
         )
         unassigned = [copy for copy in await managed.fetch_shards("books") if copy["state"] == "UNASSIGNED"]
         assert [f"books[{copy['shard']}]" in message for copy in unassigned] == [True, True]

@@ -72,7 +72,7 @@ def make_node_with_load(name: str, heap: int, version: str = "2.19.4"):
 
 
 def test_status_shows_that_cluster_is_waiting_for_canary_approval(narrow, capsys, snapshot) -> None:
-    wait = Wait(WaitKind.APPROVAL, "approval", {"task_id": "t", "copies_held": 0})
+    wait = Wait(WaitKind.APPROVAL, "approval", {"task_id": "t", "copies_held": 0, "is_replicated": True})
     state = replace_first_node_plan(make_cluster_state(SubStep.CLUSTER_REJOIN, policy=Policy(canary=True)), canary=True)
     state = replace_task_step(state, SubStep.CLUSTER_REJOIN, progress=wait.as_progress())
     state = replace(

@@ -145,8 +145,9 @@ def test_canary_is_reported_as_safe_only_if_known_to_be_empty(wording) -> None:
         waiting = replace_task_step(state, SubStep.CLUSTER_REJOIN, progress=wait.as_progress())
         return summarize_sample_task(waiting).detail
 
-    empty, with_copies, unknown = describe_canary(copies_held=0), describe_canary(copies_held=2), describe_canary()
-    assert empty not in {with_copies, unknown}
+    empty, with_copies = (describe_canary(copies_held=held, is_replicated=True) for held in (0, 2))
+    unknown = describe_canary()
+    assert empty not in {with_copies, unknown, describe_canary(copies_held=0)}
     assert [empty, with_copies, unknown] == wording
 
 

@@ -116,7 +116,7 @@ def _describe_wait(ctx: StepContext, history: Mapping[str, object], shards: Cana
     reason = f"approval; the canary {state}, and receives no "
     took = f"more shards until then; it received {shards.held} when it was started after the task had failed"
     reason += took if shards.held else "shards until then"
-    reason += f"; {shards.missing}" if shards.missing else ""
+    reason += "".join(f"; {risk}" for risk in (shards.missing, shards.single) if risk)
     return Wait(WaitKind.APPROVAL, reason, {**history, "task_id": ctx.task_id, **shards.evidence})
 
 

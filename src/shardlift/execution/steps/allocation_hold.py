@@ -59,8 +59,7 @@ async def _disable_replica_allocation(ctx: StepContext) -> StepResult:
     if rebuilt:
         return StepResult(
             "Replicas are held until the node rejoins, and all indices are flushed. The engine may copy the files of "
-            f"{pluralize(len(rebuilt), 'shard copy', 'shard copies')} again, because of many recent writes. "
-            "No data is at risk.",
+            f"{pluralize(len(rebuilt), 'shard copy', 'shard copies')} again, because of many recent writes.",
             evidence,
         )
     return StepResult("Replicas are held until the node rejoins, and all indices are flushed.", evidence)

@@ -1,4 +1,4 @@
-"""Handling of machine learning jobs and old closed indices, which stay on an evacuated canary.
+"""The risks of a canary: indices that lose their replicas, and the jobs and old closed indices that stay on it.
 
 Allocation exclusions do not apply to machine learning jobs. A job on the canary saves model snapshots that require a
 minimum engine version, so older nodes may refuse to open the job after the canary is rejected.
@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from shardlift.messages.formatting import format_names
+from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import quote_name
-from shardlift.model import Node, TaskKind
+from shardlift.model import Finding, Node, TaskKind
 from shardlift.planning.rejection import list_closed_indices_without_routing
 from shardlift.planning.roles import get_node_roles, get_tier_rank, is_data_node, is_master_eligible
-from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.planning.rules.rule_input import RuleInput, warns
 
 
 def move_non_ml_node_first(ordered: Sequence[Node], rule_input: RuleInput) -> Sequence[Node]:
@@ -56,6 +56,24 @@ def list_canary_warnings(name: str | None, rule_input: RuleInput) -> tuple[str, 
             f"{format_names([*map(quote_name, closed)])}. To allow a rejection, open them before the upgrade."
         )
     return tuple(warnings)
+
+
+def report_single_copy_indices(rule_input: RuleInput, canary: str, indices: Sequence[str]) -> Finding:
+    """Return the warning about replicated indices that have only one copy while the canary waits."""
+    names = frozenset(indices)
+    expanding = sum(index.has_auto_expand_replicas for index in rule_input.observation.indices if index.name in names)
+    causes = [
+        *(["auto_expand_replicas drops the replica"] if expanding else []),
+        *(["no other node can hold the replica"] if expanding < len(names) else []),
+    ]
+    without = "use --no-canary" if rule_input.kind is TaskKind.UPGRADING else "omit --canary"
+    return warns(
+        format_names(indices),
+        reason=f"{pluralize(len(indices), 'index has', 'indices have')} only one copy until you approve the canary",
+        evidence=f"{quote_name(canary)} receives no shards until then, and {', or '.join(causes)}",
+        remedy=f"approve it soon, or {without}, or add a data node that can hold these indices",
+        rule="canary_keeps_replicas",
+    )
 
 
 def list_closed_indices_at_risk(canary: str, rule_input: RuleInput) -> list[str]:

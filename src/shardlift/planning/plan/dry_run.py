@@ -32,6 +32,7 @@ from shardlift.planning.allocation.evacuation import (
 from shardlift.planning.allocation.node_selector import NodeSelector
 from shardlift.planning.allocation.state import AllocationCopy, AllocationNode, AllocationState, build_allocation_state
 from shardlift.planning.estimates.final_balancing import estimate_final_rebalancing
+from shardlift.planning.plan.canary import report_single_copy_indices
 from shardlift.planning.plan.full_restart import forecast_full_restart
 from shardlift.planning.plan.planner import build_draft_plan, plan_upgrade
 from shardlift.planning.plan.spare_nodes import build_spare_nodes
@@ -73,16 +74,21 @@ def _plan_and_simulate(rule_input: RuleInput) -> tuple[Plan | None, Forecast | N
         refused |= {copy.index for copy in list_unassignable_copies(rule_input)}
     canary = next((node.name for node in draft.nodes if node.canary), None)
     findings += report_stuck_copies(rule_input, dry_run, refused, canary)
+    if canary is not None and (single := [name for name in dry_run.single_copy_indices if name not in refused]):
+        findings += (report_single_copy_indices(rule_input, canary, single),)
     if any(finding.severity is Severity.BLOCK for finding in findings):
         return None, dry_run, findings
     return _attach_move_estimates(draft, dry_run), dry_run, findings
 
 
 def _attach_move_estimates(plan: Plan, dry_run: Forecast) -> Plan:
-    """Return the plan annotated with the amounts of data that the dry run moved, for use in the ETA."""
-    batches = tuple(
-        tuple(replace(node, leaving=dry_run.leaving[node.name]) for node in batch) for batch in plan.batches
-    )
+    """Return the plan annotated with the dry run's amounts of data for the ETA, and its result for the canary."""
+
+    def annotate(node: NodePlan) -> NodePlan:
+        single = dry_run.single_copy_indices if node.canary else ()
+        return replace(node, leaving=dry_run.leaving[node.name], single_copy_indices=single)
+
+    batches = tuple(tuple(map(annotate, batch)) for batch in plan.batches)
     return replace(plan, batches=batches, balancing=dry_run.balancing)
 
 
@@ -112,6 +118,13 @@ def _make_evacuation_filter(rule_input: RuleInput) -> Callable[[AllocationCopy],
         return lambda copy: copy.is_last_copy
     single = {shard for node in rule_input.nodes_to_stop for shard in find_single_copy_shards(rule_input, node.name)}
     return lambda copy: (copy.group.index.name, copy.group.shard) in single and copy.is_last_copy
+
+
+def _list_single_copy_indices(canary: AllocationNode, evacuation: EvacuationResult) -> tuple[str, ...]:
+    """Return the indices in which a shard is down to one copy, because the canary's copy was dropped or is stuck."""
+    groups = (copy.group for copy in (*evacuation.dropped, *evacuation.stuck))
+    single = (group for group in groups if sum(copy.node not in {None, canary} for copy in group.copies) == 1)
+    return tuple(sorted({group.index.name for group in single}))
 
 
 @dataclass(slots=True)
@@ -173,6 +186,7 @@ class _PlanSimulation:
         self._blocked = BlockedCopies(state)
         self._first_moves: list[Move] = []
         self._leaving: dict[str, OutgoingCopies] = {}
+        self._single_copy_indices: tuple[str, ...] = ()
         # The most recently evacuated nodes are empty, so they receive the copies of the next ones.
         self._last_emptied: tuple[AllocationNode, ...] = ()
 
@@ -198,6 +212,7 @@ class _PlanSimulation:
             waiting=len(self._state.unassigned),
             exhaustive=self._selector.is_exhaustive,
             leaving=self._leaving,
+            single_copy_indices=self._single_copy_indices,
             # This comes last, since it changes the state.
             balancing=estimate_final_rebalancing(self._state, settings, aware=self._plan.aware)
             if self._plan.needs_final_rebalancing
@@ -232,9 +247,10 @@ class _PlanSimulation:
         selector = self._selector
         if node.drained:
             freshest = (state.nodes[node.fills],) if node.fills else self._last_emptied
-            self._record_evacuation(
-                allocation_node, counters, simulate_evacuation(state, selector, allocation_node, tiers=[freshest])
-            )
+            evacuation = simulate_evacuation(state, selector, allocation_node, tiers=[freshest])
+            self._record_evacuation(allocation_node, counters, evacuation)
+            if node.canary:
+                self._single_copy_indices = _list_single_copy_indices(allocation_node, evacuation)
         elif node.moves_last_copies:
             self._record_evacuation(
                 allocation_node, counters, simulate_evacuation(state, selector, allocation_node, self._leaves)

@@ -197,7 +197,7 @@ def _check_auto_expanded_indices(
             format_names(names),
             reason=f"the cluster will stay yellow: only {room} of {nodes.total()} copies can be allocated",
             evidence="auto_expand_replicas requests a copy per data node, and this version applies awareness to them",
-            remedy="give each zone the same number of data nodes, or accept it: no data is at risk",
+            remedy="give each zone the same number of data nodes, or accept that number of copies",
         )
 
 

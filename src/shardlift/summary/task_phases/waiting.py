@@ -8,7 +8,7 @@ from dataclasses import replace
 from shardlift.messages.remedy import Remedy, read_remedy
 from shardlift.messages.scripts import is_script
 from shardlift.model import SubStep, TaskKind, Wait, WaitAction, make_pause_wait
-from shardlift.model.wait import CONNECTION_PROBLEM
+from shardlift.model.wait import CONNECTION_PROBLEM, IS_REPLICATED, SINGLE_COPIES
 from shardlift.planning.gates import GATES
 from shardlift.summary.data import ActionKind, Fact, Summary
 from shardlift.summary.facts import (
@@ -116,11 +116,9 @@ class WaitingTaskSummarizer(TaskSummarizer):
         since = self.task.get_node_steps(node)[SubStep.CLUSTER_REJOIN].begin or cluster_state.now
         evidence = {} if self.task.waits is None else self.task.waits.evidence
         empty = evidence.get("copies_held") == 0
-        risk = (
-            "The canary holds no data yet, so no data is at risk until you approve it."
-            if empty
-            else "The canary receives no shards until you approve it."
-        )
+        risk = "The canary receives no shards until you approve it."
+        if empty and evidence.get(IS_REPLICATED):
+            risk = "The canary holds no data yet, so no data is at risk until you approve it."
         detail = text("{} It has been waiting since {}.", risk, format_time(since, cluster_state.now))
         then = format_count(self._remaining_nodes - 1, "more node")
         approve = self._make_action(ActionKind.APPROVE, text("Approve {}", as_node_name(node)), main=True)
@@ -128,9 +126,8 @@ class WaitingTaskSummarizer(TaskSummarizer):
         headline = text(
             "{} is waiting for approval: the canary {} is running {}", self._cluster_name, canary, self._target
         )
-        missing = str(evidence.get("missing_replicas", ""))
-        if missing:
-            detail = text("{} {}", detail, to_sentence(missing))
+        missing = [to_sentence(str(evidence[key])) for key in ("missing_replicas", SINGLE_COPIES) if evidence.get(key)]
+        detail = join_text((detail, *missing))
         can_reject = self.task.waits is not None and WaitAction.REJECT in self.task.waits.actions and empty
         reason = "Approve or reject the canary" if can_reject else "Approve the canary"
         reason += " soon, because replicas are missing" * bool(missing)
