@@ -18,6 +18,7 @@ from trials.virtual_time import VirtualClock
 
 _EXCLUDE_ID = "cluster.routing.allocation.exclude._id"
 PIN = "index.routing.allocation.require._name"
+_JOIN_NOTICED_S = 1.0
 
 
 class FaultTarget(Protocol):
@@ -51,6 +52,28 @@ async def _kill_node(stage: FaultTarget, fault: ScenarioFault) -> None:
     stage.invariants.log_fault(f"a service manager starts {fault.where} again")
     if node.pid is None and node.reachable:
         stage.world.start(node)
+
+
+async def _kill_member(stage: FaultTarget, fault: ScenarioFault) -> None:
+    """Kill a node once it is in the cluster, so that this is not a failed start.
+
+    Like systemd, the service manager does not restart a node that Shardlift has stopped in the meantime.
+    """
+    world = stage.world
+    node = world.nodes[fault.where]
+    while not node.is_active_member:
+        await stage.clock.sleep(1)
+    await stage.clock.sleep(_JOIN_NOTICED_S)
+    if not node.is_active_member:
+        raise KeyError(f"{node.name} is being stopped")
+    stage.invariants.log_fault(f"{node.name} is killed")
+    stage.invariants.faulted.add(node.name)
+    earlier = len(world.effects)
+    world.kill_node(node.name)
+    await stage.clock.sleep(fault.for_s)
+    if node.pid is None and all(name != node.name or kind == "backup" for kind, name in world.effects[earlier:]):
+        stage.invariants.log_fault(f"a service manager starts {node.name} again")
+        world.start(node)
 
 
 async def _kill_host(stage: FaultTarget, fault: ScenarioFault) -> None:
@@ -221,6 +244,7 @@ async def _run_snapshot(stage: FaultTarget, fault: ScenarioFault) -> None:
 
 _INJECTORS: dict[str, Callable[[FaultTarget, ScenarioFault], Awaitable[None]]] = {
     "node dies": _kill_node,
+    "member dies": _kill_member,
     "host dies": _kill_host,
     "a person starts": _start_nodes_manually,
     "kept tree damaged": _corrupt_rollback_data,

@@ -18,6 +18,7 @@ from shardlift.model.claim import CLAIM_PREFIX
 from shardlift.simulator.entities import SimShardCopy
 from shardlift.simulator.world import SimWorld
 from trials.process import SimulatedProcess
+from trials.redundancy import MoveInvariant
 from trials.virtual_time import VirtualClock
 
 # For this long after a fault, the cluster may still report its previous state.
@@ -60,7 +61,11 @@ class Invariants:
     has_rival: bool = False
     is_claimed_by_request: bool = False
     on_violation: Callable[[], None] = lambda: None
+    moves: MoveInvariant = field(init=False)
     _reader: sqlite3.Connection | None = None
+
+    def __post_init__(self) -> None:
+        self.moves = MoveInvariant(self.world, self.report_violation)
 
     def log_event(self, line: str) -> None:
         """Add a line to the transcript."""
@@ -103,6 +108,8 @@ class Invariants:
             self.is_claimed_by_request |= not where.endswith("=None")
             return  # a request needs no lease for the claim
         self._check_lease_owner(process, call, where)
+        if _starts_moves(call, where):
+            self.moves.remember_running_moves()
         if call == "host.stop":
             self._check_no_rival(where)
             self._check_node_stop(where)
@@ -113,6 +120,8 @@ class Invariants:
 
     def record_side_effect(self, call: str, where: str) -> None:
         self.log_event(f"  did {call} {where}".rstrip())
+        if _starts_moves(call, where):
+            self.moves.check_started_moves()
 
     def _check_lease_owner(self, process: SimulatedProcess, call: str, where: str) -> None:
         """Check that the process holds the cluster lease (invariant 2)."""
@@ -191,6 +200,8 @@ class Invariants:
         self.log_event(line)
         if line.endswith(_LEFT):
             self.left_at_s = self.clock.elapsed_s()
+            self.moves.record_departure()
+        self.moves.check_running_moves()
 
     # Final checks
 
@@ -253,6 +264,10 @@ class Invariants:
             self.report_violation(f"the task is a success, but {', '.join(elsewhere)} is in another zone than planned")
         if task.completed != task.total:
             self.report_violation("the task is a success, but not all nodes are completed")
+
+
+def _starts_moves(call: str, where: str) -> bool:
+    return call == "move" or (".exclude." in where and not where.endswith("=None"))
 
 
 def has_other_active_copy(world: SimWorld, copy: SimShardCopy, name: str) -> bool:

@@ -19,7 +19,7 @@ from trials.paths.trial import PathTrial
 from trials.recovery.scenario import generate_recovery_scenario, is_recovery_seed
 from trials.recovery.trial import RecoveryTrial
 from trials.reverts import FIRST_REVERT_SEED, RevertTrial
-from trials.scenario import generate_scenario
+from trials.scenario import generate_scenario, has_only_returning_node
 from trials.trial import Trial, TrialResult, create_template_database
 from trials.virtual_time import DeadlockError, run_in_virtual_time
 
@@ -43,7 +43,7 @@ def run_trial(seed: int, home: Path, template: Path) -> TrialResult:
     async def select_and_run() -> TrialResult:
         if seed >= FIRST_REVERT_SEED:
             return await RevertTrial(seed, home, template).run()
-        if is_recovery_seed(seed):
+        if is_recovery_seed(seed) and not has_only_returning_node(seed):
             return await RecoveryTrial(generate_recovery_scenario(seed), home, template).run()
         if seed >= FIRST_SEED:
             return await PathTrial(generate_path_scenario(seed), home, template).run()

@@ -28,6 +28,8 @@ _INDEX_FAULT_MODULUS, _PINNED, _SINGLE = 17, 7, 14  # an index is pinned to a no
 _SEEDS_PER_KIND = 1_000_000
 _FIRST_AILMENT_SEED = 500_000
 _FIRST_DELAY_SEED = 250_000  # in each half of a kind's seeds
+_FIRST_RETURNING_NODE_SEED = 125_000
+_ABSENCE_S = (3.0, 120.0)
 _EXTRA_MASTER = "trial-spare-master"
 _MOVES = (
     ("ess-master", MULTI_AZ_CHANGE, "zone-a,zone-b,zone-c"),
@@ -231,6 +233,11 @@ def has_only_delays(seed: int) -> bool:
     return has_delays(seed) and not has_ailments(seed) and seed % 2 == 0
 
 
+def has_only_returning_node(seed: int) -> bool:
+    """Return whether the trial's only fault is a node that leaves the cluster and returns, so that it must succeed."""
+    return _FIRST_RETURNING_NODE_SEED <= seed < _FIRST_DELAY_SEED
+
+
 def generate_scenario(seed: int) -> TrialScenario:
     """Generate the scenario for a seed. The result for a given seed must never change."""
     rng = random.Random(seed)  # noqa: S311  (seeded for reproducibility)
@@ -264,7 +271,11 @@ def generate_scenario(seed: int) -> TrialScenario:
     has_only_mild_ailments = has_ailments(seed) and not has_delays(seed) and seed < _SEEDS_PER_KIND and seed % 2 == 0
     if has_only_mild_ailments or has_only_delays(seed):
         scenario = replace(scenario, faults=(), kills=(), rest=Rest(), abort_at_s=None, must_succeed=True)
-    return _convert_to_zone_migration(scenario) if moves else scenario
+    scenario = _convert_to_zone_migration(scenario) if moves else scenario
+    if has_only_returning_node(seed):
+        absence = ScenarioFault(rng.uniform(1, 200), "member dies", rng.choice(names), for_s=rng.uniform(*_ABSENCE_S))
+        scenario = replace(scenario, faults=(absence,), kills=(), rest=Rest(), abort_at_s=None, must_succeed=True)
+    return scenario
 
 
 def _add_extra_fault(seed: int, names: tuple[str, ...], faults: tuple[ScenarioFault, ...]) -> tuple[ScenarioFault, ...]:

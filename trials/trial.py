@@ -33,7 +33,7 @@ from trials.faults import inject_faults
 from trials.interceptors import TrialInterceptor
 from trials.invariants import Invariants
 from trials.process import SimulatedProcess, create_process_task
-from trials.scenario import TrialScenario, has_ailments, has_delays, has_only_delays
+from trials.scenario import TrialScenario, has_ailments, has_delays, has_only_delays, has_only_returning_node
 from trials.virtual_time import VirtualClock
 
 _TRIAL_TIMEOUT_S = 2 * 3600.0
@@ -78,6 +78,7 @@ class Trial:
         self.world: SimWorld = build_simulated_cluster(scenario, self.cluster, self.clock)
         self.invariants = Invariants(self.world, self.clock, self.path, str((OLD if scenario.move else TARGET).version))
         self.invariants.expected = {(layer, key): value for layer, key, value in scenario.settings}
+        self.invariants.moves.must_cancel = has_only_returning_node(scenario.seed)
         self.world.on_event = self.invariants.handle_event
         self.settings = Settings(
             home=home,

@@ -38,6 +38,7 @@ SEED_BY_BUG = {
     "down nodes are ignored": 72,
     "raised recovery limit is leaked": 19,
     "settings are not restored": 13,
+    "shards move while a node is absent": 125_004,
     "external recovery limit is overwritten": 2289,
     "no quorum check": 56,
     "version unchecked": 1,

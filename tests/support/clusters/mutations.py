@@ -18,7 +18,7 @@ from shardlift.execution.host_work import driver
 from shardlift.execution.nodes import spare_nodes, stop_check
 from shardlift.execution.procedures.procedure import STEPS
 from shardlift.execution.procedures.rolling import RollingProcedure
-from shardlift.execution.shards import evacuation
+from shardlift.execution.shards import evacuation, explicit_moves
 from shardlift.execution.steps import cluster_rejoin, node_shutdown
 from shardlift.execution.undo_log import UndoLog
 from shardlift.model import EXCLUDE_ID, EXCLUDE_NAME, Node, StepStatus, SubStep
@@ -411,7 +411,22 @@ def ignore_other_claims() -> Iterator[None]:
         yield
 
 
+@contextmanager
+def move_shards_without_check() -> Iterator[None]:
+    """Move shards to a newer version even while a node is absent or their replicas are recovering."""
+
+    async def never_wait(_ctx: StepContext) -> bool:
+        return False
+
+    with (
+        patch.object(explicit_moves, "wait_until_moves_are_safe", never_wait),
+        patch.object(evacuation, "wait_until_moves_are_safe", never_wait),
+    ):
+        yield
+
+
 MUTATIONS: Mapping[str, MutationFactory] = {
+    "shards move while a node is absent": move_shards_without_check,
     "slow member counts as gone": treat_slow_members_as_gone,
     "failed logins are not limited": disable_login_throttle,
     "other claims are ignored": ignore_other_claims,
