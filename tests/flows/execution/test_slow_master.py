@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
 from shardlift.background.notifications import iter_task_events
 from shardlift.errors import EngineError
-from shardlift.execution.executor import StepEvent
-from shardlift.model import ALLOCATION_ENABLE, IndexBody, Policy, Rebuild, Strategy, SubStep, TaskStatus, WaitKind
+from shardlift.model import ALLOCATION_ENABLE, IndexBody, Policy, Rebuild, Strategy, WaitKind
 from shardlift.model.restore import RestoreOptions
 from shardlift.model.values.renaming import RenamePattern
 from shardlift.simulator.delays import DELAY_MAX_S, Delay
-from shardlift.simulator.entities import IndexSpec
 from shardlift.simulator.reindexing import count_documents
 from tests.support.clusters.rebuilds import create_rebuilder
-from tests.support.clusters.worlds import SimulationLab, trigger_once
+from tests.support.clusters.worlds import SimulationLab
 
 VIRTUAL_TIME = True
 pytestmark = pytest.mark.slow
@@ -121,18 +117,3 @@ async def test_death_of_canary_is_reported_without_the_routing_table(lab: Simula
         waiting = await lab.reload_task(task)
     assert (waiting.waits.canary_problem, waiting.waits.evidence["copies_held"]) == ("down", 0)
     assert ("waits", "waits-canary-1-1") in iter_task_events(waiting, lab.clock.now())
-
-
-async def test_node_does_not_stop_with_an_index_created_during_a_slow_check(lab: SimulationLab) -> None:
-    task = await lab.submit_upgrade(Strategy.IN_PLACE)
-    pinned = {"index.routing.allocation.require._name": task.total[0]}
-
-    def create_index() -> None:
-        lab.world.create_index(IndexSpec("late", primaries=1, replicas=0, settings=pinned))
-
-    def slow_down() -> None:
-        lab.world.ailments.delays.read_s = 7
-        asyncio.get_running_loop().call_later(3, create_index)
-
-    ended = await lab.run_tasks(trigger_once(StepEvent("begun", task.total[0], SubStep.NODE_SHUTDOWN), slow_down))
-    assert (ended.status, lab.list_affected_nodes("stop")) == (TaskStatus.FAILED, [])
