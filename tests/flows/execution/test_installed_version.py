@@ -18,8 +18,6 @@ from shardlift.summary.summaries import summarize_task_offline
 from tests.support.clusters.observations import HOST
 from tests.support.clusters.worlds import NEW, OLD, SimulationLab
 
-pytestmark = pytest.mark.slow
-
 VIRTUAL_TIME = True
 
 DOWNTIME = Policy(downtime=True)
@@ -87,6 +85,7 @@ async def test_no_node_is_stopped_if_package_changes_after_check(
     assert row.evidence["commands"] == [f"shardlift task abort {task.id}", upgrade]
 
 
+@pytest.mark.slow
 @MODES
 @pytest.mark.parametrize("script", ["exit 0", "exit 1"])
 async def test_package_upgraded_by_script_is_not_started(
@@ -111,6 +110,7 @@ async def test_package_upgraded_by_script_is_not_started(
     assert lab.get_versions() == {str(OLD.version)}
 
 
+@pytest.mark.slow
 async def test_failure_during_shutdown_does_not_start_replaced_package(lab: SimulationLab, hosts: PackageHosts) -> None:
     task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=DOWNTIME)
     hosts.replaced[task.total[0]] = NEW
@@ -124,6 +124,7 @@ async def test_failure_during_shutdown_does_not_start_replaced_package(lab: Simu
     assert task.total[0] not in lab.list_affected_nodes("start")
 
 
+@pytest.mark.slow
 async def test_no_rollback_data_is_saved_for_node_with_unexpected_version(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=DOWNTIME)
     lab.world.nodes[task.total[0]].version = Version(2, 19, 5)
@@ -140,6 +141,7 @@ async def test_rollback_data_containing_new_version_is_rejected(lab: SimulationL
     assert raised.value.message == wording
 
 
+@pytest.mark.slow
 async def test_rollback_does_not_start_wrong_version_from_unverified_data(
     lab: SimulationLab, hosts: PackageHosts
 ) -> None:
@@ -153,6 +155,7 @@ async def test_rollback_does_not_start_wrong_version_from_unverified_data(
     assert lab.list_affected_nodes("start") == starts
 
 
+@pytest.mark.slow
 async def test_no_automatic_rollback_if_saved_version_is_wrong(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=DOWNTIME)
 
@@ -167,6 +170,7 @@ async def test_no_automatic_rollback_if_saved_version_is_wrong(lab: SimulationLa
     assert "shardlift task rollback" not in str(failed.fail_message)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("problem", [None, RESTORE_PROBLEM])
 async def test_rejection_is_offered_only_if_running_version_is_restorable(
     lab: SimulationLab, hosts: PackageHosts, problem: tuple[str, str] | None
@@ -178,6 +182,7 @@ async def test_rejection_is_offered_only_if_running_version_is_restorable(
     assert (WaitAction.REJECT in waiting.waits.actions) == (problem is None)
 
 
+@pytest.mark.slow
 async def test_upgrade_is_rejected_if_running_version_is_not_restorable(
     lab: SimulationLab, hosts: PackageHosts
 ) -> None:
@@ -189,6 +194,7 @@ async def test_upgrade_is_rejected_if_running_version_is_not_restorable(
     ]
 
 
+@pytest.mark.slow
 async def test_cluster_is_not_reported_as_down_without_being_queried(lab: SimulationLab, wording) -> None:
     task = await lab.service.start_move(RestartRequest(lab.cluster.id, policy=DOWNTIME))
 

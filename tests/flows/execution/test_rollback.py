@@ -25,8 +25,6 @@ from tests.support.tasks.full_restarts import (
 )
 from tests.support.tasks.manual_upgrades import ManualOperator
 
-pytestmark = pytest.mark.slow
-
 VIRTUAL_TIME = True
 
 
@@ -48,6 +46,7 @@ async def assert_rolled_back(lab: SimulationLab, rollback: Task) -> None:
     await assert_original_state(lab)
 
 
+@pytest.mark.slow
 async def test_rollback_restores_saved_data_and_cannot_be_repeated(lab: SimulationLab, upgrade: Task, wording) -> None:
     lab.world.create_index(IndexSpec("later", 1, 1, MIB))
     lab.world.delete_index("index-0")
@@ -62,6 +61,7 @@ async def test_rollback_restores_saved_data_and_cannot_be_repeated(lab: Simulati
     assert raised.value.message == wording
 
 
+@pytest.mark.slow
 async def test_repository_used_by_new_version_works_after_rollback(lab: SimulationLab, upgrade: Task) -> None:
     await lab.service.snapshots.create(lab.cluster, "after")
     await lab.clock.sleep(600)
@@ -71,6 +71,7 @@ async def test_repository_used_by_new_version_works_after_rollback(lab: Simulati
     assert not lab.world.repository_disabled
 
 
+@pytest.mark.slow
 async def test_rollback_reports_missing_permission_to_repair_repository(
     lab: SimulationLab, upgrade: Task, wording
 ) -> None:
@@ -90,6 +91,7 @@ async def test_rollback_reports_missing_permission_to_repair_repository(
     assert rollback.fail_message == wording
 
 
+@pytest.mark.slow
 async def test_repository_registration_is_retried_after_429(lab: SimulationLab, upgrade: Task) -> None:
     await lab.service.snapshots.create(lab.cluster, "after")
     await lab.clock.sleep(600)
@@ -104,6 +106,7 @@ async def test_repository_registration_is_retried_after_429(lab: SimulationLab, 
     assert (errors, lab.world.repository_disabled) == ([], False)
 
 
+@pytest.mark.slow
 async def test_unreachable_cluster_can_be_rolled_back(lab: SimulationLab, upgrade: Task, wording) -> None:
     for name in upgrade.total:
         lab.world.kill_node(name)
@@ -126,6 +129,7 @@ async def test_rollback_is_rejected_unless_all_nodes_can_be_restored(
     assert (await lab.service.list_tasks(lab.cluster.id)).total == 1
 
 
+@pytest.mark.slow
 async def test_no_node_starts_until_all_are_restored(lab: SimulationLab, upgrade: Task) -> None:
     rollback = await lab.service.rollbacks.rollback(upgrade)
     await lab.run_tasks(
@@ -143,6 +147,7 @@ async def test_no_node_starts_until_all_are_restored(lab: SimulationLab, upgrade
     assert sorted(lab.list_affected_nodes("return")) == [MASTER, MASTER, DATA]
 
 
+@pytest.mark.slow
 async def test_failed_rollback_does_not_start_partially_restored_cluster(lab: SimulationLab, upgrade: Task) -> None:
     for step in (SubStep.NODE_REPLACEMENT, SubStep.NODE_SHUTDOWN):
         rollback = await lab.service.rollbacks.rollback(upgrade)
@@ -151,12 +156,14 @@ async def test_failed_rollback_does_not_start_partially_restored_cluster(lab: Si
         assert [node.pid for node in lab.world.nodes.values()] == [None, None]
 
 
+@pytest.mark.slow
 async def test_rollback_requires_administrator(lab: SimulationLab, upgrade: Task, wording) -> None:
     with use_access_level(AccessLevel.PROJECT), pytest.raises(NotPermittedError) as raised:
         await lab.service.rollbacks.rollback(upgrade)
     assert raised.value.message == wording
 
 
+@pytest.mark.slow
 async def test_automatic_rollback_fails_if_node_was_started_manually(lab: SimulationLab, wording) -> None:
     lab.world.nodes[MASTER].fails_with = NEW.id
     task = await submit_full_restart_upgrade(lab)
@@ -172,6 +179,7 @@ async def test_automatic_rollback_fails_if_node_was_started_manually(lab: Simula
     await assert_rolled_back(lab, await lab.service.rollbacks.rollback(failed))
 
 
+@pytest.mark.slow
 async def test_finalize_cleans_up_unreachable_host_when_it_recovers(lab: SimulationLab, upgrade: Task, wording) -> None:
     lab.world.nodes[DATA].reachable = False
     (leftover,) = (await lab.service.rollbacks.finalize(upgrade)).host_errors
@@ -185,6 +193,7 @@ async def test_finalize_cleans_up_unreachable_host_when_it_recovers(lab: Simulat
     assert not await lab.service.leases.list_claimable()
 
 
+@pytest.mark.slow
 async def test_finalize_is_rejected_if_host_was_lost_during_upgrade(lab: SimulationLab, wording) -> None:
     task = await submit_full_restart_upgrade(lab)
     await lab.crash_at_event("begun", DATA, SubStep.CLUSTER_REJOIN)
@@ -202,6 +211,7 @@ async def test_finalize_is_rejected_if_host_was_lost_during_upgrade(lab: Simulat
     assert list_nodes_with_rollback_data(lab) == {MASTER, DATA}
 
 
+@pytest.mark.slow
 async def test_rolling_upgrade_saves_no_rollback_data(fast_home: Path, wording) -> None:
     async with open_lab(fast_home) as lab:
         task = await lab.submit_upgrade()

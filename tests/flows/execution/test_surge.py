@@ -16,8 +16,6 @@ from shardlift.store.journal import Journal
 from shardlift.store.scheduling import SPARE
 from tests.support.clusters.worlds import NEW, Crash, SimulationLab, open_lab, trigger_once
 
-pytestmark = pytest.mark.slow
-
 VIRTUAL_TIME = True
 
 
@@ -49,6 +47,7 @@ async def assert_upgraded_without_spares(lab: SimulationLab, task: Task) -> None
     assert lab.list_affected_nodes("create") == lab.list_affected_nodes("delete")
 
 
+@pytest.mark.slow
 @pytest.mark.lab(indices=3, shards=4)
 async def test_surge_moves_each_shard_copy_once(lab: SimulationLab, wording) -> None:
     report = await lab.service.check(UpgradeRequest(lab.cluster.id, NEW.id, strategy=Strategy.SURGE))
@@ -73,6 +72,7 @@ async def test_surge_moves_each_shard_copy_once(lab: SimulationLab, wording) -> 
     assert lab.world.failed_writes == 0
 
 
+@pytest.mark.slow
 @pytest.mark.lab(replicas=0, shards=6)
 async def test_spare_node_is_evacuated_if_there_are_no_replicas(lab: SimulationLab) -> None:
     """The spare node holds last copies, so it must be evacuated before it stops."""
@@ -85,6 +85,7 @@ async def test_spare_node_is_evacuated_if_there_are_no_replicas(lab: SimulationL
     assert lab.copied_bytes.total() <= sum_shard_bytes(lab) * (1 + 1 / 3) + 100 * MIB
 
 
+@pytest.mark.slow
 @pytest.mark.lab(nodes=2)
 async def test_surge_works_with_two_data_nodes(lab: SimulationLab) -> None:
     with pytest.raises(RefusedError):
@@ -102,6 +103,7 @@ async def test_surge_works_with_two_data_nodes(lab: SimulationLab) -> None:
     assert len(lab.world.voters) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.lab(zones=("zone-a", "zone-b", "zone-c"), replicas=2)
 async def test_zone_awareness_adds_one_spare_node_per_zone(lab: SimulationLab) -> None:
     lab.world.put_cluster_setting("persistent", "cluster.routing.allocation.awareness.attributes", "zone")
@@ -114,6 +116,7 @@ async def test_zone_awareness_adds_one_spare_node_per_zone(lab: SimulationLab) -
     assert lab.copied_bytes.total() <= 1.02 * sum_shard_bytes(lab)
 
 
+@pytest.mark.slow
 async def test_surge_preserves_new_index_without_replicas(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade(Strategy.SURGE)
     last = task.plan.nodes[-1]
@@ -124,6 +127,7 @@ async def test_surge_preserves_new_index_without_replicas(lab: SimulationLab) ->
     assert all(copy.node is not None for copy in lab.world.copies)
 
 
+@pytest.mark.slow
 async def test_new_task_reuses_spare_node_of_failed_task(lab: SimulationLab) -> None:
     task, second = await run_until_second_node_fails(lab)
     await repair_and_start_node(lab, second)
@@ -148,6 +152,7 @@ async def test_dead_spare_node_with_last_shard_copies_is_restarted(lab: Simulati
     assert all(copy.node is not None for copy in lab.world.copies)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("masters", [(), ("zone-a",) * 3])
 async def test_spare_node_is_recorded_in_undo_log_before_creation(fast_home: Path, masters: tuple[str, ...]) -> None:
     """Covers both the spare node of `surge` and the temporary master of a zone migration."""
@@ -171,6 +176,7 @@ async def test_spare_node_is_recorded_in_undo_log_before_creation(fast_home: Pat
         assert lab.spares == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("at", "order"), [(0, 0), (1, 5), (2, 6)])
 async def test_abort_removes_spare_node(lab: SimulationLab, at: int, order: int) -> None:
     """At sub-step 6 the last node has already stopped, so Shardlift finishes upgrading it first."""
@@ -189,6 +195,7 @@ async def test_abort_removes_spare_node(lab: SimulationLab, at: int, order: int)
     assert lab.settings == ({}, {}, set())
 
 
+@pytest.mark.slow
 async def test_spare_node_of_failed_task_is_kept_for_retry(lab: SimulationLab) -> None:
     task, _ = await run_until_second_node_fails(lab)
     failed = await lab.reload_task(task)
@@ -211,6 +218,7 @@ async def test_spare_node_of_failed_task_is_kept_for_retry(lab: SimulationLab) -
     assert lab.world.count_lost_writes() == {}
 
 
+@pytest.mark.slow
 async def test_abort_keeps_spare_node_with_shards_while_node_is_down(lab: SimulationLab) -> None:
     """Some copies cannot move to an older node, and the only upgraded node already has a copy of these shards."""
     task, second = await run_until_second_node_fails(lab)
@@ -237,6 +245,7 @@ async def test_abort_keeps_spare_node_with_shards_while_node_is_down(lab: Simula
     assert await lab.service.leases.list_claimable() == ()
 
 
+@pytest.mark.slow
 async def test_new_task_reports_waiting_for_old_spare_node(lab: SimulationLab, wording) -> None:
     _, second = await run_until_second_node_fails(lab)
     await repair_and_start_node(lab, second)

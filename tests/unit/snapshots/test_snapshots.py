@@ -123,7 +123,6 @@ async def test_newest_successful_snapshot_never_expires(fast_home: Path) -> None
         assert good in await harness.list_names()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "setting", ["index.store.snapshot.snapshot_name", "index.searchable_snapshot.snapshot_id.name"]
 )
