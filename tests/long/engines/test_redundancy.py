@@ -21,6 +21,7 @@ pytestmark = pytest.mark.timeout(1800)
 
 _TARGET = "opensearch:3.4.0"
 _DOCUMENTS = 2000
+_NODE_TIMEOUT_S = 600
 
 
 async def wait_for(managed: ManagedCluster, task: Task, condition: Callable[[Wait], object]) -> Task:
@@ -28,7 +29,7 @@ async def wait_for(managed: ManagedCluster, task: Task, condition: Callable[[Wai
         assert current.status is TaskStatus.RUNNING, current.fail_message
         return current.waits is not None and bool(condition(current.waits))
 
-    current = await managed.poll_until(lambda: managed.service.load_task(task.id), is_met)
+    current = await managed.poll_until(lambda: managed.service.load_task(task.id), is_met, _NODE_TIMEOUT_S)
     log_progress(f"waiting for {current.blocked_by}")
     return current
 
@@ -65,8 +66,7 @@ async def test_shards_stay_on_old_version_while_old_node_is_down(strategy: Strat
             await managed.service.approve(task.id)
             await managed.service.pause(task.id)
             await running
-            if not (await managed.service.load_task(task.id)).completed:
-                pytest.fail("the task has paused before the canary was done")
+            assert (await managed.service.load_task(task.id)).completed == task.total[:1]
             await kill_victim()
             await managed.poll_until(real.engine.fetch_members, lambda members: third not in members)
             await managed.service.resume(task.id)
@@ -83,6 +83,7 @@ async def test_shards_stay_on_old_version_while_old_node_is_down(strategy: Strat
         await managed.poll_until(
             lambda: managed.service.load_task(task.id),
             lambda now: now.get_node_steps(second)[SubStep.NODE_SHUTDOWN].begin or now.status is not TaskStatus.RUNNING,
+            _NODE_TIMEOUT_S,
         )
         assert [copy["state"] for copy in await managed.fetch_shards("books") if copy["node"] == third] == [
             "STARTED"

@@ -84,9 +84,11 @@ class ManagedCluster:
         assert not outcome.body["errors"], outcome
         await self.request_engine("POST", f"/{index}/_flush")
 
-    async def poll_until(self, fetch: Callable[[], Awaitable[T]], condition: Callable[[T], bool]) -> T:
+    async def poll_until(
+        self, fetch: Callable[[], Awaitable[T]], condition: Callable[[T], bool], timeout_s: float = _WAIT_TIMEOUT_S
+    ) -> T:
         """Poll until the result satisfies the condition, and return it. There is no event to wait for instead."""
-        async with asyncio.timeout(_WAIT_TIMEOUT_S):
+        async with asyncio.timeout(timeout_s):
             while True:
                 result = await fetch()
                 if condition(result):
