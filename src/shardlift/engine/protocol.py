@@ -36,6 +36,7 @@ from shardlift.model.observation import Members
 from shardlift.model.read_filters import ReadFilters
 from shardlift.model.restore import NameKind, ObservedRestores, RestoreSpec, SnapshotContents
 from shardlift.model.system_indices import IndexDocument
+from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 from shardlift.timing.clock import Clock
 
@@ -284,12 +285,13 @@ class Engine(Protocol):
         backups: bool = False,
         abandoned: tuple[AbandonedHistory, ...] = (),
         verifications: Verifications = NO_VERIFICATIONS,
+        periods: UpgradePeriods = (),
     ) -> Observation:
         """Fetch all cluster data that the rules need. This takes about ten requests, so do not poll it.
 
         If `readiness` is true, also fetch the data needed only before an upgrade, which takes up to four more requests.
         If `backups` is true, also list the snapshots in all repositories, which can be slow. In that case, pass
-        `Cluster.abandoned` and `Cluster.verifications` as well.
+        `Cluster.abandoned`, `Cluster.verifications` and `Cluster.upgrade_periods` as well.
         """
 
     async def fetch_members(self) -> Members:

@@ -47,6 +47,7 @@ from shardlift.model import (
 )
 from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.observation import Members
+from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 from shardlift.timing.clock import SystemClock
 
@@ -98,6 +99,7 @@ class RestEngine(RestSnapshots, Engine):
         backups: bool = False,
         abandoned: tuple[AbandonedHistory, ...] = (),
         verifications: Verifications = NO_VERIFICATIONS,
+        periods: UpgradePeriods = (),
     ) -> Observation:
         at = datetime.now(UTC)
         state_call = calls.build_metadata_call(templates=readiness)
@@ -119,7 +121,7 @@ class RestEngine(RestSnapshots, Engine):
         )
         if self._transport.names.ids != known_ids:  # the other responses may have an emptied node's reported name
             return await self.observe(
-                readiness=readiness, backups=backups, abandoned=abandoned, verifications=verifications
+                readiness=readiness, backups=backups, abandoned=abandoned, verifications=verifications, periods=periods
             )
         copies, node_names = routing
         if not (nodes := members.responding):
@@ -158,7 +160,7 @@ class RestEngine(RestSnapshots, Engine):
             readiness=readiness_data,
             unresponsive=members.unresponsive_names,
         )
-        return await self._add_backups(observation, abandoned, verifications) if backups else observation
+        return await self._add_backups(observation, abandoned, verifications, periods) if backups else observation
 
     async def _fetch_readiness(
         self, nodes: tuple[ObservedNode, ...], state_call: Call, metadata: Any, stats: Any

@@ -37,6 +37,7 @@ from shardlift.model.abandoned_history import (
 )
 from shardlift.model.backups import Mount, Restore, add_backups, find_mounted_indices
 from shardlift.model.repository_probe import PROBE, build_probe, is_read_only
+from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications, describe_unshared_storage
 from shardlift.timing.deadlines import active_timeout
 
@@ -101,6 +102,7 @@ class _RepositoryListing:
     location: str = ""
     abandoned: tuple[AbandonedHistory, ...] = ()
     verifications: Verifications = NO_VERIFICATIONS
+    periods: UpgradePeriods = ()
 
     def annotate_snapshots(self) -> list[ObservedSnapshot]:
         snapshots = mark_unsafe_snapshots(self.abandoned, self.location, self.snapshots.values())
@@ -260,7 +262,11 @@ class RestSnapshots(ABC):
         await self._transport.request(build_delete_snapshot_call(repository, name))
 
     async def _add_backups(
-        self, observation: Observation, abandoned: tuple[AbandonedHistory, ...], verifications: Verifications
+        self,
+        observation: Observation,
+        abandoned: tuple[AbandonedHistory, ...],
+        verifications: Verifications,
+        periods: UpgradePeriods,
     ) -> Observation:
         """Add each index's backup to the observation. Repositories time out and fail independently."""
         repositories = await self._fetch_optional(self.list_repositories())
@@ -276,6 +282,7 @@ class RestSnapshots(ABC):
                 location=get_repository_location(defined.get(repository.name, {})),
                 abandoned=abandoned,
                 verifications=verifications,
+                periods=periods,
             )
             for repository in repositories
             if not repository.read_only
@@ -287,7 +294,7 @@ class RestSnapshots(ABC):
             for repository in repositories
         ]
         proven = {listing.name: listing.get_usable_snapshots() for listing in listings.values()}
-        return await asyncio.to_thread(add_backups, observation, evaluated, proven, restored)
+        return await asyncio.to_thread(add_backups, observation, evaluated, proven, restored, periods)
 
     async def _fetch_restores(self) -> dict[str, Restore]:
         return await self._fetch(
@@ -330,11 +337,12 @@ class RestSnapshots(ABC):
         unknown = finished.intersection(listing.load_cached_details())
         while True:  # terminates because each iteration fetches new snapshots
             evaluated = await asyncio.to_thread(
-                add_backups, observation, (), {listing.name: listing.annotate_snapshots()}, restored
+                add_backups, observation, (), {listing.name: listing.annotate_snapshots()}, restored, listing.periods
             )
-            pending = {
-                backup.snapshot for backup in evaluated.backups.values()
-            } - listing.fetched_names or unknown - listing.fetched_names
+            selected = {backup.snapshot for backup in evaluated.backups.values()}
+            if evaluated.rollback_backups:
+                selected |= {backup.snapshot for backup in evaluated.rollback_backups.backups.values()}
+            pending = selected - listing.fetched_names or unknown - listing.fetched_names
             if not pending:
                 break
             await self._fetch_details(listing, pending)

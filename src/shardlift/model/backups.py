@@ -9,8 +9,17 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
-from shardlift.model.observation import Observation, ObservedBackup, ObservedIndex
+from shardlift.model.image import Version
+from shardlift.model.observation import Observation, ObservedBackup, ObservedIndex, RollbackBackups
 from shardlift.model.snapshot import ObservedRepository, ObservedSnapshot, SnapshotState, VerificationStatus
+from shardlift.model.upgrade_periods import (
+    UpgradePeriods,
+    can_restore,
+    end_isolation,
+    list_current_versions,
+    mark_required_versions,
+    reconcile_periods,
+)
 
 REPOSITORY = "shardlift"
 """The name of the snapshot repository in clusters created by Shardlift."""
@@ -77,11 +86,40 @@ def add_backups(
     repositories: Sequence[ObservedRepository],
     snapshots: Mapping[str, Iterable[ObservedSnapshot]],
     restores: Mapping[str, Restore],
+    periods: UpgradePeriods = (),
 ) -> Observation:
-    """Return the observation with the latest valid backup of each index.
+    """Return the observation with the latest valid backup of each index, also for a return to the oldest version.
 
     `snapshots` is keyed by repository, and `restores` by index.
     """
+    nodes = observation.nodes
+    periods = reconcile_periods(periods, nodes)
+    if _has_canary_shards(observation, periods):
+        periods = end_isolation(periods, None)
+    marked = {repository: mark_required_versions(listed, periods, nodes) for repository, listed in snapshots.items()}
+    versions = list_current_versions(periods, nodes)
+    result = _match_backups(observation, repositories, marked, restores, versions[-1] if versions else None)
+    if len(versions) <= 1:
+        return result
+    backups = _match_backups(observation, (), marked, restores, versions[0]).backups
+    is_estimated = any(period.is_estimated and period.until is None for period in periods)
+    return replace(result, rollback_backups=RollbackBackups(versions[0], backups, is_estimated))
+
+
+def _has_canary_shards(observation: Observation, periods: UpgradePeriods) -> bool:
+    """Return whether a canary that should be empty holds shards, because another client removed its exclusion."""
+    isolated = {period.new for period in periods if period.is_isolated}
+    return any(node.version in isolated and observation.get_node_copies(node.name) for node in observation.nodes)
+
+
+def _match_backups(
+    observation: Observation,
+    repositories: Sequence[ObservedRepository],
+    snapshots: Mapping[str, Iterable[ObservedSnapshot]],
+    restores: Mapping[str, Restore],
+    version: Version | None,
+) -> Observation:
+    """Return the observation with the latest snapshot of each index that `version` can restore."""
     remaining = {index.name: index for index in observation.indices}
     backups: dict[str, ObservedBackup] = {}
     uncounted: dict[str, str] = {}
@@ -89,10 +127,9 @@ def add_backups(
     unverified: set[str] = set()
     pairs = [(repository, entry) for repository, listed in snapshots.items() for entry in listed]
     for repository, snapshot in sorted(pairs, key=lambda pair: _get_sort_key(pair[1]), reverse=True):
+        exclusion = _find_exclusion_reason(snapshot, version)
         for name in remaining.keys() & snapshot.indices:
-            problem = _find_exclusion_reason(snapshot) or _find_index_mismatch(
-                repository, snapshot, remaining[name], restores.get(name)
-            )
+            problem = exclusion or _find_index_mismatch(repository, snapshot, remaining[name], restores.get(name))
             if problem is None and snapshot.state is SnapshotState.SUCCESS:
                 backups[name] = ObservedBackup(snapshot.name, snapshot.ended_at, repository, partial.get(name, ""))
                 if snapshot.verification is VerificationStatus.UNVERIFIED:
@@ -119,7 +156,7 @@ def _get_sort_key(snapshot: ObservedSnapshot) -> tuple[datetime, datetime]:
     return snapshot.started_at or _NEVER, snapshot.ended_at or _NEVER
 
 
-def _find_exclusion_reason(snapshot: ObservedSnapshot) -> str | None:
+def _find_exclusion_reason(snapshot: ObservedSnapshot, version: Version | None) -> str | None:
     """Return the reason that disqualifies the entire snapshot as a backup, or None if there is none."""
     if snapshot.foreign:
         return "belongs to a different cluster"
@@ -127,6 +164,8 @@ def _find_exclusion_reason(snapshot: ObservedSnapshot) -> str | None:
         return "may contain files from a rolled-back upgrade"
     if snapshot.verification is VerificationStatus.FAILED:
         return "may be incomplete, because its repository failed verification"
+    if version and not can_restore(version, snapshot):
+        return f"needs version {snapshot.required_version}"
     return None
 
 

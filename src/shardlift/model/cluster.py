@@ -11,6 +11,7 @@ from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.image import EngineKind, Version
 from shardlift.model.rollback_data import RollbackData
 from shardlift.model.snapshot import SnapshotSettings
+from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.model.values import Choice
 from shardlift.model.verification import Verifications
 
@@ -100,6 +101,7 @@ class Cluster:
     `kept`: the rollback data on its hosts, if any.
     `abandoned`: the histories discarded by rollbacks, oldest first.
     `verifications`: the recorded results for its snapshot repositories.
+    `upgrade_periods`: when its tasks let it run two versions, oldest first.
     """
 
     id: str
@@ -124,6 +126,7 @@ class Cluster:
     kept: RollbackData | None = None
     abandoned: tuple[AbandonedHistory, ...] = ()
     verifications: Verifications = field(default_factory=Verifications)
+    upgrade_periods: UpgradePeriods = ()
 
     def get_node(self, name: str) -> Node:
         """Return the node with the given name. Raises KeyError if there is none."""

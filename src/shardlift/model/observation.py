@@ -370,6 +370,18 @@ class ObservedBackup:
     partial_snapshot: str = ""
 
 
+@dataclass(frozen=True, slots=True)
+class RollbackBackups:
+    """The latest snapshot of each index that the oldest `version` of a partly upgraded cluster can restore.
+
+    `is_estimated`: see `UpgradePeriod`.
+    """
+
+    version: Version
+    backups: Mapping[str, ObservedBackup]
+    is_estimated: bool = False
+
+
 @dataclass(frozen=True)
 class Observation:
     """The state of a cluster at a point in time, including hidden, system and closed indices.
@@ -386,6 +398,7 @@ class Observation:
     `active_features`: the features (`ml`, `transform`) with running jobs that upgrade mode has not paused.
     `readiness`: None unless requested.
     `unusable_backups`: for an index without a backup, why a snapshot that lists it does not count.
+    `rollback_backups`: None unless the cluster runs several versions. `backups` may then need the newest one.
     `missing_privileges`: the restore and rollback privileges that the account lacks, or None unless requested.
     `unresponsive`: the cluster members that are missing from `nodes`, because they did not respond.
     """
@@ -410,6 +423,7 @@ class Observation:
     repositories: tuple[ObservedRepository, ...] = ()
     missing_privileges: tuple[str, ...] | None = None
     unresponsive: tuple[str, ...] = ()
+    rollback_backups: RollbackBackups | None = None
 
     # These lookup tables are built lazily and shared by all rules, because a large cluster has 100,000 shard copies.
 

@@ -53,6 +53,7 @@ class ObservedSnapshot:
     as `8.12.0-8.12.2`.
     `foreign`: Shardlift took it from a different cluster.
     `unsafe`: it may contain files from the history that a rollback abandoned.
+    `required_version`: the version that a restore may need, if it is from an upgrade or newer than a node.
     """
 
     name: str
@@ -67,6 +68,7 @@ class ObservedSnapshot:
     foreign: bool = False
     unsafe: bool = False
     verification: VerificationStatus = VerificationStatus.UNVERIFIED
+    required_version: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,6 +17,10 @@ class SnapshotCoverage:
     `unsafe`: whether a repository needs rotation after a rollback.
     `failed`: the repositories that failed their latest verification.
     `unverified`: the repositories with unverified backups.
+    `old_version`: the oldest version of a partly upgraded cluster, or empty if all nodes run the same one.
+    `too_new`: the indices whose latest backup `old_version` cannot restore.
+    `for_rollback`: whether `missing` and `oldest` ignore those backups.
+    `is_estimated`: whether it is uncertain when the new version first ran.
     """
 
     indices: int
@@ -26,26 +30,47 @@ class SnapshotCoverage:
     unsafe: bool = False
     failed: tuple[str, ...] = ()
     unverified: tuple[str, ...] = ()
+    old_version: str = ""
+    too_new: tuple[str, ...] = ()
+    for_rollback: bool = False
+    is_estimated: bool = False
 
 
-def summarize_snapshot_coverage(observation: Observation) -> SnapshotCoverage:
-    """Summarize the snapshots that the cluster could be restored from."""
+def summarize_snapshot_coverage(observation: Observation, *, for_rollback: bool = False) -> SnapshotCoverage:
+    """Summarize the snapshots that the cluster could be restored from.
+
+    With `for_rollback`, only those count that the oldest version in the cluster can restore.
+    """
     names = {index.name for index in observation.indices}
     unread = any(repository.problem for repository in observation.repositories)
-    if observation.snapshotted_indices is None or (unread and not names <= observation.snapshotted_indices):
-        return SnapshotCoverage(len(names), None)
+    rollback = observation.rollback_backups
+    old_version = str(rollback.version) if rollback else ""
+    backups, covered = observation.backups, observation.snapshotted_indices
+    if for_rollback and rollback:
+        backups, covered = rollback.backups, frozenset(rollback.backups)
+    if covered is None or (unread and not names <= covered):
+        return SnapshotCoverage(len(names), None, old_version=old_version)
     ended = [
-        (backup.ended_at, name)
-        for name, backup in observation.backups.items()
-        if backup.ended_at is not None and name in names
+        (backup.ended_at, name) for name, backup in backups.items() if backup.ended_at is not None and name in names
     ]
     at, oldest = min(ended, default=(None, None))
     return SnapshotCoverage(
         len(names),
-        tuple(sorted(names - observation.snapshotted_indices)),
+        tuple(sorted(names - covered)),
         oldest,
         at,
         unsafe=any(repository.unsafe for repository in observation.repositories),
         failed=tuple(repository.name for repository in observation.repositories if repository.has_failed_verification),
         unverified=tuple(repository.name for repository in observation.repositories if repository.unverified),
+        old_version=old_version,
+        too_new=list_indices_with_too_new_backup(observation),
+        for_rollback=for_rollback and rollback is not None,
+        is_estimated=rollback is not None and rollback.is_estimated,
     )
+
+
+def list_indices_with_too_new_backup(observation: Observation) -> tuple[str, ...]:
+    """Return the indices whose latest backup the oldest version in the cluster cannot restore."""
+    if (rollback := observation.rollback_backups) is None:
+        return ()
+    return tuple(name for name, backup in sorted(observation.backups.items()) if rollback.backups.get(name) != backup)

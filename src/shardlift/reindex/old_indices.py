@@ -98,7 +98,10 @@ async def find_indices_without_backup(
         return ()
     async with backend.open_engine(cluster) as engine:
         observation = await engine.observe(
-            backups=True, abandoned=cluster.abandoned, verifications=cluster.verifications
+            backups=True,
+            abandoned=cluster.abandoned,
+            verifications=cluster.verifications,
+            periods=cluster.upgrade_periods,
         )
         return list_indices_without_snapshot(names, observation)
 

@@ -7,7 +7,7 @@ Shardlift exits.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Collection, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -26,7 +26,7 @@ from shardlift.execution.changes import ChangeSender
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import command, quote_name
 from shardlift.messages.remedy import advise
-from shardlift.model import Cluster, EngineKind, ObservedSnapshot, SnapshotState, Version
+from shardlift.model import Cluster, EngineKind, ObservedNode, ObservedSnapshot, SnapshotState, Version
 from shardlift.model.abandoned_history import get_repository_location, mark_unsafe_snapshots
 from shardlift.model.changes import ClusterChange
 from shardlift.model.cluster_objects import ClusterObjects
@@ -40,14 +40,15 @@ from shardlift.model.restore import (
     SnapshotContents,
 )
 from shardlift.model.snapshot import VerificationStatus
+from shardlift.model.upgrade_periods import UpgradePeriods, can_restore, mark_required_versions, reconcile_periods
 from shardlift.model.values import InvalidValueError, parse_comma_list
 from shardlift.model.values.renaming import RenamePattern
 from shardlift.planning.restore.plan import (
     IncompleteSnapshotError,
     RestoreContext,
     RestorePlan,
+    check_snapshot_version,
     plan_restore,
-    require_compatible_snapshot,
     require_restore_space,
 )
 from shardlift.planning.restore.safety_snapshot import warn_about_unsaved_indices
@@ -199,7 +200,7 @@ class RestoreService:
             await changes.settle(_SUBJECT)
             nodes, settings = await asyncio.gather(engine.fetch_nodes_with_load(), engine.fetch_settings(defaults=True))
             nodes = nodes or await engine.fetch_all_nodes()  # raises if still no member responds
-            require_compatible_snapshot(snapshot, target.name, nodes)
+            warnings += check_snapshot_version(snapshot, target.name, nodes)
             if target.id != source.id:
                 repository = await _get_shared_repository(engine, snapshot, source, target)
             contents = await engine.restores.fetch_contents(repository, snapshot.name)
@@ -213,7 +214,7 @@ class RestoreService:
                 plan = plan_restore(contents, indices, renaming, existing_names, context)
             except IncompleteSnapshotError as error:
                 error.remedy = (error.remedy or "") + await _suggest_complete_snapshot(
-                    engine, repository, error.indices
+                    engine, repository, error.indices, target.upgrade_periods, nodes
                 )
                 raise
             require_restore_space(plan, target.name, nodes, settings)
@@ -259,6 +260,9 @@ class RestoreService:
                         )
                         snapshot = next((entry for entry in marked if entry.name == snapshot.name), snapshot)
                     (snapshot,) = current.verifications.mark_snapshots(repository, location, [snapshot])
+                nodes = await engine.fetch_nodes()
+                periods = reconcile_periods(current.upgrade_periods, nodes)
+                (snapshot,) = mark_required_versions([snapshot], periods, nodes)
         except EngineError as error:
             if error.is_retryable and target.id != source.id:
                 error.remedy = advise(
@@ -367,12 +371,18 @@ async def _get_shared_repository(engine: Engine, snapshot: ObservedSnapshot, sou
     return min(holders)
 
 
-async def _suggest_complete_snapshot(engine: Engine, repository: str, indices: Collection[str]) -> str:
-    """Return a message suffix that names the latest successful snapshot containing all the given indices."""
+async def _suggest_complete_snapshot(
+    engine: Engine, repository: str, indices: Collection[str], periods: UpgradePeriods, nodes: Sequence[ObservedNode]
+) -> str:
+    """Return a message suffix that names the latest snapshot from which all nodes can restore the given indices."""
+    snapshots = mark_required_versions(
+        await engine.list_snapshots(repository), reconcile_periods(periods, nodes), nodes
+    )
     complete = [
         (snapshot.started_at, snapshot.name)
-        for snapshot in await engine.list_snapshots(repository)
+        for snapshot in snapshots
         if snapshot.state is SnapshotState.SUCCESS and snapshot.started_at and {*indices} <= {*snapshot.indices}
+        if all(can_restore(node.version, snapshot) for node in nodes)
     ]
     if not complete:
         return ", but no successful snapshot in this repository contains them"

@@ -29,6 +29,7 @@ from shardlift.model import (
 from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.backups import Mount, find_mounted_indices
 from shardlift.model.observation import Members
+from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 from shardlift.simulator import membership, movement, snapshots
 from shardlift.simulator.calls import SimCalls
@@ -91,6 +92,7 @@ class _BaseSimEngine(Engine):
         backups: bool = False,
         abandoned: tuple[AbandonedHistory, ...] = (),
         verifications: Verifications = NO_VERIFICATIONS,
+        periods: UpgradePeriods = (),
     ) -> Observation:
         del backups  # Always included, because they are cheap to simulate.
         async with self._calls.read("observe") as world:
@@ -113,7 +115,7 @@ class _BaseSimEngine(Engine):
             )
             if not observation.nodes:
                 raise UnresponsiveMemberError(observation.unresponsive)
-            return snapshots.add_backup_status(world, observation, abandoned, verifications)
+            return snapshots.add_backup_status(world, observation, abandoned, verifications, periods)
 
     async def fetch_members(self) -> Members:
         async with self._calls.read("nodes") as world:

@@ -17,6 +17,7 @@ from shardlift.model.abandoned_history import (
     get_repository_location,
     mark_unsafe_snapshots,
 )
+from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.model.verification import Verifications, describe_unshared_storage
 from shardlift.simulator import movement
 from shardlift.simulator.entities import MIB, SimIndex, SimSnapshotIndex
@@ -108,6 +109,7 @@ def add_backup_status(
     observation: Observation,
     abandoned: tuple[AbandonedHistory, ...],
     verifications: Verifications,
+    periods: UpgradePeriods,
 ) -> Observation:
     """Return the observation with the backup status of each index added."""
     location = cluster.repository_location
@@ -121,7 +123,7 @@ def add_backup_status(
         repository.name, location, mark_unsafe_snapshots(abandoned, location, snapshots)
     )
     return backups.add_backups(
-        observation, (repository, *list_read_only_repositories(cluster)), {repository.name: marked}, {}
+        observation, (repository, *list_read_only_repositories(cluster)), {repository.name: marked}, {}, periods
     )
 
 

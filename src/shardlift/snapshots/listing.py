@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import uuid
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from shardlift.engine.protocol import Engine
 from shardlift.errors import (
@@ -14,17 +14,32 @@ from shardlift.errors import (
 from shardlift.messages.remedy import advise
 from shardlift.model import (
     Cluster,
+    ObservedNode,
     ObservedSnapshot,
     Snapshot,
 )
 from shardlift.model.abandoned_history import (
     mark_unsafe_snapshots,
 )
+from shardlift.model.upgrade_periods import UpgradePeriods, mark_required_versions, reconcile_periods
 from shardlift.model.values import normalize_keyword
 from shardlift.model.values.names import format_name_suggestion
 from shardlift.snapshots.repository import NoRepositoryError, fetch_repository_location, resolve_repository
 from shardlift.store.snapshots import SnapshotNote, SnapshotStore
 from shardlift.store.store import Store
+
+
+@dataclass(frozen=True)
+class VersionHistory:
+    """A cluster's upgrade periods and current nodes, which determine the version that a snapshot needs."""
+
+    periods: UpgradePeriods
+    nodes: Sequence[ObservedNode]
+
+    def mark_snapshots(self, snapshots: Sequence[Snapshot]) -> tuple[Snapshot, ...]:
+        """Return the snapshots with `required_version` set."""
+        marked = mark_required_versions((snapshot.observed for snapshot in snapshots), self.periods, self.nodes)
+        return tuple(replace(snapshot, observed=new) for snapshot, new in zip(snapshots, marked, strict=True))
 
 
 @dataclass(frozen=True)
@@ -80,6 +95,11 @@ class SnapshotLister:
             for snapshot in observed
         ]
         return tuple(sorted(snapshots, key=_get_start_timestamp, reverse=True))
+
+    async def fetch_version_history(self, cluster: Cluster, engine: Engine) -> VersionHistory:
+        nodes = await engine.fetch_nodes()
+        recorded = (await self._store.load_cluster(cluster.id)).upgrade_periods
+        return VersionHistory(reconcile_periods(recorded, nodes), nodes)
 
 
 async def fetch_cluster_snapshot(cluster: Cluster, engine: Engine, ref: str) -> tuple[str, ObservedSnapshot]:

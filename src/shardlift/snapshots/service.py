@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import replace
-from datetime import timedelta
 from functools import partial
 
 import structlog
@@ -59,6 +58,7 @@ from shardlift.snapshots.repository import (
 )
 from shardlift.snapshots.repository_rotation import Rotation, rotate_repositories
 from shardlift.snapshots.repository_verification import RepositoryVerifier
+from shardlift.snapshots.retention import list_expired_snapshots
 from shardlift.snapshots.validation import (
     validate_index_patterns,
     validate_name_and_description,
@@ -110,7 +110,8 @@ class SnapshotService:
     async def list(self, cluster: Cluster) -> tuple[Snapshot, ...]:
         """Return the cluster's snapshots, newest first. Raises EngineError if the cluster is unreachable."""
         async with self._backend.open_engine(cluster) as engine:
-            return await self._lister.list_snapshots(cluster, engine)
+            listed = await self._lister.list_snapshots(cluster, engine)
+            return (await self._lister.fetch_version_history(cluster, engine)).mark_snapshots(listed) if listed else ()
 
     @needs_permission(Permission.READ)
     async def find(self, cluster: Cluster, name: str) -> Snapshot | None:
@@ -153,7 +154,10 @@ class SnapshotService:
         validate_index_patterns(indices)
         set_audit_action("snapshot.create", subject=name)
         async with self._lock_cluster(cluster) as (engine, lease):
-            return await self._create_snapshot(lease, cluster, engine, name, SnapshotNote(description), indices=indices)
+            history = await self._lister.fetch_version_history(cluster, engine)
+            note = SnapshotNote(description)
+            started = await self._create_snapshot(lease, cluster, engine, name, note, indices=indices)
+            return history.mark_snapshots([started])[0]
 
     @needs_permission(Permission.INTERNAL)
     async def create_snapshot_with_lease(self, lease: Lease, cluster: Cluster, name: str, description: str) -> Snapshot:
@@ -313,22 +317,11 @@ class SnapshotService:
     async def _delete_expired_snapshots(
         self, lease: Lease, cluster: Cluster, engine: Engine, listed: tuple[Snapshot, ...]
     ) -> None:
-        """Delete expired automatic snapshots.
-
-        The latest usable snapshot is always kept, as is any snapshot that backs a mounted index.
-        """
-        before = self._clock.now() - timedelta(days=cluster.snapshots.keep_days)
-        automatic = [entry for entry in listed if entry.automatic]
-        complete = [entry for entry in automatic if entry.observed.state is SnapshotState.SUCCESS]
-        safe = [
-            entry
-            for entry in complete
-            if not (entry.observed.unsafe or cluster.verifications.is_suspect(entry.observed))
-        ]
-        newest = complete[:1] + safe[:1]
-        for snapshot in automatic:
-            if snapshot in newest or snapshot.observed.started_at is None or snapshot.observed.started_at >= before:
-                continue
+        """Delete expired automatic snapshots, except for those that back a mounted index."""
+        if not (automatic := [entry for entry in listed if entry.automatic]):
+            return
+        history = await self._lister.fetch_version_history(cluster, engine)
+        for snapshot in list_expired_snapshots(cluster, automatic, history, self._clock.now()):
             try:
                 await self._delete_snapshots(lease, cluster, engine, [snapshot])
             except (EngineError, RefusedError) as error:  # must not prevent the new snapshot

@@ -29,6 +29,7 @@ from shardlift.model import (
     make_pause_wait,
 )
 from shardlift.model.requests import UpgradeRequest
+from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 
 T = TypeVar("T")
@@ -88,6 +89,7 @@ def decode_cluster(row: Row[Any], nodes: Iterable[Node], busy_with: str | None) 
     version = Version.parse(row.version)
     snapshots = row.snapshot_settings or {}
     other = {"busy_with": busy_with, "snapshots": snapshots, "kept": row.kept and from_json(RollbackData, row.kept)}
+    other["upgrade_periods"] = decode_upgrade_periods(row.mixed_versions)
     verifications = decode_verifications(row.repository_verifications)
     return from_row(Cluster, row, version=version, nodes=tuple(nodes), verifications=verifications, **other)
 
@@ -99,6 +101,15 @@ def decode_verifications(text: str | None) -> Verifications:
     The parsed value is cached, because the results can list thousands of snapshots and rarely change.
     """
     return from_json(Verifications, text) if text else NO_VERIFICATIONS
+
+
+def encode_upgrade_periods(periods: UpgradePeriods) -> str:
+    return _get_adapter(UpgradePeriods).dump_json(periods).decode()
+
+
+def decode_upgrade_periods(text: str | None) -> UpgradePeriods:
+    periods: UpgradePeriods = _get_adapter(UpgradePeriods).validate_json(text) if text else ()
+    return periods
 
 
 def decode_task(row: Row[Any], steps: tuple[StepRow, ...], plan: Plan | None = None) -> Task:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from datetime import datetime
@@ -15,8 +15,9 @@ from shardlift.errors import FencedError
 from shardlift.model import Node, Policy, StepStatus, SubStep, TaskStatus, Wait
 from shardlift.model.claim import CLAIM_PREFIX
 from shardlift.model.task import get_failure_cause
+from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.store.access import load_access
-from shardlift.store.codec import decode_policy, encode_wait, from_row
+from shardlift.store.codec import decode_policy, decode_upgrade_periods, encode_upgrade_periods, encode_wait, from_row
 from shardlift.store.database import Database, fetch_column, fetch_rows, fetch_value
 from shardlift.store.interruptions import add_failure, record_wait_interruption
 from shardlift.store.leases import Lease
@@ -211,6 +212,17 @@ class Journal:
             values = {"address": moved.address, "rest_url": moved.rest_url}
             await connection.execute(update(node).where(node.c.id == moved.id).values(values))
             await connection.execute(update(cluster).where(cluster.c.id == moved.cluster_id).values(access=access))
+
+    async def load_upgrade_periods(self) -> UpgradePeriods:
+        query = select(cluster.c.mixed_versions).where(cluster.c.id == self.lease.cluster_id)
+        return decode_upgrade_periods(await fetch_value(self._database, query))
+
+    async def update_upgrade_periods(self, change: Callable[[UpgradePeriods], UpgradePeriods]) -> None:
+        """Apply `change` to `Cluster.upgrade_periods`. Nothing is written if they stay the same."""
+        periods = await self.load_upgrade_periods()
+        if (changed := change(periods)) != periods:
+            statement = update(cluster).where(cluster.c.id == self.lease.cluster_id)
+            await self._write_rows(statement.values(mixed_versions=encode_upgrade_periods(changed)))
 
     async def end_task(
         self,

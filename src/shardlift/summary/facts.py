@@ -194,10 +194,10 @@ def describe_last_snapshot(snapshots: SnapshotCoverage | None, now: datetime) ->
         none = len(snapshots.missing) == snapshots.indices
         missing = f"{format_count(len(snapshots.missing), 'index', 'indices')} of {snapshots.indices:,}"
         reason = "No index is in a snapshot" if none else f"Not in any snapshot: {missing}"
-        return Fact(label, "None" if none else "Incomplete", reason, warns=True)
+        return Fact(label, "None" if none else "Incomplete", reason + format_version_note(snapshots), warns=True)
     every = "the only index" if snapshots.indices == 1 else f"all {snapshots.indices:,} indices"
     last = format_time(snapshots.oldest_at, now) if snapshots.oldest_at else "Complete"
-    return Fact(label, last, f"It contains {every}{format_unverified_note(snapshots)}")
+    return Fact(label, last, f"It contains {every}{format_unverified_note(snapshots)}{format_version_note(snapshots)}")
 
 
 def describe_failed_repositories(snapshots: SnapshotCoverage) -> str:
@@ -206,6 +206,17 @@ def describe_failed_repositories(snapshots: SnapshotCoverage) -> str:
         f"{'Repository' if len(snapshots.failed) == 1 else 'Repositories'} "
         f"{format_names(snapshots.failed)} failed verification"
     )
+
+
+def format_version_note(snapshots: SnapshotCoverage) -> str:
+    """Return the sentences to append if a partly upgraded cluster limits the use of its snapshots, or nothing."""
+    old = snapshots.old_version
+    if not snapshots.for_rollback:
+        return f". It cannot be used for a rollback to {old}" if snapshots.too_new else ""
+    note = f". Newer snapshots cannot be used for a rollback to {old}" if snapshots.too_new else ""
+    if snapshots.is_estimated and not snapshots.missing:
+        note += ". No task recorded the start of this upgrade, so verify that the snapshot is older"
+    return note
 
 
 def format_unverified_note(snapshots: SnapshotCoverage) -> str:

@@ -14,6 +14,7 @@ from shardlift.summary import state_loader
 from shardlift.summary.check_summary import NODE_DOWN, FindingDict, classify_findings
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import Summary, SummaryState
+from shardlift.summary.recovery_options import is_new_snapshot_sufficient
 from shardlift.summary.status_line import format_status_line
 from shardlift.summary.wording import as_message, format_count, format_engine_version, join_text, text, to_sentence
 
@@ -53,7 +54,7 @@ def describe_member_check(checked: GroupMemberCheck, *, snapshot: bool = False) 
         (
             _describe_hops(checked),
             _describe_downtime(checked),
-            "" if snapshot else _describe_snapshot_coverage(checked.hops[0].check.snapshots),
+            _describe_snapshot_coverage(checked.hops[0].check.snapshots, snapshot=snapshot),
         )
     )
     if host_issues := [*(finding for finding in warnings if finding["rule"] == NODE_DOWN), *host_issues]:
@@ -93,22 +94,25 @@ def _describe_downtime(checked: GroupMemberCheck) -> str:
     return f"All nodes stop together. You can roll back until you finalize{suffix}."
 
 
-def _describe_snapshot_coverage(snapshots: SnapshotCoverage | None) -> str:
+def _describe_snapshot_coverage(snapshots: SnapshotCoverage | None, *, snapshot: bool) -> str:
+    if is_new_snapshot_sufficient(snapshots, snapshot=snapshot):
+        return ""
     if snapshots is None or snapshots.missing is None:
         return "Its snapshot status is unknown."
     if not snapshots.missing:
         return ""
+    restorable = f" that {snapshots.old_version} can restore" if snapshots.too_new else ""
     if len(snapshots.missing) == snapshots.indices:
-        return "No index is in a snapshot."
-    return f"Not in any snapshot: {len(snapshots.missing)} of its {snapshots.indices} indices."
+        return f"No index is in a snapshot{restorable}."
+    return f"Not in any snapshot{restorable}: {len(snapshots.missing)} of its {snapshots.indices} indices."
 
 
 def build_group_verdict(checks: Sequence[GroupMemberCheck], *, snapshot: bool = False) -> Summary:
     """Build the combined check verdict for all clusters in a group."""
     ready = [check for check in checks if check.is_ready]
     target = _format_target_release([check.hops[-1].hop.image for check in checks if check.hops])
-    unsaved = (
-        0 if snapshot else sum(bool(_describe_snapshot_coverage(check.hops[0].check.snapshots)) for check in ready)
+    unsaved = sum(
+        bool(_describe_snapshot_coverage(check.hops[0].check.snapshots, snapshot=snapshot)) for check in ready
     )
     risk = f"{format_count(unsaved, 'cluster has', 'clusters have')} no complete snapshot to fall back on." * (
         unsaved > 0

@@ -11,7 +11,7 @@ from shardlift.model import Cluster
 from shardlift.planning.recovery_method import RecoveryMethod
 from shardlift.planning.snapshots import SnapshotCoverage
 from shardlift.summary.data import Fact
-from shardlift.summary.facts import describe_failed_repositories, format_unverified_note
+from shardlift.summary.facts import describe_failed_repositories, format_unverified_note, format_version_note
 from shardlift.summary.wording import format_rounded_duration, text
 
 if TYPE_CHECKING:  # imports all rules, which a status does not need
@@ -71,7 +71,7 @@ def describe_restore_option(
 
     Set `snapshot` if Shardlift takes a new snapshot before the upgrade.
     """
-    if snapshot:
+    if is_new_snapshot_sufficient(snapshots, snapshot=snapshot):
         return Fact(label, "A new snapshot", f"Restore it {_RESTORE_CAVEAT}")
     if snapshots is None or snapshots.missing is None:
         return Fact(label, "Unknown", "It requires a snapshot, and Shardlift could not list them", warns=True)
@@ -87,21 +87,26 @@ def describe_restore_option(
     return Fact(
         label,
         text("Every index is in a snapshot{}", age),
-        f"Restore it {_RESTORE_CAVEAT}{format_unverified_note(snapshots)}",
+        f"Restore it {_RESTORE_CAVEAT}{format_unverified_note(snapshots)}{format_version_note(snapshots)}",
+        warns=snapshots.is_estimated,
     )
+
+
+def is_new_snapshot_sufficient(snapshots: SnapshotCoverage | None, *, snapshot: bool) -> bool:
+    """Return whether Shardlift takes a snapshot that can undo the upgrade. In a partly upgraded cluster, none can."""
+    return snapshot and not (snapshots and snapshots.old_version)
 
 
 def _describe_missing_backups(snapshots: SnapshotCoverage, missing: Sequence[str]) -> tuple[str, str]:
     """Return a short verdict and its explanation for a cluster in which some indices have no backup."""
     if snapshots.failed:
         return "No complete backup", describe_failed_repositories(snapshots)
+    restorable = f" that {snapshots.old_version} can restore" if snapshots.too_new else ""
     if len(missing) == snapshots.indices:
-        return "No snapshot", "The upgrade cannot be undone"
+        return f"No snapshot{restorable}", "The upgrade cannot be undone"
     verb = "is" if len(missing) == 1 else "are"
-    return (
-        "Incomplete",
-        f"{len(missing):,} of {snapshots.indices:,} indices {verb} not in any snapshot: {format_names(missing)}",
-    )
+    count = f"{len(missing):,} of {snapshots.indices:,} indices"
+    return "Incomplete", f"{count} {verb} not in any snapshot{restorable}: {format_names(missing)}"
 
 
 def describe_insufficient_snapshots(snapshots: SnapshotCoverage | None) -> str:
@@ -139,10 +144,12 @@ def list_snapshot_warnings(checks: Mapping[str, CheckReport], *, snapshot: bool)
     for name, check in checks.items():
         gap = (
             ""
-            if snapshot or check.recovery_method is RecoveryMethod.ROLLBACK
+            if is_new_snapshot_sufficient(check.snapshots, snapshot=snapshot)
+            or check.recovery_method is RecoveryMethod.ROLLBACK
             else describe_insufficient_snapshots(check.snapshots)
         )
         if gap:
             when = " after you approve the canary" if check.recovery_method is RecoveryMethod.REJECT else ""
-            warnings.append(f"{name}: {gap}, so this upgrade cannot be undone{when}. --snapshot takes one first.")
+            remedy = " --snapshot takes one first." * is_new_snapshot_sufficient(check.snapshots, snapshot=True)
+            warnings.append(f"{name}: {gap}, so this upgrade cannot be undone{when}.{remedy}")
     return warnings

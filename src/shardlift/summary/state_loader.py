@@ -44,11 +44,13 @@ class ClusterDetails:
     copies: Mapping[str, int]
     settings: ClusterSettings
     snapshot_coverage: SnapshotCoverage
+    rollback_coverage: SnapshotCoverage | None = None
 
     @classmethod
     def from_observation(cls, observation: Observation) -> ClusterDetails:
         copies = {name: len(node_copies) for name, node_copies in observation.copies_by_node.items()}
-        return cls(copies, observation.settings, summarize_snapshot_coverage(observation))
+        rollback = summarize_snapshot_coverage(observation, for_rollback=True)
+        return cls(copies, observation.settings, summarize_snapshot_coverage(observation), rollback)
 
 
 async def load_project_states(service: Service, project_id: str | None) -> list[ClusterState]:
@@ -118,7 +120,7 @@ async def load_cluster_state(
     )
     state = await _mark_if_unattended(service, await attach_recovery_task(service, state))
     if state.phase is Phase.APPROVAL and (details := await fetch_cluster_details(service, state, _SNAPSHOTS_TIMEOUT_S)):
-        state = replace(state, snapshots=details.snapshot_coverage)
+        state = replace(state, snapshots=details.rollback_coverage)
     if state.phase is Phase.STOPPED and (target := state.target) is not None:
         same = find_target_image(service, cluster, target.reference) == target
         state = replace(state, reference=target.reference if same else "")
@@ -236,7 +238,10 @@ async def fetch_cluster_details(
         async with service.backend.open_engine(cluster_state.cluster) as engine:
             cluster = cluster_state.cluster
             observation = await engine.observe(
-                backups=True, abandoned=cluster.abandoned, verifications=cluster.verifications
+                backups=True,
+                abandoned=cluster.abandoned,
+                verifications=cluster.verifications,
+                periods=cluster.upgrade_periods,
             )
             return ClusterDetails.from_observation(observation)
 

@@ -193,7 +193,12 @@ def _group_file_changes(diffs: Mapping[str, tuple[str, ...]]) -> tuple[FileChang
 async def _observe_cluster(engine: Engine, cluster: Cluster, clock: Clock, *, readiness: bool) -> Observation:
     try:
         return await observe_cluster_for_check(
-            engine, clock, readiness=readiness, abandoned=cluster.abandoned, verifications=cluster.verifications
+            engine,
+            clock,
+            readiness=readiness,
+            abandoned=cluster.abandoned,
+            verifications=cluster.verifications,
+            periods=cluster.upgrade_periods,
         )
     except EngineError as error:
         problem = error.connection_problem or ConnectionProblem.NO_RESPONSE

@@ -9,6 +9,7 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind, Observation
 from shardlift.model.abandoned_history import AbandonedHistory
+from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 from shardlift.planning.new_copies import exclude_new_indices, should_observe_again
 from shardlift.timing.clock import Clock
@@ -25,13 +26,21 @@ async def observe_cluster_for_check(
     readiness: bool,
     abandoned: tuple[AbandonedHistory, ...] = (),
     verifications: Verifications = NO_VERIFICATIONS,
+    periods: UpgradePeriods = (),
 ) -> Observation:
     """Collect the cluster state that the rules need.
 
     Indices that are still being created are ignored. Some clusters create an index every few seconds, so a check would
     often see one in that transient state.
     """
-    read = partial(engine.observe, readiness=readiness, backups=True, abandoned=abandoned, verifications=verifications)
+    read = partial(
+        engine.observe,
+        readiness=readiness,
+        backups=True,
+        abandoned=abandoned,
+        verifications=verifications,
+        periods=periods,
+    )
     observation = await read()
     for _ in range(_SLOW_NODE_RETRIES):  # a garbage collection must not block a task
         if observation.unresponsive:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from shardlift.model import Finding, Forecast, Plan, PlannedHop, Severity, Strategy
+from shardlift.model import Finding, Forecast, Plan, PlannedHop, Severity, Strategy, TaskKind
 from shardlift.model.finding import FindingTag
 from shardlift.planning.paths.versions import find_breaking_changes_url
 from shardlift.planning.recovery_method import RecoveryMethod, choose_recovery_method
@@ -33,7 +33,7 @@ class CheckReport:
     `plan`: the task plan, or None if there is a blocking finding.
     `forecast`: the result of the dry run, even if the plan is blocked. None if there is nothing to do.
     `file_changes`: the configuration changes that the upgrade would make, if a rehearsal has determined them.
-    `snapshots`: the snapshot coverage of the indices. None for every hop after the first.
+    `snapshots`: the snapshot coverage, which for an upgrade is that of a rollback. None for every later hop.
     `read_first`: the URL of the vendor's list of breaking changes. None if the major version does not change.
     `rules_held`: the rules that applied and passed.
     `elected_master`: the elected master's node name.
@@ -70,7 +70,7 @@ class CheckReport:
             findings,
             plan,
             forecast,
-            snapshots=summarize_snapshot_coverage(observation),
+            snapshots=summarize_snapshot_coverage(observation, for_rollback=rule_input.kind is TaskKind.UPGRADING),
             read_first=find_breaking_changes_url(
                 {(node.engine, node.version) for node in observation.nodes}, rule_input.image
             ),

@@ -38,6 +38,7 @@ app = typer.Typer(no_args_is_help=True)
 SnapshotRef = Annotated[str, typer.Argument(help="Snapshot name or ID.", autocompletion=complete_snapshot_name)]
 
 _POLL_INTERVAL_S = 1.0
+_UPGRADE_DOCS = "shardlift docs snapshots#during-an-upgrade"
 _FINAL_STATUSES = {"ok": "SUCCESS", "trouble": "FAILED"}
 _STATE_LABELS: Mapping[str, str] = {SnapshotState.RUNNING: "in progress", SnapshotState.SUCCESS: "complete"}
 _VERIFICATIONS: Mapping[str, str] = {
@@ -109,6 +110,10 @@ def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) 
     ]
     empty = f"no snapshots yet; take one with `{command('shardlift snapshot create {}', cluster)}`"
     print_table(["NAME", "STARTED", "VERSION", "INDICES", "STATE"], rows, empty=empty, drop=("INDICES",))
+    if any(map(_needs_new_version, response["snapshots"])):
+        OutputBuffer(make_stdout_console()).text(
+            'A snapshot marked "needs" cannot be used for a rollback to an earlier version:'
+        ).command(_UPGRADE_DOCS).print()
     print_restore_statuses(cluster, restores or [])
 
 
@@ -255,6 +260,9 @@ def _print_snapshot_result(snapshot: Document, cluster: str) -> None:
         output.text("Check its progress:").command(command("shardlift snapshot list {}", cluster))
     elif state == SnapshotState.SUCCESS:
         output.add_headline("ok", f"The snapshot {name} is complete, with {indices}.")
+        if _needs_new_version(snapshot):
+            output.text(f"It needs version {snapshot['required_version']}, and cannot be used for a rollback:")
+            output.command(_UPGRADE_DOCS)
     else:
         output.add_headline("trouble", f"The snapshot {name} is incomplete: {_format_snapshot_state(snapshot)}.")
         output.text("Check the cluster for missing shards:").command(command("shardlift status {}", cluster))
@@ -265,10 +273,16 @@ def _has_failed_verification(snapshot: Document) -> bool:
     return bool(snapshot.get("verification") == VerificationStatus.FAILED)
 
 
+def _needs_new_version(snapshot: Document) -> bool:
+    """Return whether to show the required version. An unsafe snapshot does not count for any version."""
+    return bool(snapshot.get("required_version")) and not snapshot.get("unsafe")
+
+
 def _format_snapshot_state(snapshot: Document) -> str:
     missing = f"{snapshot['failed_shards']} of {pluralize(snapshot['shards'], 'shard')} missing"
     label = _STATE_LABELS.get(snapshot["state"], snapshot["state"].lower())
     label += ", unsafe after rollback" if snapshot.get("unsafe") else ""
+    label += f", needs {snapshot['required_version']}" if _needs_new_version(snapshot) else ""
     if snapshot["state"] == SnapshotState.SUCCESS:
         label += _VERIFICATIONS.get(snapshot.get("verification", ""), "")
     return f"{label}, {missing}" if snapshot["failed_shards"] else label

@@ -15,6 +15,7 @@ from shardlift.model import ClusterSettings, EngineKind, ObservedNode, ObservedS
 from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.model.disk import get_high_watermark_headroom, is_disk_threshold_enabled
 from shardlift.model.restore import NO_INDICES, NameKind, RestoreOptions, SnapshotContents
+from shardlift.model.upgrade_periods import can_restore
 from shardlift.model.values.renaming import RenamePattern
 from shardlift.planning.restore.selection import (
     AUDIT_LOG,
@@ -255,6 +256,19 @@ def _can_engine_restore_aliases(
         kind is NameKind.ALIAS and (not name.startswith(SYSTEM_PREFIXES) or _get_system_index_prefix(name) in families)
         for name, kind in existing_names.items()
     )
+
+
+def check_snapshot_version(snapshot: ObservedSnapshot, cluster: str, nodes: Sequence[ObservedNode]) -> list[str]:
+    """Return a warning if the snapshot may have files that a node cannot read. Raises RefusedError if that is certain.
+
+    A snapshot from an upgrade is not refused, because the indices that stayed on old nodes can be restored.
+    """
+    require_compatible_snapshot(snapshot, cluster, nodes)
+    oldest = min(nodes, key=lambda node: node.release).version
+    if can_restore(oldest, snapshot):
+        return []
+    reason = f"it was taken during the upgrade to {snapshot.required_version}"
+    return [f"this snapshot may fail to restore on {oldest}, because {reason}"]
 
 
 def require_compatible_snapshot(snapshot: ObservedSnapshot, cluster: str, nodes: Sequence[ObservedNode]) -> None:

@@ -15,6 +15,7 @@ from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE
 from shardlift.model.finding import FindingTag
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RuleStage, rule
+from shardlift.planning.snapshots import list_indices_with_too_new_backup
 
 _BACKUP_AGE_MAX = timedelta(days=2)
 _ADOPTED_DRIVERS = frozenset({ADOPTED, SSH, HERE, COMPOSE, COMPOSE_SSH})
@@ -27,7 +28,8 @@ def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
 
     `shardlift docs snapshots#backup-check` explains which snapshots count. The rule warns if an index's latest snapshot
     is older than two days or is missing shards. It also warns about each repository that is broken, slow or unsafe
-    after a rollback, or whose last verification could not run.
+    after a rollback, or whose last verification could not run. If the cluster is partly upgraded, it warns about
+    snapshots that only the new version can restore.
     """
     if not rule_input.backup_check:
         return
@@ -76,6 +78,8 @@ def check_snapshot_coverage(rule_input: RuleInput, alternative: str) -> Iterator
             evidence=format_names(list(stale.values())),
             remedy=_advise_taking_snapshot(rule_input),
         )
+    if rule_input.kind is TaskKind.UPGRADING:
+        yield from _check_rollback_snapshots(observation)
     for repository in observation.repositories:
         yield from _check_repository_verification(rule_input, repository)
         if repository.unsafe:
@@ -93,6 +97,26 @@ def check_snapshot_coverage(rule_input: RuleInput, alternative: str) -> Iterator
                 evidence=repository.problem,
                 remedy="repair its storage; if the engine has disabled the repository, register it again",
             )
+
+
+def _check_rollback_snapshots(observation: Observation) -> Iterator[Finding]:
+    """Warn about backups that cannot undo the upgrade. A block would have no remedy: a new snapshot is no better."""
+    rollback = observation.rollback_backups
+    if rollback is None or not (names := list_indices_with_too_new_backup(observation)):
+        return
+    earlier = sorted({rollback.backups[name].snapshot for name in names if name in rollback.backups})
+    lost = [name for name in names if name not in rollback.backups]
+    latest = sorted({observation.backups[name].snapshot for name in names})
+    yield warns(
+        format_names(names),
+        reason=f"the latest snapshot of {pluralize(len(names), 'index', 'indices')} cannot be used for a rollback "
+        f"to {rollback.version}",
+        evidence=f"{format_names(latest)} may contain files of a newer version"
+        + (f"; no earlier snapshot contains {format_names(lost)}" if lost else ""),
+        remedy=f"keep the snapshots that {rollback.version} can restore: {format_names(earlier)}"
+        if earlier
+        else f"accept that these indices cannot be restored on {rollback.version}",
+    )
 
 
 def _check_repository_verification(rule_input: RuleInput, repository: ObservedRepository) -> Iterator[Finding]:

@@ -97,7 +97,11 @@ class SystemIndexChecker:
         if has_security_index:
             await self._read_settings()
         observation = await self._engine.observe(
-            readiness=has_security_index, backups=True, abandoned=cluster.abandoned, verifications=cluster.verifications
+            readiness=has_security_index,
+            backups=True,
+            abandoned=cluster.abandoned,
+            verifications=cluster.verifications,
+            periods=cluster.upgrade_periods,
         )
         facts = RebuildFacts(cluster, observation, api is not None and await api.is_unrestricted(), self._settings)
         return tuple(

@@ -190,6 +190,11 @@ class LastSnapshotsDocument(Document):
     unverified_repositories: list[str] = make_nested_field(
         "unverified", "Repositories with snapshots that count, but that no verification has covered"
     )
+    old_version: str = Field(
+        default="",
+        description="Oldest version of a partly upgraded cluster, otherwise empty. For an upgrade, only the snapshots "
+        "that it can restore count",
+    )
 
 
 class CheckAnswer(Document):

@@ -144,6 +144,11 @@ class SnapshotDocument(Document):
     version: str = make_nested_field(
         "observed.version", "Engine version that took it, or a range of versions; empty if unknown"
     )
+    required_version: str = make_nested_field(
+        "observed.required_version",
+        "Engine version that a restore may need, if it was taken during an upgrade or is newer than a node; otherwise "
+        "empty. Such a snapshot does not count for a rollback",
+    )
     indices: list[str] = make_nested_field("observed.indices", "Names of the indices in it")
     shards: int = make_nested_field("observed.shards", "Total number of shards")
     failed_shards: int = make_nested_field("observed.failed_shards", "Number of missing shards")

@@ -14,7 +14,7 @@ from shardlift.errors import ShardliftError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.jobs.operations import Progress
 from shardlift.messages.formatting import format_names
-from shardlift.model import Cluster, Snapshot, SnapshotState
+from shardlift.model import Cluster, ObservedSnapshot, Snapshot, SnapshotState
 from shardlift.model.restore import RestoreReport
 from shardlift.monitoring.monitor import FRESH_S
 from shardlift.restores.service import RestoreService, RestoreStatus, SnapshotRestoreState, parse_rename_template
@@ -172,6 +172,11 @@ async def show_snapshots(visit: VisitorDep, name: str) -> Response:
     return await serve_live_page(visit, lambda: _render_snapshots(visit, cluster, Form({})))
 
 
+def _make_snapshot_choice(snapshot: ObservedSnapshot) -> tuple[str, str]:
+    note = f" (needs {snapshot.required_version})" if snapshot.required_version else ""
+    return snapshot.name, snapshot.name + note
+
+
 async def _render_snapshots(
     visit: Visitor, cluster: Cluster, form: Form, restore: Form | None = None, report: RestoreReport | None = None
 ) -> PageContent:
@@ -198,7 +203,9 @@ async def _render_snapshots(
         restore=restore or Form({}),
         notes=[*iter_restore_problems(asdict(report))] if report else (),
         commands=report.commands if report else (),
-        restorable=[(snapshot.observed.name,) * 2 for snapshot in snapshots if snapshot.observed.state in _RESTORABLE],
+        restorable=[
+            _make_snapshot_choice(entry.observed) for entry in snapshots if entry.observed.state in _RESTORABLE
+        ],
         targets=[("", cluster.name), *((other.id, other.name) for other in others if other.id != cluster.id)],
         restores=[
             (

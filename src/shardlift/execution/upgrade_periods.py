@@ -1,0 +1,80 @@
+"""Records when a task lets a new version hold shards, and when that ends. See `model.upgrade_periods`.
+
+The sub-step rows cannot tell this later: a retry or a revert overwrites their times, and old tasks are pruned.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from shardlift.errors import EngineError
+from shardlift.execution.context import ClusterContext
+from shardlift.execution.undo_log import UndoLog
+from shardlift.model import NodePlan, SubStep, Task, TaskKind
+from shardlift.model.host_report import parse_version
+from shardlift.model.task import IMAGE_CHANGING_KINDS
+from shardlift.model.upgrade_periods import (
+    UpgradePeriod,
+    end_periods,
+    estimate_period,
+    is_newer,
+    is_upgrade_over,
+    start_period,
+)
+
+
+@dataclass
+class UpgradePeriodRecorder:
+    """Keeps `Cluster.upgrade_periods` up to date during one run of a task."""
+
+    _context: ClusterContext
+    _task: Task
+    _undo_log: UndoLog
+    _is_recorded: bool = field(default=False, init=False)
+
+    async def record_earlier_upgrade(self) -> None:
+        """Record the period of nodes that were upgraded without a task, before this one restarts them.
+
+        Raises EngineError.
+        """
+        context = self._context
+        is_mixed = len({node.image_id for node in context.cluster.nodes}) > 1
+        if not is_mixed or any(period.until is None for period in await context.journal.load_upgrade_periods()):
+            return
+        if period := estimate_period(await context.engine.fetch_nodes()):
+            await context.journal.update_upgrade_periods(lambda periods: start_period(periods, period))
+
+    async def record_step_start(self, plan: NodePlan, step: SubStep) -> None:
+        """Open a period before the first sub-step after which the new version may be running."""
+        if self._is_recorded or self._task.kind is not TaskKind.UPGRADING or step < self._get_first_step(plan):
+            return
+        context = self._context
+        old, new = parse_version(plan.from_version) or context.cluster.version, context.image.version
+        if not is_newer(new, old):
+            return
+        is_isolated = plan.canary and not plan.repair and plan.spare is None
+        period = UpgradePeriod(old, new, len(context.cluster.nodes), context.clock.now(), is_isolated=is_isolated)
+        await context.journal.update_upgrade_periods(lambda periods: start_period(periods, period))
+        self._is_recorded = not is_isolated
+
+    async def record_task_end(self, *, succeeded: bool) -> None:
+        """Close the open periods if all nodes run the same version again."""
+        context = self._context
+        at = context.clock.now()
+        if (succeeded and self._task.kind in IMAGE_CHANGING_KINDS) or await self._have_nodes_same_version():
+            await context.journal.update_upgrade_periods(lambda periods: end_periods(periods, at))
+
+    async def _have_nodes_same_version(self) -> bool:
+        """Return whether the nodes show that an open period is over. A spare node may be down, and return."""
+        periods = await self._context.journal.load_upgrade_periods()
+        if any(period.until is None for period in periods) and not await self._undo_log.list_spare_nodes():
+            with suppress(EngineError):
+                return is_upgrade_over(periods, await self._context.engine.fetch_nodes())
+        return False
+
+    def _get_first_step(self, plan: NodePlan) -> SubStep:
+        if plan.spare is not None:
+            return SubStep.DATA_MIGRATION
+        # An operator who has stopped a node may upgrade and start it before Shardlift notices.
+        return SubStep.NODE_SHUTDOWN if self._task.policy.by_hand else SubStep.NODE_REPLACEMENT
