@@ -194,6 +194,7 @@ class Executor:
         if all(row.status is StepStatus.SUCCESS for row in self._run.rows.values()):
             return
         await renew_claim(self._run)
+        await self._run.retry(self._run.upgrade_periods.record_earlier_upgrade)
         await self._procedure.apply_cluster_settings()
         if self._task.policy.is_operator_managed:  # the operator or the host command downloads the release
             return
@@ -311,6 +312,7 @@ class Executor:
         context = self._context
         task_id = self._task.id
         ctx = self._procedure.create_context(plan, step)
+        await self._run.upgrade_periods.record_step_start(plan, step)
         await context.journal.start_step(
             task_id, plan.name, step, context.clock.now(), inherited_progress=ctx.inherited_progress
         )

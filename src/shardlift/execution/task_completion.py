@@ -53,6 +53,7 @@ class TaskFinisher:
         )
         await self._run.record_recoveries()
         notes += await self._procedure.finish()
+        await self._run.upgrade_periods.record_task_end(succeeded=True)
         await context.journal.end_task(
             self._task.id,
             TaskStatus.SUCCESS,
@@ -129,6 +130,7 @@ class TaskFinisher:
         return TaskStatus.RUNNING
 
     async def _record_final_status(self, status: TaskStatus, *details: str) -> TaskStatus:
+        await self._run.upgrade_periods.record_task_end(succeeded=False)
         at = self._context.clock.now()
         await self._context.journal.end_task(
             self._task.id, status, "; ".join(details), at, last_step=self.last_step.result

@@ -18,6 +18,7 @@ from shardlift.execution.host_work.host_command import get_host_command_progress
 from shardlift.execution.last_step import index_step_rows
 from shardlift.execution.nodes.resume_state import ResumeState
 from shardlift.execution.undo_log import UndoLog
+from shardlift.execution.upgrade_periods import UpgradePeriodRecorder
 from shardlift.model import EXCLUDE_NAME, NodePlan, StepStatus, SubStep, Task, TaskKind, Wait, WaitKind
 from shardlift.store.journal import TaskControlState
 from shardlift.timing.deadlines import Deadline
@@ -52,6 +53,7 @@ class TaskRun:
         self.context = context
         self.task = task
         self.undo_log = UndoLog(context.journal, context.engine, task.id, task.plan.removable_settings)
+        self.upgrade_periods = UpgradePeriodRecorder(context, task, self.undo_log)
         self.rows = index_step_rows(task)
         self.resume_state = ResumeState(
             task.id,

@@ -18,9 +18,10 @@ from shardlift.execution.archived_settings import remove_archived_settings
 from shardlift.execution.changes import ChangeSender
 from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
-from shardlift.model import ClusterSettings, Wait, WaitKind
+from shardlift.model import EXCLUDE_NAME, ClusterSettings, Wait, WaitKind
 from shardlift.model.changes import ClusterChange, VotingResult
 from shardlift.model.claim import CLAIM_LAYER, CLAIM_PREFIX
+from shardlift.model.upgrade_periods import end_isolation
 from shardlift.planning.rules.archived_settings import advise_removing_archived_settings
 from shardlift.store.codec import decode_spare_node
 from shardlift.store.journal import Journal, SettingChange
@@ -181,12 +182,20 @@ class UndoLog:
         items = _get_list_items(settings, layer, key)
         # The list may have been set in the other layer since, and our item then has an effect only there.
         entry = [change for change in await self._journal.list_unrestored_changes() if change.kind == TOKEN]
+        if token not in items and any((change.key, change.ours) == (key, token) for change in entry):
+            await self._record_lifted_exclusion(key, is_time_known=False)
         if all((change.layer, change.key, change.ours) != (layer, key, token) for change in entry):
             if token in items:
                 return
             await self._add_change(TOKEN, layer, key, before=settings.get_layer(layer).get(key), ours=token)
         if token not in items:
             await self._put_setting(layer, key, ",".join([*items, token]))
+
+    async def _record_lifted_exclusion(self, key: str, *, is_time_known: bool) -> None:
+        """Record that snapshots may contain a canary's files: from now on, or since another client removed it."""
+        if key == EXCLUDE_NAME:
+            at = self._journal.lease.clock.now() if is_time_known else None
+            await self._journal.update_upgrade_periods(lambda periods: end_isolation(periods, at))
 
     # Limits that other clients may change at any time. Their value always wins.
 
@@ -429,6 +438,8 @@ class UndoLog:
         current = settings.get_layer(change.layer).get(change.key)
         if change.kind == TOKEN:
             items = _get_list_items(settings, change.layer, change.key)
+            is_in_effect = change.ours in items and _get_effective_layer(settings, change.key) == change.layer
+            await self._record_lifted_exclusion(change.key, is_time_known=is_in_effect)
             if change.ours not in items:
                 return ""
             remaining = [item for item in items if item != change.ours]
