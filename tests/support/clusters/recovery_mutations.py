@@ -12,7 +12,8 @@ from shardlift.execution.nodes import revert
 from shardlift.execution.procedures import failure_recovery
 from shardlift.execution.rejection.steps import REJECTION_STEPS
 from shardlift.execution.undo_log import UndoLog
-from shardlift.model import EXCLUDE_NAME, SubStep
+from shardlift.model import EXCLUDE_NAME, SubStep, backups
+from shardlift.model.upgrade_periods import UpgradePeriod
 from tests.support.clusters.mutations import MutationFactory
 
 
@@ -60,4 +61,6 @@ RECOVERY_MUTATIONS: Mapping[str, MutationFactory] = {
     "only the first node is rolled back": roll_back_first_node_only,
     "restored settings are not reverted": lambda: patch.object(UndoLog, "mark_changes_unreverted", do_nothing),
     "exclusion ends with the upgrade": remove_canary_exclusion_early,
+    "a snapshot's version is trusted": lambda: patch.object(UpgradePeriod, "affects", return_value=False),
+    "every backup counts for a rollback": lambda: patch.object(backups, "can_restore", return_value=True),
 }
