@@ -34,6 +34,7 @@ from trials.interceptors import TrialInterceptor
 from trials.invariants import Invariants
 from trials.process import SimulatedProcess, create_process_task
 from trials.scenario import TrialScenario, has_ailments, has_delays, has_only_delays, has_only_returning_node
+from trials.snapshot_offers import SnapshotOfferChecker
 from trials.virtual_time import VirtualClock
 
 _TRIAL_TIMEOUT_S = 2 * 3600.0
@@ -153,8 +154,14 @@ class Trial:
         if has_delays(seed):
             self._delays = DelayInjector(self, seed, self._run_in_background, mild=has_only_delays(seed))
             self._run_in_background(self._delays.run(after_s=_REQUEST_S if has_ailments(seed) else 0))
+        snapshot_offers = SnapshotOfferChecker(self.world)
+        snapshot_offers.start()
         try:
-            return self._build_result(await self._run_scenario(service))
+            outcome = await self._run_scenario(service)
+            if not self.invariants.violations:
+                for violation in await snapshot_offers.find_violations(service, self.cluster, self.images[-1]):
+                    self.invariants.report_violation(violation)
+            return self._build_result(outcome)
         except Exception as error:  # noqa: BLE001  (reported as this trial's result; other trials continue)
             self.invariants.report_violation(f"{type(error).__name__}: {error}")
             return self._build_result("broken")

@@ -64,6 +64,8 @@ SEED_BY_RECOVERY_BUG = {
     "restored settings are not reverted": (1798, "allocation.enable is 'primaries' at the end"),
     "only the first node is rolled back": (430, "has not returned"),
     "rollback despite writes": (1612, "an automatic rollback drops writes"),
+    "a snapshot's version is trusted": (2, "is offered for 2.19.4, which cannot restore it"),
+    "every backup counts for a rollback": (75, "the check offers a snapshot"),
 }
 
 
