@@ -29,7 +29,7 @@ from shardlift.model import (
     make_pause_wait,
 )
 from shardlift.model.requests import UpgradeRequest
-from shardlift.model.upgrade_periods import UpgradePeriods
+from shardlift.model.upgrade_periods import UpgradePeriod, UpgradePeriods
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 
 T = TypeVar("T")
@@ -104,11 +104,11 @@ def decode_verifications(text: str | None) -> Verifications:
 
 
 def encode_upgrade_periods(periods: UpgradePeriods) -> str:
-    return _get_adapter(UpgradePeriods).dump_json(periods).decode()
+    return _get_adapter(tuple[UpgradePeriod, ...]).dump_json(periods).decode()
 
 
 def decode_upgrade_periods(text: str | None) -> UpgradePeriods:
-    periods: UpgradePeriods = _get_adapter(UpgradePeriods).validate_json(text) if text else ()
+    periods: UpgradePeriods = _get_adapter(tuple[UpgradePeriod, ...]).validate_json(text) if text else ()
     return periods
 
 
