@@ -10,7 +10,7 @@ from http import HTTPStatus
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
-from shardlift.engine import calls, parsers, samples
+from shardlift.engine import calls, indexed_values, parsers, samples
 from shardlift.engine.client_reindex import ClientReindexer
 from shardlift.engine.failures import format_engine_error
 from shardlift.engine.index_roles import fetch_index_roles
@@ -23,6 +23,7 @@ from shardlift.messages.quoting import request
 from shardlift.model import WRITE_BLOCK, EngineKind, IndexBody, ReindexTask, Version
 from shardlift.model.index_roles import IndexRoles
 from shardlift.model.read_filters import ReadFilters
+from shardlift.model.reindexing import DocumentKey, FieldGroup, IndexedValues
 
 _STATUS_REFUSED = 400
 _FIRST_BLOCK_API = Version(7, 9, 0)  # `_block/write`, which waits for writes; OpenSearch has always had it
@@ -131,6 +132,20 @@ class RestIndices:
             await self._transport.request(samples.build_search_call(name, _SAMPLE_SIZE, scroll=False))
         )
         return bool(hits) and not any(hit.get("_source") for hit in hits)
+
+    async def sample_documents(self, name: str, size: int) -> list[DocumentKey]:
+        response = await self._transport.request(indexed_values.build_random_sample_call(name, size))
+        return sorted(map(indexed_values.parse_document_key, samples.parse_hits(response)))
+
+    async def fetch_indexed_values(
+        self, name: str, documents: Sequence[DocumentKey], group: FieldGroup
+    ) -> IndexedValues:
+        response = await self._transport.request(indexed_values.build_values_call(name, documents, group))
+        return indexed_values.parse_indexed_values(response, group)
+
+    async def count_with_field(self, name: str, field: str, nested_path: str | None = None) -> int:
+        response = await self._transport.request(indexed_values.build_field_count_call(name, field, nested_path))
+        return int(response["hits"]["total"]["value"])
 
     async def fetch_read_filters(self) -> ReadFilters:
         return await detect_read_filters(self._transport)
@@ -247,7 +262,12 @@ def build_mapping_parts_call(paths: Sequence[str]) -> calls.Call:
 def parse_state_mappings(state: Json) -> dict[str, Mapping[str, Any]]:
     """Return each index's mapping. The cluster state lists it under its mapping type, such as `_doc`."""
     indices = state.get("metadata", {}).get("indices", {})
-    return {name: mapping for name, index in indices.items() for mapping in index["mappings"].values()}
+    return {
+        name: mapping
+        for name, index in indices.items()
+        for kind, mapping in index["mappings"].items()
+        if kind != "_default_"  # in version 6, the template for a type that does not exist yet
+    }
 
 
 def build_document_stats_call(name: str) -> calls.Call:

@@ -34,6 +34,7 @@ from shardlift.model.comparison import IndexMetadata, Query
 from shardlift.model.index_roles import IndexRoles
 from shardlift.model.observation import Members
 from shardlift.model.read_filters import ReadFilters
+from shardlift.model.reindexing import DocumentKey, FieldGroup, IndexedValues
 from shardlift.model.restore import NameKind, ObservedRestores, RestoreSpec, SnapshotContents
 from shardlift.model.system_indices import IndexDocument
 from shardlift.model.upgrade_periods import UpgradePeriods
@@ -86,6 +87,20 @@ class IndicesApi(Protocol):
 
     async def has_only_empty_documents(self, name: str) -> bool:
         """Return whether a sample search finds documents, but all of them appear to have no fields."""
+
+    async def sample_documents(self, name: str, size: int) -> list[DocumentKey]:
+        """Return up to `size` documents, chosen at random."""
+
+    async def fetch_indexed_values(
+        self, name: str, documents: Sequence[DocumentKey], group: FieldGroup
+    ) -> IndexedValues:
+        """Return the values that searches see in these documents, which are not read from `_source`.
+
+        A document has no values if it has more nested documents than the group's limit.
+        """
+
+    async def count_with_field(self, name: str, field: str, nested_path: str | None = None) -> int:
+        """Count the documents that have an indexed value in the field."""
 
     async def fetch_read_filters(self) -> ReadFilters:
         """Return the security filters that hide documents or fields from the account."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 from shardlift.model.finding import Finding
 
@@ -36,6 +36,34 @@ class IndexBody:
     @property
     def primaries(self) -> int:
         return int(self.settings["index.number_of_shards"])
+
+
+class DocumentKey(NamedTuple):
+    """The identity of a document. IDs are unique only for each routing value, which is empty by default."""
+
+    id: str
+    routing: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class FieldGroup:
+    """Fields whose indexed values one search can read.
+
+    `types`: the type of each field, by its full name.
+    `nested_path`: the nested field that contains them, if any.
+    `by_year`: the only field is a date without readable doc values. Its values are the years whose range query matches.
+    `hits_max`, `inner_hits_max`: the limits of the search.
+    """
+
+    types: Mapping[str, str]
+    nested_path: str | None = None
+    by_year: bool = False
+    hits_max: int = 1000
+    inner_hits_max: int = 100
+
+
+IndexedValues = Mapping[DocumentKey, Mapping[str, frozenset[str]]]
+"""The values of each field of each document, as text."""
 
 
 @dataclass(frozen=True, slots=True)

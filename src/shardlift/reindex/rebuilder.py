@@ -5,7 +5,8 @@ All state is in the cluster, so any process can continue after a crash:
 1. Check that the account can read all of the old index, and can remove a write block.
 2. Create the new index. Its marker records which old index it replaces.
 3. Block writes to the old index, record its sequence numbers in the marker, and have the engine copy the documents.
-4. Check the account again, and compare the shard statistics, which security filters do not affect.
+4. Check the account again, and compare the shard statistics, which security filters do not affect. Then compare the
+   indexed values of a sample (`reindex.value_checks`).
 5. Delete the old index and give its name to the new one, in a single request (`reindex.swap`).
 
 An unfinished copy is used only if the old index is still blocked, and has the recorded sequence numbers. Otherwise
@@ -34,7 +35,13 @@ from shardlift.planning.reindex.copy_evidence import (
     build_protected_index_obstacle,
     find_filter_obstacle,
 )
-from shardlift.planning.reindex.index_conversion import convert_definition
+from shardlift.planning.reindex.date_obstacle import DATE_REASON, find_date_obstacle
+from shardlift.planning.reindex.index_conversion import (
+    convert_definition,
+    find_inexact_date_formats,
+    is_from_version_6,
+    list_date_formats,
+)
 from shardlift.planning.reindex.marker import (
     RebuildOwner,
     add_rebuild_marker,
@@ -63,6 +70,7 @@ from shardlift.reindex.swap import (
     write_marker,
 )
 from shardlift.reindex.undo import LeftoverCopyError, RebuildUndo
+from shardlift.reindex.value_checks import require_same_values
 
 _READ_BLOCK = "index.blocks.read"
 
@@ -152,6 +160,7 @@ class IndexRebuilder:
             new, old = await requests.find_index(undo.new), await requests.find_index(undo.old)
         if old is not None and not has_replaced(new, old):
             if new is None or not get_rebuild_marker(new).swapping:
+                _require_exact_date_formats(old)
                 await self._require_access(old)
                 new = await self._copy_index(old, new or await self._create_new_index(old, undo.new))
             await IndexSwap(requests, old, new).run()
@@ -162,7 +171,7 @@ class IndexRebuilder:
         """Return whether the old index has not changed since an earlier process began to copy it."""
         recorded = get_rebuild_marker(new).max_seq_nos
         is_half_undone = any(make_guard_alias(new.name, unblocks=value) in new.aliases for value in (True, False))
-        if recorded is None or not old.is_write_blocked or is_half_undone:
+        if recorded is None or not old.is_write_blocked or is_half_undone or _has_untranslated_dates(old, new):
             return False
         return recorded == await self._fetch_max_seq_nos(old)
 
@@ -262,6 +271,7 @@ class IndexRebuilder:
         if not (await requests.fetch_index(old.name)).is_write_blocked:  # the counts would blame the account
             raise OutdatedCopyError(f"removed the write block on {old.name}")
         await self._verify_copy(old, new.name)
+        await require_same_values(requests, old, new.name)
         return new
 
     async def _override_template_settings(self, new: IndexBody) -> None:
@@ -322,6 +332,20 @@ def _make_name_conflict_error(old: str, new: str) -> RefusedError:
         f"the rebuilt index for {old} needs the name {new}, which is already in use",
         remedy=advise("{} if it is no longer needed, then try again", request("DELETE {}", new)),
     )
+
+
+def _require_exact_date_formats(old: IndexBody) -> None:
+    """Raise RefusedError for a date pattern that the job's plan did not see, or that an earlier release accepted."""
+    if is_from_version_6(old) and (finding := find_date_obstacle(old, None)) is not None:
+        _raise_if_rebuild_blocked(old, CopyObstacle(DATE_REASON, finding.evidence, finding.remedy))
+
+
+def _has_untranslated_dates(old: IndexBody, new: IndexBody) -> bool:
+    """Return whether an earlier release created the copy, with Joda patterns that java.time may have misread."""
+    if not is_from_version_6(old):
+        return False
+    expected = list_date_formats(build_replacement_index(old, new.name).mappings)
+    return bool(find_inexact_date_formats(old.mappings)) or not set(expected) <= set(list_date_formats(new.mappings))
 
 
 def _raise_if_rebuild_blocked(index: IndexBody, obstacle: CopyObstacle | None) -> None:

@@ -7,9 +7,10 @@ from copy import deepcopy
 from typing import Any
 
 from shardlift.errors import EngineError
-from shardlift.model import IndexBody, ReindexTask
+from shardlift.model import EngineKind, IndexBody, ReindexTask, Version
 from shardlift.model.index_roles import IndexRoles
 from shardlift.model.read_filters import ReadFilters
+from shardlift.model.reindexing import DocumentKey, FieldGroup, IndexedValues
 from shardlift.simulator import reindexing
 from shardlift.simulator.calls import SimCalls
 from shardlift.simulator.entities import IndexSpec, SimIndex
@@ -19,6 +20,8 @@ _BAD_REQUEST = 400
 _NOT_FOUND = 404
 _SHARDS = "index.number_of_shards"
 _REPLICAS = "index.number_of_replicas"
+_CREATED = "index.version.created"
+_FIRST_WITH_INDEX_VERSIONS = Version(8, 11, 0)  # their IDs do not follow from the release
 
 
 class SimIndices:
@@ -90,6 +93,26 @@ class SimIndices:
 
     async def has_only_empty_documents(self, name: str) -> bool:  # noqa: ARG002
         return False
+
+    async def sample_documents(self, name: str, size: int) -> list[DocumentKey]:
+        async with self._calls.read("sample_documents", name) as world:
+            return [DocumentKey(str(number)) for number in range(min(size, reindexing.count_documents(world, name)))]
+
+    async def fetch_indexed_values(
+        self,
+        name: str,
+        documents: Sequence[DocumentKey],
+        group: FieldGroup,  # noqa: ARG002
+    ) -> IndexedValues:
+        """Return no values for each document, because simulated documents have no fields."""
+        async with self._calls.read("indexed_values", name) as world:
+            _get_index(world, name)
+            return {document: {} for document in documents}
+
+    async def count_with_field(self, name: str, field: str, nested_path: str | None = None) -> int:  # noqa: ARG002
+        async with self._calls.read("count_with_field", name) as world:
+            _get_index(world, name)
+            return 0
 
     async def fetch_read_filters(self) -> ReadFilters:
         """Return no filters, because the engines' security features are not simulated."""
@@ -230,9 +253,8 @@ def _remove_index(world: SimWorld, name: str) -> None:
 def create_index(world: SimWorld, body: IndexBody) -> None:
     if body.name in world.indices:
         raise EngineError(f"resource_already_exists_exception: index [{body.name}]", status=_BAD_REQUEST)
-    settings = {
-        key: str(value) for key, value in body.settings.items() if key not in {_SHARDS, _REPLICAS, "index.uuid"}
-    }
+    derived = {_SHARDS, _REPLICAS, _CREATED, "index.uuid"}
+    settings = {key: str(value) for key, value in body.settings.items() if key not in derived}
     shards = int(body.settings.get(_SHARDS, 1))
     replicas = int(body.settings.get(_REPLICAS, 1))
     world.create_index(IndexSpec(body.name, shards, replicas, 1, settings))
@@ -257,5 +279,7 @@ def _build_index_body(index: SimIndex) -> IndexBody:
         _REPLICAS: str(index.replicas),
         "index.uuid": f"uuid-of-{index.name}",
     }
+    if index.created_by is EngineKind.ELASTICSEARCH and index.created_on < _FIRST_WITH_INDEX_VERSIONS:
+        base_settings[_CREATED] = f"{index.created_on.major}{index.created_on.minor:02}{index.created_on.patch:02}99"
     settings = {**index.settings, **base_settings}
     return IndexBody(index.name, settings, index.mappings, dict(index.aliases), index.data_stream)

@@ -13,7 +13,13 @@ from shardlift.errors import EngineError
 from shardlift.model import WRITE_BLOCK, EngineKind, IndexBody, Version
 from shardlift.model.index_roles import IndexGrant, IndexRoles
 from shardlift.model.read_filters import FilterKind, ReadFilter, ReadFilters
-from shardlift.planning.reindex.index_conversion import INSPECTED_MAPPING_PATHS, iter_unconvertible_parts
+from shardlift.model.reindexing import DocumentKey
+from shardlift.planning.reindex.index_conversion import (
+    INSPECTED_MAPPING_PATHS,
+    iter_unconvertible_parts,
+    list_date_formats,
+)
+from shardlift.planning.reindex.indexed_fields import group_fields, list_indexed_fields
 from tests.support.answers.recording import ADMIN, READER
 from tests.support.answers.scene_context import SceneContext
 
@@ -108,6 +114,47 @@ async def scene_rebuild_marker(stage: SceneContext) -> None:
     assert await indices.fetch_index("books") == updated
 
 
+async def scene_indexed_values(stage: SceneContext) -> None:
+    """Read doc values, the years of a date range, nested documents, and the number of ignored values."""
+    if not stage.facts.is_at_least("7.0.0"):
+        return
+    indices = stage.admin.indices
+    day = {"type": "date", "format": "dd.MM.uuuu||epoch_millis", "ignore_malformed": True}
+    fields = {
+        "day": day,
+        "title": {"type": "text", "fields": {"raw": {"type": "keyword"}}},
+        "price": {"type": "float"},
+        "loans": {"type": "nested", "properties": {"due": day, "period": {"type": "date_range"}}},
+    }
+    await stage.create_index("books", {"max_inner_result_window": 2}, mappings={"properties": fields})
+    loans = [{"due": "01.02.2020", "period": {"gte": "2019-12-31", "lte": "2020-02-01"}}, {"due": "03.04.1960"}]
+    first = {"day": "15.06.2020", "title": "Emma", "price": 1.5, "loans": loans}
+    await stage.send_request("PUT books/_doc/1", first)
+    await stage.send_request("PUT books/_doc/2?routing=r", {"day": 1_600_000_000_000_000, "loans": loans * 2})
+    await stage.send_request("PUT books/_doc/3?refresh=true", {"day": "soon"})
+    sample = await indices.sample_documents("books", 5)
+    assert sample == [DocumentKey("1"), DocumentKey("2", "r"), DocumentKey("3")]
+    index = await indices.fetch_index("books")
+    assert index is not None
+    values: dict[str, dict[str, frozenset[str]]] = {document.id: {} for document in sample}
+    for group in group_fields(index, list_indexed_fields(index.mappings)):
+        for document, found in (await indices.fetch_indexed_values("books", sample, group)).items():
+            values[document.id] |= {field: texts for field, texts in found.items() if texts}
+    assert values == {
+        "1": {
+            "day": {"2020-06-15T00:00:00.000000000Z"},
+            "title.raw": {"Emma"},
+            "price": {"1.5"},
+            "loans.due": {"2020-02-01T00:00:00.000000000Z", "1960-04-03T00:00:00.000000000Z"},
+            "loans.period": {"2019", "2020"},
+        },
+        "2": {"day": {"+52671-12-25T12:26:40.000000000Z"}},
+        "3": {},
+    }
+    counted = (("_ignored", None), ("day", None), ("loans.due", "loans"))
+    assert [await indices.count_with_field("books", *field) for field in counted] == [1, 2, 2]
+
+
 async def scene_read_filters(stage: SceneContext) -> None:
     """Count documents and detect the security filters that hide them from an account.
 
@@ -156,10 +203,22 @@ async def scene_rebuild_forecast(stage: SceneContext) -> None:
     keyword, source = {"type": "keyword"}, {"excludes": ["notes"]}
     is_chained = not stage.facts.is_at_least("8.0.0", "3.0.0")
     raw = keyword | ({"fields": {"again": keyword}} if is_chained else {})
-    mappings = {"_source": source, "properties": {"title": keyword | {"fields": {"raw": raw}}, "strategy": keyword}}
-    await stage.create_index("books", {}, mappings=mappings if stage.facts.is_at_least("7.0.0") else {"book": mappings})
+    day = {"type": "date", "format": "yy-MM", "locale": "de"}
+    mappings = {
+        "_source": source,
+        "dynamic_date_formats": ["yy"],
+        "dynamic_templates": [{"days": {"match": "d*", "mapping": day}}],
+        "properties": {"title": keyword | {"fields": {"raw": raw}}, "strategy": keyword, "day": day},
+    }
+    typed = {"book": mappings, "_default_": {"properties": {"day": day | {"format": "MM"}}}}
+    await stage.create_index("books", {}, mappings=mappings if stage.facts.is_at_least("7.0.0") else typed)
     parts = (await stage.reader.indices.fetch_mapping_parts(INSPECTED_MAPPING_PATHS))["books"]
     assert parts["_source"] == source
+    assert list_date_formats(parts) == [
+        ("day", "yy-MM", "de"),
+        ("days", "yy-MM", "de"),
+        ("dynamic_date_formats", "yy", ""),
+    ]
     assert len(list(iter_unconvertible_parts(parts, EngineKind.ELASTICSEARCH, Version(8, 19, 0)))) == is_chained
     if stage.facts.engine is EngineKind.OPENSEARCH:
         return

@@ -19,7 +19,7 @@ UNGRANTED_CALLS = {
             "calls.build_delete_index_call",
         ),
         *("calls.build_write_block_call", "calls.WRITE_TASKS", "calls.build_refresh_call"),
-        *("indices.build_document_stats_call", "calls.build_put_meta_call"),
+        *("indices.build_document_stats_call", "calls.build_put_meta_call", "indexed_values._make_search"),
         *(
             "calls.build_reindex_call",
             "calls.REINDEX_TASKS",

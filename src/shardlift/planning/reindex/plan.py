@@ -14,10 +14,12 @@ from typing import Any
 from shardlift.model import (
     WRITE_BLOCK,
     EngineKind,
+    Finding,
     Image,
     IndexBody,
     Observation,
     ObservedIndex,
+    ObservedNode,
     Rebuild,
     ReindexPlan,
     Version,
@@ -26,6 +28,12 @@ from shardlift.planning.advice.system_indices import is_disposable_index
 from shardlift.planning.estimates.recovery_rate import LoadLevel
 from shardlift.planning.paths.versions import find_index_incompatibility, find_index_version_problem
 from shardlift.planning.reindex.copy_evidence import CopyObstacle
+from shardlift.planning.reindex.date_obstacle import ManualRebuild, find_date_obstacle
+from shardlift.planning.reindex.index_conversion import (
+    convert_definition,
+    convert_version_6_definition,
+    is_from_version_6,
+)
 from shardlift.planning.reindex.marker import RebuildMarker, add_rebuild_marker
 from shardlift.planning.reindex.obstacles import RebuildCheck, build_rebuild_finding
 
@@ -34,6 +42,8 @@ RATE_INITIAL = 4_000
 RATE_MIN = 1_000
 RATE_MAX = 1_000_000
 _FIRST_WITHOUT_TYPES = Version(7, 0, 0)  # `_reindex` in 6.8 preserves mapping types, which version 7 removed
+_LAST_WITH_JODA = 6
+_LAST_READING_JODA = {EngineKind.ELASTICSEARCH: 7, EngineKind.OPENSEARCH: 1}
 _REBUILT_NAME = re.compile(r"(\.?)rebuilt-\d+-(.+)")
 # The engine sets these itself, or rejects them for a new index.
 _NOT_COPIED = re.compile(
@@ -86,7 +96,7 @@ def plan_rebuilds(
             rebuilds.append(Rebuild(index.name, None, size_bytes, blocks_writes=False))
             continue
         new = index.name if index.name in in_place else make_rebuilt_index_name(index.name, check.oldest.version)
-        problem = check.find_obstacle(index, body, new)
+        problem = check.find_obstacle(index, body, new) or _check_date_formats(index, body, new, check.oldest)
         if problem is not None:
             findings.append(problem)
         elif index.name in in_place:
@@ -94,6 +104,22 @@ def plan_rebuilds(
         else:
             rebuilds.append(Rebuild(index.name, new, size_bytes, body.data_stream, _can_receive_writes(body)))
     return ReindexPlan(tuple(rebuilds), tuple(findings))
+
+
+def _check_date_formats(index: ObservedIndex, body: IndexBody, new: str, oldest: ObservedNode) -> Finding | None:
+    """Return a finding if the rebuild could change the meaning of a Joda pattern.
+
+    A forecast may assume a later version, which cannot open the index unless it has been rebuilt before.
+    """
+    is_joda = index.created_on is not None and index.created_on.major == _LAST_WITH_JODA
+    if not is_joda or oldest.version.major != _LAST_READING_JODA[oldest.engine]:
+        return None
+    manual = None
+    if is_from_version_6(body) and new != body.name and body.data_stream is None:  # a forecast has no settings
+        definition = convert_definition(_copy_definition(body, new), oldest.engine, oldest.version)
+        deferred = {key: value for key, value in body.settings.items() if key in _DEFERRED_SETTINGS}
+        manual = ManualRebuild(definition, deferred, build_replacement_aliases(body))
+    return find_date_obstacle(body, manual)
 
 
 def exclude_blocked_rebuilds(plan: ReindexPlan, obstacles: Mapping[str, CopyObstacle]) -> ReindexPlan:
@@ -137,13 +163,19 @@ def build_replacement_index(old: IndexBody, new: str) -> IndexBody:
     It omits the aliases and the settings from `build_deferred_settings`, which are added after the documents are
     copied.
     """
-    settings = {
-        key: value for key, value in old.settings.items() if is_copied_on_rebuild(key) and key not in _DEFERRED_SETTINGS
-    }
+    definition = _copy_definition(old, new)
     marker = RebuildMarker(
         old.name, old.settings.get("index.uuid"), blocked=old.is_write_blocked, unfiltered=True, swapping=False
     )
-    return IndexBody(new, settings, add_rebuild_marker(old.mappings, marker))
+    return replace(definition, mappings=add_rebuild_marker(definition.mappings, marker))
+
+
+def _copy_definition(old: IndexBody, new: str) -> IndexBody:
+    settings = {
+        key: value for key, value in old.settings.items() if is_copied_on_rebuild(key) and key not in _DEFERRED_SETTINGS
+    }
+    definition = IndexBody(new, settings, old.mappings)
+    return convert_version_6_definition(definition) if is_from_version_6(old) else definition
 
 
 def find_template_settings(new: IndexBody) -> dict[str, None]:

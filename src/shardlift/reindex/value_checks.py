@@ -1,0 +1,103 @@
+"""Compares the indexed values of an index and its copy, as `planning.reindex.indexed_fields` describes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from shardlift.engine.protocol import IndicesApi
+from shardlift.errors import EngineError, RefusedError
+from shardlift.messages.formatting import format_names, pluralize
+from shardlift.messages.quoting import quote_name
+from shardlift.messages.remedy import advise
+from shardlift.model import IndexBody
+from shardlift.model.reindexing import DocumentKey, FieldGroup, IndexedValues
+from shardlift.planning.reindex.indexed_fields import (
+    IndexedField,
+    get_sample_size,
+    group_fields,
+    iter_lost_values,
+    list_indexed_fields,
+)
+from shardlift.reindex.requests import RebuildRequests
+
+_EXPENSIVE_QUERIES = "search.allow_expensive_queries"
+
+
+async def require_same_values(requests: RebuildRequests, old: IndexBody, new: str) -> None:
+    """Raise RefusedError if the copy lacks an indexed value of the original. Both must be refreshed and unchanging."""
+    fields = list_indexed_fields(old.mappings)
+    try:
+        difference = await _find_difference(requests, old, new, fields)
+    except EngineError as error:
+        if _EXPENSIVE_QUERIES not in error.message:
+            raise
+        # The cluster forbids nested queries, also for its clients.
+        root_fields = [field for field in fields if field.nested_path is None]
+        difference = await _find_difference(requests, old, new, root_fields)
+    if difference is not None:
+        raise RefusedError(
+            f"the copy of {old.name} has indexed different values: {difference}; {old.name} was not deleted",
+            remedy=advise(
+                "if an index template matches {}, exclude that name and try again; otherwise reindex it manually, as "
+                "`shardlift docs paths#indexed-values` describes",
+                new,
+            ),
+        )
+
+
+async def _find_difference(
+    requests: RebuildRequests, old: IndexBody, new: str, fields: Sequence[IndexedField]
+) -> str | None:
+    return await _compare_sample(requests, old, new, fields) or await _find_ignored_dates(
+        requests, old.name, new, fields
+    )
+
+
+async def _compare_sample(
+    requests: RebuildRequests, old: IndexBody, new: str, fields: Sequence[IndexedField]
+) -> str | None:
+    if not (groups := group_fields(old, fields)):
+        return None
+    sample = await requests.retry(lambda: requests.indices.sample_documents(old.name, get_sample_size(old)))
+    by_name = {field.name: field for field in fields}
+    lost: list[tuple[str, DocumentKey]] = []
+    for group in groups if sample else ():
+        original, copy = await requests.retry(partial(_fetch_values, requests.indices, old.name, new, sample, group))
+        lost += iter_lost_values(by_name, original, copy)
+    if not lost:
+        return None
+    names = format_names([quote_name(name) for name in dict.fromkeys(name for name, _ in lost)])
+    documents = sorted({document for _, document in lost})
+    sampled = pluralize(len(sample), "sampled document")
+    return f"in {names}, for {len(documents)} of {sampled}, such as the ID {quote_name(documents[0].id)}"
+
+
+async def _fetch_values(
+    indices: IndicesApi, old: str, new: str, sample: Sequence[DocumentKey], group: FieldGroup
+) -> tuple[IndexedValues, IndexedValues]:
+    """Return the sample's values in both indices. Raises a retryable EngineError while a replica lags behind."""
+    original = await indices.fetch_indexed_values(old, sample, group)
+    copy = await indices.fetch_indexed_values(new, sample, group)
+    for name, found in ((old, original), (new, copy)):
+        if missing := [document for document in sample if document not in found]:
+            raise EngineError(f"a search of {name} does not find the document {quote_name(missing[0].id)}")
+    return {document: original[document] for document in sample}, copy
+
+
+async def _find_ignored_dates(
+    requests: RebuildRequests, old: str, new: str, fields: Sequence[IndexedField]
+) -> str | None:
+    """Look for dates that `ignore_malformed` has dropped from the copy. They may be too rare for the sample."""
+
+    async def count(index: str, field: str, nested_path: str | None = None) -> int:
+        return await requests.retry(lambda: requests.indices.count_with_field(index, field, nested_path))
+
+    dates = [field for field in fields if field.is_searchable_date]
+    if not dates or not await count(new, "_ignored"):
+        return None
+    for field in dates:
+        expected = await count(old, field.name, field.nested_path)
+        if expected and (copied := await count(new, field.name, field.nested_path)) < expected:
+            return f"{quote_name(field.name)} has a date in {pluralize(copied, 'document')} instead of {expected}"
+    return None
