@@ -140,6 +140,9 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     ),
     "obstacles._UNFOLLOW": UnverifiedRemedy(4, _MODULE.format("x-pack-ccr")),
     "rebuilder._make_name_conflict_error": VerifiedRemedy(1, _REBUILD),
+    "date_obstacle._advise_manual_rebuild": VerifiedRemedy(
+        6, "long/engines/test_rebuilt_dates.py::test_dates_from_6_survive_rebuild_or_printed_remedy"
+    ),
     "obstacles._check_index_content": VerifiedRemedy(1),
     "obstacles.advise_write_block": VerifiedRemedy(
         1, "long/hosts/test_legacy_elasticsearch.py::test_legacy_node_reaches_9_with_all_documents", but="data streams"
