@@ -1,7 +1,8 @@
-"""Tests that indices from Elasticsearch 6.8 keep their dates when a later version rebuilds them."""
+"""Tests that old indices keep their dates when a later version rebuilds them."""
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -74,6 +75,21 @@ async def test_dates_from_6_survive_rebuild_or_printed_remedy(middle: str, targe
         await assert_sample_refuses_different_values(cluster, catalog.find(target))
         await assert_dates_are_kept(cluster)
         await follow_remedy(cluster, catalog.find(target))
+
+
+async def test_sample_accepts_index_from_7_on_8() -> None:
+    async with run_real_cluster("elasticsearch:7.17.28", count=1) as real, manage_cluster(real) as cluster:
+        catalog = ImageCatalog(real.images)
+        properties = json.loads(json.dumps(ORDERS["properties"]).replace("YYYY", "yyyy"))
+        properties |= {"exact": {"type": "date_nanos"}, "bad": {"type": "date", "ignore_malformed": True}}
+        definition = {"settings": {"number_of_replicas": 0}, "mappings": {"properties": properties}}
+        await cluster.request_engine("PUT", "/orders", definition)
+        order = ORDER | {"exact": "2020-06-15T10:11:12.123456789Z", "bad": "soon"}
+        await cluster.request_engine("PUT", "/orders/_doc/1?routing=r", order)
+        await switch_node(real, catalog.find("elasticsearch:8.19.21"))
+        assert (await rebuild_indices(cluster, catalog.find("elasticsearch:9.2.4"))).error is None
+        assert await list_indices(cluster) == {"rebuilt-8-orders"}
+        assert await count_matches(cluster, "orders", "items.at", MOMENT_MS) == 1
 
 
 async def create_index(cluster: ManagedCluster, name: str, mappings: object, *documents: object, **more: Any) -> None:
