@@ -53,7 +53,13 @@ async def record_repositories(
 ) -> None:
     evidence = await connection.scalar(select(step.c.evidence).where(_build_first_step_filter(rollback_id))) or {}
     evidence = {**evidence, _EXPOSED: exposed, _CLEAN: sorted(clean)}
-    await connection.execute(update(step).where(_build_first_step_filter(rollback_id)).values(evidence=evidence))
+    # Without a new revision, cached responses would keep the old evidence.
+    is_rollback = task.c.id == rollback_id
+    await connection.execute(update(task).where(is_rollback).values(revision=task.c.revision + 1))
+    revision = select(task.c.revision).where(is_rollback).scalar_subquery()
+    await connection.execute(
+        update(step).where(_build_first_step_filter(rollback_id)).values(evidence=evidence, revision=revision)
+    )
 
 
 async def _find_first_change_time(connection: AsyncConnection, task_id: str) -> datetime | None:
