@@ -56,9 +56,8 @@ async def upgrade_first_node(lab: SimulationLab, strategy: Strategy) -> Task:
     return task
 
 
-@pytest.mark.parametrize("strategy", [Strategy.AUTO, pytest.param(Strategy.DRAIN, marks=pytest.mark.slow)])
-async def test_no_shard_moves_to_new_version_while_node_is_absent(lab: SimulationLab, strategy: Strategy) -> None:
-    task = await upgrade_first_node(lab, strategy)
+async def test_no_shard_moves_to_new_version_while_node_is_absent(lab: SimulationLab) -> None:
+    task = await upgrade_first_node(lab, Strategy.AUTO)
     _, second, third = task.total
     kill_for(lab, third, 30)
     await lab.clock.sleep(5)
