@@ -32,10 +32,15 @@ _MISSING = object()
 
 @dataclass(slots=True)
 class VersionResults:
-    """The results of all runs of a query on one version. `matches` is the return value of `parse_match_summary`."""
+    """The results of all runs of a query on one version.
+
+    `matches`: the return value of `parse_match_summary`.
+    `plain_indices`: for the test of a template, the definitions of two indices that were created without it.
+    """
 
     runs: list[QueryResult] = field(default_factory=list)
     matches: tuple[int, float] | None = None
+    plain_indices: tuple[str, ...] = ()
 
     @property
     def fastest_ms(self) -> int | None:

@@ -41,6 +41,16 @@ _CHANGE_MESSAGES = {
 }
 _PIPELINE_FAILURE = ("rejects documents", "Fix the pipeline before the upgrade, or these writes will fail.")
 _TEMPLATE_FAILURE = ("cannot create an index", "Fix the template before the upgrade, or the next rollover will fail.")
+_NEW_INDEX_MESSAGES = {
+    Change.MATCHES: (
+        "creates a different index",
+        "This affects each new index. Before the upgrade, set the values explicitly, or merge the index's templates.",
+    ),
+    Change.WARNING: (
+        "creates an index with different defaults",
+        "Check how they affect your application, because each new index gets them.",
+    ),
+}
 _STRUCTURAL_KEYS = frozenset(
     {"query", "size", "from", "aggs", "aggregations", "field", "value", "boost", "_source", "bool"}
 )
@@ -72,7 +82,10 @@ def build_findings(
     for cause, query, difference in causes:
         groups.setdefault(same.get(cause.key, cause.key), (cause, []))[1].append((query, difference))
     # Warnings that affect the same queries, such as those for `from` and `to`, share one cause.
-    distinct = {(group[0][1].change, *(id(query) for query, _ in group)): key for key, (_, group) in groups.items()}
+    distinct = {
+        (group[0][1].change, group[0][1].kind, *(id(query) for query, _ in group)): key
+        for key, (_, group) in groups.items()
+    }
     findings = [_build_finding(*groups[key], names) for key in distinct.values()]
     return sorted(findings, key=lambda x: (not x[0].affects_application, not x[0].alters_results, x[0].change.rank))
 
@@ -86,6 +99,9 @@ def _identify_cause(query: Query, difference: QueryDifference, names: Collection
             of_date or _MONTH_NAME.search(difference.message)
         )
         return _Cause((change, privacy.normalize_error(difference.message, query, names)), remedy=remedy)
+    if query.creates_index and change in _NEW_INDEX_MESSAGES:
+        message, remedy = _NEW_INDEX_MESSAGES[change]
+        return _Cause((change, "template", difference.kind), f"The {query.objects[0]} {message}", remedy)
     if change in {Change.TOTAL, Change.MATCHES, Change.BUCKETS} and (known := _find_match_change_cause(text)):
         return known
     if change is Change.FORMAT and difference.kind == "text":

@@ -57,6 +57,7 @@ class QueryResult:
     `total`: the hit count, which is a lower bound unless `exact` is set.
     `parts`: aggregations, suggestions and tokens.
     `documents`: for each input of an ingest pipeline, the flattened output fields or the error.
+    `definition`: the index that a template created, as JSON text, which needs far less memory than its objects.
     """
 
     has_response: bool = True
@@ -70,6 +71,7 @@ class QueryResult:
     took_ms: int | None = None
     too_large: bool = False
     documents: tuple[Mapping[str, Any] | str, ...] = ()
+    definition: str = ""
 
     @property
     def is_successful(self) -> bool:

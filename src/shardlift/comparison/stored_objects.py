@@ -66,16 +66,19 @@ class StoredObjects:
         """Build the request body that creates the object in the sandbox.
 
         A template's index patterns are narrowed to its test index, to avoid conflicts with other templates and with the
-        copied indices.
+        copied indices. Legacy templates get distinct orders, because the engine merges those with equal ones in an
+        arbitrary sequence.
         """
         body = dict(build_creation_body(key[0], self.get_body(key), typeless=True))
         if key[0] is ObjectKind.LEGACY_TEMPLATE:  # the engine merges all legacy templates that match an index
+            legacy = self.cluster.get_definitions(key[0])
+            order = sum((x.get("order", 0), name) < (body.get("order", 0), key[1]) for name, x in legacy.items())
             merged = [
                 _make_test_index_name((key[0], name))
-                for name, other in self.cluster.get_definitions(key[0]).items()
+                for name, other in legacy.items()
                 if any(is_pattern_match(pattern, other["index_patterns"][0]) for pattern in body["index_patterns"])
             ]
-            return {**_adapt_to_single_node(body), "index_patterns": merged}
+            return {**_adapt_to_single_node(body), "index_patterns": merged, "order": order}
         if "template" in body:
             body["template"] = _adapt_to_single_node(body["template"])
         return body | ({"index_patterns": [_make_test_index_name(key)]} if key[0] in TEMPLATES else {})
@@ -99,7 +102,10 @@ class StoredObjects:
     def build_template_query(self, key: Key) -> Query:
         endpoint = ("_data_stream",) * ("data_stream" in self.get_body(key)) + (_make_test_index_name(key),)
         label = self.format_label(key)
-        return Query(Origin.MADE, (), {}, endpoint, label=f"the {label}", objects=(label,), creates_index=True)
+        query = Query(Origin.MADE, (), {}, endpoint, label=f"the {label}", objects=(label,), creates_index=True)
+        bodies = map(self.get_body, self.resolve_dependencies([key]))
+        names = (name for body in bodies for name, _ in flatten_dict(body.get("template", body).get("settings", {})))
+        return replace(query, template_settings=frozenset(f"index.{name.removeprefix('index.')}" for name in names))
 
     def build_script_query(self, key: Key, fields: Mapping[str, Collection[str]]) -> Query | None:
         """Build a search that runs a stored script.

@@ -93,6 +93,7 @@ class Query:
     `logged`: whether the query comes from a slow log.
     `objects`: the labels of the stored objects that the query uses.
     `scripts`: the script source of those objects.
+    `template_settings`: with `creates_index`, the names of the settings in the tested template and its components.
     """
 
     origin: Origin
@@ -108,6 +109,7 @@ class Query:
     objects: tuple[str, ...] = ()
     scripts: str = ""
     creates_index: bool = False
+    template_settings: frozenset[str] = frozenset()
 
     @property
     def source(self) -> Source:

@@ -27,6 +27,7 @@ def test_legacy_templates_are_adapted_to_single_node_and_still_merge() -> None:
     assert objects.build_sandbox_body(logs) == {
         "index_patterns": [index],
         "settings": {"index.query.default_field": ["a"]},
+        "order": 2,
     }
     assert index in objects.build_sandbox_body(base)["index_patterns"]
 

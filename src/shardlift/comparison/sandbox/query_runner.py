@@ -22,6 +22,7 @@ from shardlift.comparison.generated_queries import (
     generate_queries,
     list_custom_analyzers,
 )
+from shardlift.comparison.new_indices import compare_new_indices
 from shardlift.comparison.pipelines import limit_documents
 from shardlift.comparison.query_results import (
     QueryResult,
@@ -38,6 +39,7 @@ from shardlift.comparison.sandbox.client import (
     describe_error_response,
     is_success,
 )
+from shardlift.comparison.sandbox.templates import create_test_index, fetch_plain_indices
 from shardlift.errors import DriverError
 from shardlift.model.comparison import IndexMetadata, Origin, Query, Request
 
@@ -122,10 +124,12 @@ class QueryRunner:
         limited = [ComparisonCase(query) for query in (build_min_score_query(*pair) for pair in scores) if query]
         await self._run_cases(limited, f"querying {release}", old=True)
         self.cases += limited
-        if any(case.query.is_pipeline_simulation for case in self.cases):
-            await self.client.clock.sleep(1)  # so that a timestamp in whole seconds shows as noise
-        await self._repeat_read_queries([case for case in self.cases if has_baseline(case.old)], release, old=True)
         await self._create_indices(self.cases, old=True)
+        if any(case.query.is_pipeline_simulation or case.query.creates_index for case in self.cases):
+            await self.client.clock.sleep(1)  # so that a timestamp in whole seconds shows as noise
+        successful = [case for case in self.cases if has_baseline(case.old)]
+        await self._repeat_read_queries(successful, release, old=True)
+        await self._create_indices(successful, old=True)
 
     async def query_new_version(self, release: str, without: Iterable[str]) -> None:
         """Run the queries on the new version, and store the differences in `ComparisonCase.differences`.
@@ -151,19 +155,22 @@ class QueryRunner:
         await asyncio.to_thread(_compare_results, cases, usual)
 
     async def _create_indices(self, cases: Sequence[ComparisonCase], *, old: bool) -> None:
-        """Test each index template by creating an index from it.
-
-        The index is deleted immediately, because the template may add it to an alias.
-        """
+        """Test each index template by creating an index from it. Without plain indices, the result cannot be used."""
+        plain: dict[tuple[str, ...], tuple[str, ...]] = {}  # for indices, and for data streams
         for case in cases:
             if case.query.creates_index and self.client.clock.elapsed_s() <= self._end_s:
                 self.client.set_progress("creating an index from each template")
-                create = build_query_request(case.query)
-                reply, _ = await self.client.send_all([create, Request("DELETE", create.path)])
-                (case.old if old else case.new).runs.append(parse_query_result(case.query, reply))
+                results, api = case.old if old else case.new, case.query.endpoint[:-1]
+                if not results.runs:
+                    plain[api] = plain.get(api) or await fetch_plain_indices(self.client, case.query)
+                    results.plain_indices = plain[api]
+                result = await create_test_index(self.client, case.query)
+                results.runs.append(
+                    result if results.plain_indices or result.error else QueryResult(has_response=False)
+                )
 
     async def _repeat_read_queries(self, cases: Sequence[ComparisonCase], release: str, *, old: bool) -> None:
-        reads = [case for case in cases if not case.query.is_write]
+        reads = [case for case in cases if not (case.query.is_write or case.query.creates_index)]
         await self._run_cases(reads, f"querying {release} again", old=old)
         pairs = [(case, query) for case in reads if (query := build_match_summary_query(case.query, case.old.runs[0]))]
         results = await self._run_queries([query for _, query in pairs], f"counting matches on {release}", old=old)
@@ -194,5 +201,6 @@ def _compare_results(cases: Sequence[ComparisonCase], usual_factor: float) -> No
     for case in cases:
         case.differences = [
             *compare_results(case.query, case.old, case.new),
+            *compare_new_indices(case.query, case.old, case.new),
             *filter(None, [detect_slowdown(case.old, case.new, usual_factor)]),
         ]
