@@ -134,7 +134,7 @@ class QueryFile:
         bodies = _pop_bodies(target, following) if request.bodies is None else request.bodies
         if isinstance(query, Skip):
             content = [record.fields, *(body.value for body in bodies)]
-            if query is Skip.NOT_A_SEARCH and target.lacks_api and mentions_search(json.dumps(content)):
+            if query is Skip.NOT_A_SEARCH and target.could_be_search and any(map(_resembles_search, content)):
                 query = Skip.OTHER_PATH
             self.skipped += [(line, query), *((body.line, Skip.OTHER_BODY) for body in bodies if body.line != line)]
             return
@@ -251,6 +251,10 @@ def _classify_unknown_value(value: object) -> Skip:
     return Skip.UNUSED_PART if could_hold_search(value) else Skip.NOT_A_SEARCH
 
 
+def _resembles_search(value: object) -> bool:
+    return (isinstance(value, dict) and not SEARCH_KEYS.isdisjoint(value)) or mentions_search(json.dumps(value))
+
+
 def _get_line_number(value: object, default: int) -> int:
     return max(value.line, default) if isinstance(value, JsonObject) else default
 
@@ -296,9 +300,15 @@ def _pop_bodies(target: RequestTarget, entries: deque[Entry]) -> list[JsonEntry]
             bodies.append(first)
             entries.popleft()
             needs_document = not needs_document and "delete" not in first.value
-    elif target.can_have_body and (body := _pop_body(entries)):
+    elif (target.can_have_body or _is_followed_by_search(target, entries)) and (body := _pop_body(entries)):
         bodies.append(body)
     return bodies
+
+
+def _is_followed_by_search(target: RequestTarget, entries: deque[Entry]) -> bool:
+    """Return whether the next value may be meant for this request. On its own, it would search all indices."""
+    following = entries[0] if entries else None
+    return target.could_be_search and isinstance(following, JsonEntry) and _resembles_search(following.value)
 
 
 def _is_unambiguous_body(target: RequestTarget, body: JsonEntry) -> bool:

@@ -64,10 +64,18 @@ class RecordReader:
         return query
 
     def apply_params(self, query: Query) -> Query:
-        params = {key: value for key in _PARAMETERS if (value := self.take(key)) is not None}
+        """Return the query with the record's parameters. Null means unset. What a URL cannot express stays unused."""
+        params = {
+            key: value
+            for key in _PARAMETERS
+            if _is_param_value(self.fields.get(key)) and (value := self.take(key)) is not None
+        }
         for key in ("params", "request-params"):
-            if isinstance(self.fields.get(key), dict):
-                params |= self.take(key)
+            if isinstance(group := self.fields.get(key), dict):
+                given = {name: value for name, value in group.items() if value is not None}
+                if all(map(_is_param_value, given.values())):
+                    self.used.add(key)
+                    params |= given
         return replace(query, params={**query.params, **{key: _format_param(value) for key, value in params.items()}})
 
 
@@ -76,9 +84,13 @@ def _parse_names(value: object) -> tuple[str, ...] | None:
     return tuple(names) if isinstance(names, list) and all(isinstance(name, str) for name in names) else None
 
 
+def _is_param_value(value: object) -> bool:
+    return all(isinstance(item, str | int | float) for item in (value if isinstance(value, list) else [value]))
+
+
 def _format_param(value: object) -> str:
     if isinstance(value, list):
-        return ",".join(map(str, value))
+        return ",".join(map(_format_param, value))
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from difflib import get_close_matches
 from urllib.parse import parse_qsl, unquote
 
 from shardlift.comparison.parsers.entries import Skip
@@ -32,6 +33,11 @@ _READS_WITH_BODY = _OTHER_LANGUAGES | {
 _WRITES_WITHOUT_BODY = frozenset({"_refresh", "_flush", "_forcemerge", "_open", "_close", "_cache"})
 _OTHER_METHODS = frozenset({"PUT", "DELETE", "HEAD", "PATCH", "OPTIONS"})
 _DOCUMENT_WRITES = frozenset({"_doc", "_create", "_update"})
+_OTHER_APIS_WITH_QUERY = _READS_WITH_BODY | _DOCUMENT_WRITES | {
+    "_bulk", "_reindex", "_update_by_query", "_delete_by_query", "_alias", "_aliases", "_rollover", "_clone", "_shrink",
+    "_split", "_graph",
+}  # fmt: skip
+_TYPO_SIMILARITY = 0.8  # `_cuont` reaches it, and `_render/template` does not
 
 
 def has_search_api_name(text: str) -> bool:
@@ -53,7 +59,7 @@ class RequestTarget:
     @property
     def can_have_body(self) -> bool:
         if self.method in {"GET", "HEAD", "DELETE"}:
-            return "_count" in self.path or not _READS_WITH_BODY.isdisjoint(self.path)
+            return "_count" in self.path or not _READS_WITH_BODY.isdisjoint(self.path) or self._is_misspelled
         return _WRITES_WITHOUT_BODY.isdisjoint(self.path)
 
     @property
@@ -61,9 +67,23 @@ class RequestTarget:
         return self.method in {"PUT", "POST"} and not _DOCUMENT_WRITES.isdisjoint(self.path)
 
     @property
-    def lacks_api(self) -> bool:
-        """Whether a read request's path has no API name. It is then incomplete if the request has a body."""
-        return self.method in {"GET", "POST"} and not any(segment.startswith("_") for segment in self.path)
+    def could_be_search(self) -> bool:
+        """Whether only a search would explain a query in the body, because the path has no other API that takes one."""
+        is_cluster_api = bool(self.path[1:]) and self._api == self.path
+        return self.method in {"GET", "POST"} and not is_cluster_api and _OTHER_APIS_WITH_QUERY.isdisjoint(self.path)
+
+    @property
+    def _api(self) -> tuple[str, ...]:
+        """The path without its index."""
+        first = self.path[0] if self.path else ""
+        return self.path if first.startswith("_") and first != "_all" else self.path[1:]
+
+    @property
+    def _is_misspelled(self) -> bool:
+        if self.method == "POST" and self.path[:2] == ("_ingest", "pipeline"):  # only `_simulate` accepts POST there
+            return True
+        endpoints = ["/".join(endpoint) for endpoint in _ENDPOINTS if len(endpoint) == len(self._api)]
+        return bool(get_close_matches("/".join(self._api).lower(), endpoints, cutoff=_TYPO_SIMILARITY))
 
     def to_query(self, line: int) -> Query | Skip:
         """Convert the target to a query with an empty body, or return the reason for skipping it."""
@@ -93,7 +113,7 @@ class RequestTarget:
         run_together = (segment for segment in self.path if segment.split()[1:])  # the URL and the text after it
         return (
             Skip.OTHER_PATH
-            if any(map(has_search_api_name, (last.lower(), proxied, *run_together)))
+            if self._is_misspelled or any(map(has_search_api_name, (last.lower(), proxied, *run_together)))
             else Skip.NOT_A_SEARCH
         )
 
