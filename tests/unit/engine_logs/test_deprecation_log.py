@@ -22,6 +22,7 @@ from shardlift.engine_logs.deprecations.reading import LOG_BYTES_MAX, find_perio
 from shardlift.engine_logs.deprecations.redaction import redact_client, redact_message
 from shardlift.hosts.compose.deprecation_log import CONSOLE_LINES_MAX, READ_CONSOLE, summarize_console
 from tests.support.fake_hosts.agent_shell import open_agent_shell
+from tests.support.recorded_defaults import load_recording
 
 _LOGS = Path(__file__).parents[2] / "data/deprecation_logs"
 _ENTRY = json.loads((_LOGS / "elasticsearch-8.19.21.json").read_text().splitlines()[0])
@@ -119,6 +120,74 @@ def test_names_remain_but_positions_and_request_ids_do_not():
 
 
 @pytest.mark.parametrize(
+    "message",
+    [
+        "Deprecated aggregation order key [_term] used, replaced by [_key]",
+        "Parameter [boost] on field [@timestamp] is deprecated",
+        "Parameter [boost] on field [event.@timestamp] is deprecated",
+        "Parameter [boost] on field [customerShippingAddress2] is deprecated",
+    ],
+)
+def test_field_names_are_not_masked(message):
+    assert redact_message(message) == message
+
+
+@pytest.mark.parametrize(
+    ("index", "count"),
+    [
+        *(
+            (name, 1)
+            for name in (".openapi-specs", ".tasks-done", ".security-events", ".monitoring-shop", ".reporting2")
+        ),
+        *(
+            (name, 0)
+            for name in (".opendistro_security", ".opensearch-observability", ".kibana", ".kibana_1", ".tasks")
+        ),
+    ],
+)
+def test_dot_prefixed_index_is_omitted_only_if_product_creates_it(index, count):
+    assert len(summarize(make_line(message=f"index name [{index}] starts with a dot '.'")).uses) == count
+
+
+@pytest.mark.parametrize(
+    ("name", "line_count", "clients"),
+    [
+        ("opensearch-2.19.4.json", 1, []),
+        ("opensearch-2.19.4.json", 2, [("billing",)]),
+        ("elasticsearch-7.17.29.json", 1, [()]),
+    ],
+)
+def test_anonymous_id_sort_is_omitted_only_on_opensearch(name, line_count, clients):
+    lines = [line for line in (_LOGS / name).read_text().splitlines() if "fielddata on the _id" in line]
+    assert [use.clients for use in summarize("\n".join(lines[:line_count])).uses] == clients
+
+
+def test_every_opensearch_release_accepts_omitted_id_sort():
+    releases = (defaults for name, defaults in load_recording().items() if name.startswith("opensearch"))
+    assert {defaults["indices.id_field_data.enabled"] for defaults in releases} == {"true"}
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        f"2027-01-02 15:43:32 WARN o.e.d.x.ParseField {_INCLUDE}\n",
+        f"[2027-01-02T15:43:32,540][WARN ][ParseField] {_INCLUDE}\n",
+        make_line(message=None, text=_INCLUDE),
+    ],
+    ids=["pattern", "short logger", "json"],
+)
+def test_recent_lines_in_unknown_layout_are_a_problem(line):
+    for text in (make_line() + line * 500, line * 500 + make_line()):
+        log = summarize(text)
+        assert (len(log.uses), log.problem) == (1, "500 lines have an unknown layout")
+    assert not summarize(line + make_line(), _LOGGED_AT + timedelta(days=1)).problem
+
+
+def test_continued_and_unfinished_lines_are_not_a_problem():
+    assert not summarize(f"{make_line()}\tat org.Example.run(Example.java:1)\n{make_line()[:50]}").problem
+
+
+@pytest.mark.parametrize(
     "text", ["12:00 WARN deprecated\n", '{"@timestamp": []}\n{\n', '{"a":' * 5000, "\0" * 99], ids=len
 )
 def test_unknown_content_is_not_an_empty_log(text):
@@ -182,6 +251,10 @@ def read_console(shell, lines, started_at=_LOGGED_AT):
 def test_console_yields_same_result_as_file(shell, name):
     text = (_LOGS / name).read_text()
     assert read_console(shell, ["Starting", _SERVER_LINE, *text.splitlines()]) == summarize(text)
+
+
+def test_console_entry_in_unknown_layout_is_a_problem(shell):
+    assert read_console(shell, [_SERVER_LINE, f"15:43:32 WARN o.o.d.c.ParseField {_INCLUDE}"]).problem
 
 
 def test_missing_rotated_or_long_console_log_is_a_problem(shell):

@@ -31,17 +31,20 @@ class DeprecationEntry:
     message: str
     client: str = ""
     product: str = ""
+    is_opensearch: bool = False
 
 
 def parse_entry(line: str) -> DeprecationEntry | None:
-    """Return the line's entry, or None if it is malformed or belongs to another log."""
+    """Return the line's entry, or None if it belongs to another log. Raises ValueError for an unknown layout."""
     try:
         fields = _read_fields(line)
         written_at = datetime.fromisoformat(fields.get("time", ""))
         logged_at = written_at.astimezone(UTC) if written_at.tzinfo else written_at.replace(tzinfo=UTC)
-    except (ValueError, OverflowError, RecursionError):
-        return None
+    except (OverflowError, RecursionError) as error:
+        raise ValueError("the line has an invalid time, or is nested too deeply") from error
     logger = fields["logger"]
+    if "." not in logger or not fields["message"]:
+        raise ValueError("the line lacks its message, or the logger's package")
     if not _LOGGER.match(logger) or _DISCOVERY_LOGGER.match(logger):
         return None
     return DeprecationEntry(
@@ -51,6 +54,7 @@ def parse_entry(line: str) -> DeprecationEntry | None:
         message=fields["message"],
         client=fields.get("client", ""),
         product=fields["product"],
+        is_opensearch=logger.startswith(("org.opensearch.", "o.o.")),
     )
 
 

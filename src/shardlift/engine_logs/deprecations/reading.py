@@ -11,6 +11,7 @@ from functools import cache
 from shardlift.engine_logs.deprecations.entries import DeprecationEntry, parse_entry
 from shardlift.engine_logs.deprecations.noise import is_noise
 from shardlift.engine_logs.deprecations.redaction import redact_client, redact_message
+from shardlift.messages.formatting import pluralize
 from shardlift.model.deprecation_log import DeprecatedUse, DeprecationLog, merge_uses
 
 LOG_BYTES_MAX = 2_000_000  # for each file, as in agent/shell/deprecation_log.sh. An SSH response holds two of them
@@ -45,8 +46,8 @@ def summarize_log_file(output: bytes, properties: bytes | None, since: datetime)
     problem = ""
     for file in files:
         header, _, content = file.partition(b"\n")
-        file_entries = parse_entries(content)
-        problem = problem or _explain_gap(header, content, file_entries, since)
+        file_entries, unread = parse_entries(content, since)
+        problem = problem or unread or _explain_gap(header, content, file_entries, since)
         known = {entry.message for entry in entries}
         entries += (entry for entry in file_entries if entry.message not in known)
     remedy = problem and "read the complete deprecation log in the node's log directory"
@@ -64,8 +65,25 @@ def _explain_gap(header: bytes, content: bytes, entries: Sequence[DeprecationEnt
     return ""
 
 
-def parse_entries(content: bytes) -> list[DeprecationEntry]:
-    return [entry for line in content.decode(errors="replace").split("\n") if line and (entry := parse_entry(line))]
+def parse_entries(content: bytes, since: datetime) -> tuple[list[DeprecationEntry], str]:
+    """Return the entries, and a problem if lines that could be recent have an unknown layout.
+
+    Three kinds of lines do not count: a first line that the size limit has cut, a last line that is still being
+    written, and an indented line, which continues a message.
+    """
+    lines = content.decode(errors="replace").split("\n")
+    partial = {len(lines) - 1, *[0] * (len(content) >= LOG_BYTES_MAX)}
+    entries, unknown = [], 0
+    for at, line in enumerate(lines):
+        try:
+            entry = parse_entry(line)
+        except ValueError:
+            unknown += bool(line[:1].strip()) and at not in partial
+            continue
+        if entry is not None:
+            entries.append(entry)
+            unknown = 0 if entry.logged_at < since else unknown
+    return entries, f"{pluralize(unknown, 'line has', 'lines have')} an unknown layout" if unknown else ""
 
 
 def summarize_entries(entries: Iterable[DeprecationEntry], properties: bytes | None, since: datetime) -> DeprecationLog:

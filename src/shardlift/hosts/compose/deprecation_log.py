@@ -60,12 +60,13 @@ def summarize_console(output: bytes, properties: bytes | None, since: datetime, 
         return DeprecationLog(problem="Docker returned no log for the container", remedy=remedy)
     if records == "0":
         return DeprecationLog(problem="the container's log has no engine records in a known layout", remedy=remedy)
-    log = summarize_entries(parse_entries(content), properties, since)
+    entries, unread = parse_entries(content, since)
+    log = summarize_entries(entries, properties, since)
     is_rotated = oldest_s > started_at_s + _FIRST_LINE_DELAY_S
     is_too_long = int(lines) >= CONSOLE_LINES_MAX and oldest_s > since.timestamp()
     if is_rotated or is_too_long or len(output) >= LOG_BYTES_MAX:
         return replace(log, problem="only the end of the container's log was read", remedy=remedy)
-    return log
+    return replace(log, problem=unread, remedy=remedy) if unread else log
 
 
 def _mask_secrets(container: Container, log: DeprecationLog) -> DeprecationLog:
