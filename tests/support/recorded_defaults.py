@@ -9,7 +9,7 @@ from pathlib import Path
 
 from shardlift.comparison.defaults import diff_defaults
 from shardlift.model.defaults import ChangedDefault
-from shardlift.releases.changed_defaults import DEFAULTS_FILE, load_reviewed_defaults
+from shardlift.releases.changed_defaults import DEFAULTS_FILE, ReviewedDefault, SettingPlace, load_reviewed_defaults
 from shardlift.releases.data import load_toml_tables
 from tests.support.removed_settings import parse_release
 
@@ -47,8 +47,13 @@ def iter_steps(recording: Recording) -> Iterator[tuple[str, str]]:
         yield source if parse_release(source)[0] is parse_release(target)[0] else _FORK, target
 
 
+def list_reported_defaults() -> list[ReviewedDefault]:
+    """Return the reviewed defaults that a node reports, which excludes those of remote clusters."""
+    return [entry for entry in load_reviewed_defaults() if entry.place is not SettingPlace.REMOTE]
+
+
 def list_warnings(source: str, target: str) -> list[ChangedDefault]:
-    changes = (entry.find_change(parse_release(source), parse_release(target)) for entry in load_reviewed_defaults())
+    changes = (entry.find_change(parse_release(source), parse_release(target)) for entry in list_reported_defaults())
     return [change for change in changes if change is not None]
 
 

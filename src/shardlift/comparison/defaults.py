@@ -14,7 +14,7 @@ from shardlift.model.defaults import ChangedDefault
 from shardlift.model.values import InvalidValueError
 from shardlift.model.values.numbers import parse_duration, parse_size
 from shardlift.planning.rules.changed_defaults import is_affected, uses_default
-from shardlift.releases.changed_defaults import load_reviewed_defaults
+from shardlift.releases.changed_defaults import SettingPlace, load_reviewed_defaults
 
 # The engine calculates these defaults, so the values of one node say nothing about another.
 _CALCULATED = (
@@ -68,7 +68,8 @@ def list_changed_defaults(
 ) -> tuple[ChangedDefault, ...]:
     """Return the changed defaults of the settings that the cluster does not set. Those with a known effect come first.
 
-    A setting that only the target has is listed only if it is known to change the behavior.
+    A setting that only the target has is listed only if it is known to change the behavior. The same applies to
+    the settings of remote clusters, whose defaults no node reports.
     """
     differing = {change.setting: change for change in diff_defaults(old, new)}
     oldest = min(observation.nodes, key=lambda node: node.release)
@@ -76,7 +77,11 @@ def list_changed_defaults(
     for entry in load_reviewed_defaults():
         known = entry.find_change((oldest.engine, oldest.version), (target.engine, target.version))
         is_added = entry.setting in new and entry.setting not in old
-        if known and (entry.setting in differing or is_added) and is_affected(observation, entry):
+        if known is None or not is_affected(observation, entry):
+            continue
+        if entry.place is SettingPlace.REMOTE:
+            noticeable.append(known)
+        elif entry.setting in differing or is_added:
             differing.pop(entry.setting, None)
             noticeable.append(replace(known, old=old.get(entry.setting), new=new[entry.setting]))
     return *noticeable, *(change for change in differing.values() if uses_default(observation, change.setting))

@@ -22,6 +22,7 @@ class SettingPlace(StrEnum):
     INDEX = auto()
     TEMPLATE = auto()
     FILE = auto()
+    REMOTE = auto()
 
 
 @dataclass(frozen=True, slots=True)

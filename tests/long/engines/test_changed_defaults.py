@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+import socket
+from collections.abc import Callable
 from functools import reduce
 from pathlib import Path
 from typing import Any
@@ -13,10 +13,12 @@ import httpx
 import pytest
 
 from shardlift.planning.advice.changed_defaults import advise_keeping_defaults
-from shardlift.releases.changed_defaults import ReviewedDefault, SettingPlace, load_reviewed_defaults
+from shardlift.releases.changed_defaults import ReviewedDefault, SettingPlace
 from tests.support.cli_process import run_cli_command
-from tests.support.engine.cluster import clone_images_dir, create_engine_state_dir, log_progress
+from tests.support.engine.cluster import log_progress
+from tests.support.engine.single_node import restart_node, run_node, upgrade_node
 from tests.support.planning.default_settings import make_hop_input
+from tests.support.recorded_defaults import list_reported_defaults
 from tests.support.remedies.remedy_parser import extract_shell_commands, parse_remedy_options
 from tests.support.removed_settings import parse_release
 
@@ -28,7 +30,6 @@ _HOPS = (
     ("elasticsearch:8.19.21", "elasticsearch:9.5.3"),
 )
 _AFTERWARDS = "Once all nodes run"
-_TIMEOUT_S = 900
 
 
 def can_search(node: httpx.Client, **body: object) -> bool:
@@ -82,19 +83,6 @@ _PROBES: dict[str, Callable[[httpx.Client], bool]] = {
 }
 
 
-@contextmanager
-def run_node(source: str, target: str) -> Iterator[tuple[Path, httpx.Client]]:
-    with create_engine_state_dir() as home:
-        clone_images_dir(home, source, target)
-        create = ("cluster", "create", "small", "--image", source, "--nodes", "1", "--json")
-        try:
-            created = json.loads(run_cli_command(home, *create, timeout_s=_TIMEOUT_S))
-            with httpx.Client(base_url=created["nodes"][0]["url"], timeout=150, trust_env=False) as node:
-                yield home, node
-        finally:
-            run_cli_command(home, "cluster", "delete", "small", "--yes", timeout_s=_TIMEOUT_S)
-
-
 def create_indices(node: httpx.Client, source: str) -> None:
     is_6 = source.startswith("elasticsearch:6")
     mappings = {"properties": {"parts": {"type": "nested"}, "year": {"type": "long"}, "text": {"type": "text"}}}
@@ -132,7 +120,7 @@ def follow_advice(home: Path, node: httpx.Client, advice: str) -> None:
         node.put(f"/_template/kept-{len(node.get('/_template').json())}", json=template).raise_for_status()
     append_settings(home, *extract_shell_commands(advice))
     if "restart the nodes" in advice:
-        run_cli_command(home, "restart", "small", "--downtime", "--watch", timeout_s=_TIMEOUT_S)
+        restart_node(home)
 
 
 def run_probes(node: httpx.Client, entries: list[ReviewedDefault]) -> dict[str, bool]:
@@ -165,7 +153,7 @@ def restore_defaults(node: httpx.Client, entries: list[ReviewedDefault]) -> None
 @pytest.mark.parametrize(("source", "target"), _HOPS)
 def test_printed_advice_keeps_old_behavior(source: str, target: str) -> None:
     hop = parse_release(source), parse_release(target)
-    entries = [entry for entry in load_reviewed_defaults() if entry.keep and entry.find_change(*hop)]
+    entries = [entry for entry in list_reported_defaults() if entry.keep and entry.find_change(*hop)]
     with run_node(source, target) as (home, node):
         create_indices(node, source)
         old_behavior = run_probes(node, entries)
@@ -186,7 +174,7 @@ def test_printed_advice_keeps_old_behavior(source: str, target: str) -> None:
             assert "PUT" not in remaining["remedy"].partition(_AFTERWARDS)[0]
         if source.startswith("elasticsearch:6"):  # otherwise, 7 waits for cluster bootstrapping after a full restart
             append_settings(home, "discovery.type: single-node")
-        run_cli_command(home, "upgrade", "small", "--to", target, "--downtime", "--watch", timeout_s=_TIMEOUT_S)
+        upgrade_node(home, target)
         for _, _, afterwards in stages:
             follow_advice(home, node, afterwards)
 
@@ -196,6 +184,38 @@ def test_printed_advice_keeps_old_behavior(source: str, target: str) -> None:
         restore_defaults(node, without_restart)
         new_behavior = run_probes(node, without_restart)
         assert set(new_behavior.values()) == {False}, new_behavior
+
+
+@pytest.mark.timeout(1200)
+def test_printed_advice_keeps_remote_clusters_required() -> None:
+    """The remote clusters are unavailable, because their port is reserved but does not listen."""
+    target, names = "elasticsearch:8.19.21", ("persistent", "file")
+
+    def list_skipped() -> list[str]:
+        return [name for name in names if node.get(f"/books,{name}:books/_search").is_success]
+
+    with socket.socket() as reserved, run_node("elasticsearch:7.17.29", target) as (home, node):
+        reserved.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{reserved.getsockname()[1]}"
+        node.put("/books", json={"settings": {"number_of_replicas": 0}}).raise_for_status()
+        append_settings(home, f"cluster.remote.file.seeds: {address}")
+        restart_node(home)
+        seeds = {layer: {f"cluster.remote.{layer}.seeds": address} for layer in ("persistent", "transient")}
+        node.put("/_cluster/settings", json=seeds).raise_for_status()
+        assert list_skipped() == []
+
+        (finding,) = check_by_url(home, node, target)
+        log_progress(finding["remedy"])
+        follow_advice(home, node, finding["remedy"].partition(_AFTERWARDS)[0])
+        transient = node.get("/_cluster/settings?flat_settings=true").json()["transient"]
+        assert transient["cluster.remote.transient.skip_unavailable"] == "false"
+        node.put("/_cluster/settings", json={"transient": dict.fromkeys(transient)}).raise_for_status()
+        upgrade_node(home, target)
+        assert list_skipped() == []
+
+        default = {"cluster.remote.persistent.skip_unavailable": None}
+        node.put("/_cluster/settings", json={"persistent": default}).raise_for_status()
+        assert list_skipped() == ["persistent"]
 
 
 def test_check_by_url_reports_each_hop_of_path() -> None:

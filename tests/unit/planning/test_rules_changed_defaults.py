@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from shardlift.comparison.defaults import list_changed_defaults
 from shardlift.model import ClusterSettings, ObservedHost, Readiness, Severity
 from shardlift.planning.paths.later_hops import predict_rule_input
 from shardlift.planning.paths.upgrade_path import plan_hops
@@ -20,6 +21,7 @@ ES_6, ES_7, ES_8, ES_9 = (f"elasticsearch:{version}" for version in ("6.8.23", "
 OS_1, OS_2, OS_3 = (f"opensearch:{version}" for version in ("1.3.20", "2.19.6", "3.8.0"))
 DESTRUCTIVE, NESTED = "action.destructive_requires_name", "index.query.max_nested_depth"
 QUERY_LENGTH = "search.query.max_query_string_length"
+SKIP = "cluster.remote.*.skip_unavailable"
 
 
 def list_settings(rule_input: RuleInput) -> list[str]:
@@ -77,6 +79,37 @@ def test_feature_defaults_are_reported_to_their_users() -> None:
     assert "cluster.search.ignore_awareness_attributes" in list_settings(make_hop_input(OS_1, OS_2, settings=aware))
     mounted = (make_observed_index(settings={"index.store.type": "remote_snapshot"}),)
     assert "cluster.filecache.remote_data_ratio" in list_settings(make_hop_input(OS_2, OS_3, indices=mounted))
+
+
+@pytest.mark.parametrize(
+    ("source", "target", "persistent", "warns"),
+    [
+        ("8.14.3", "8.15.0", {"cluster.remote.eu.seeds": "eu:9300"}, True),
+        ("7.17.29", "8.19.21", {"cluster.remote.eu.proxy_address": "eu:9300"}, True),
+        ("8.15.0", "8.19.21", {"cluster.remote.eu.seeds": "eu:9300"}, False),
+        (
+            "8.14.3",
+            "8.15.0",
+            {"cluster.remote.eu.seeds": "eu:9300", "cluster.remote.eu.skip_unavailable": "true"},
+            False,
+        ),
+        ("8.14.3", "8.15.0", {"cluster.remote.connections_per_cluster": "1"}, False),
+    ],
+)
+def test_skip_unavailable_is_reported_if_a_remote_cluster_uses_its_default(
+    source: str, target: str, persistent: dict[str, str], warns: bool
+) -> None:
+    hop = make_hop_input(f"elasticsearch:{source}", f"elasticsearch:{target}", settings=ClusterSettings(persistent))
+    assert (SKIP in list_settings(hop)) is warns
+    assert [change.setting for change in list_changed_defaults({}, {}, hop.observation, hop.image)] == [SKIP] * warns
+
+
+def test_remote_setting_is_advised_where_its_cluster_is_defined(wording) -> None:
+    settings = ClusterSettings({"cluster.remote.eu.seeds": "eu:9300"}, {"cluster.remote.us.seeds": "us:9300"})
+    host = ObservedHost(NAMES[0], {"cluster.remote.asia.seeds": "asia:9300"}, 21, has_custom_java=False)
+    hop = make_hop_input("elasticsearch:8.14.3", ES_8, settings=settings, readiness=Readiness(hosts=(host,)))
+    (finding,) = defaults_unchanged(hop)
+    assert "\n".join((*finding.details, finding.remedy)) == wording
 
 
 def test_value_that_target_rejects_is_not_advised() -> None:

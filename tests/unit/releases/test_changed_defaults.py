@@ -13,6 +13,7 @@ from shardlift.releases.changed_defaults import load_last_reviewed_versions, loa
 from shardlift.releases.removed_settings import find_removed_setting
 from tests.support.recorded_defaults import (
     list_differences_without_warning,
+    list_reported_defaults,
     list_warnings,
     load_minor_differences,
     load_recording,
@@ -45,7 +46,7 @@ def test_warnings_have_recorded_values(source: str, target: str) -> None:
 
 def test_each_warning_applies_to_recorded_hop() -> None:
     warned = {change.setting for hop in HOPS for change in list_warnings(*hop)}
-    assert warned == {entry.setting for entry in load_reviewed_defaults()}
+    assert warned == {entry.setting for entry in list_reported_defaults()}
 
 
 def test_later_releases_support_each_kept_setting() -> None:

@@ -8,6 +8,7 @@ from shardlift.messages.formatting import format_release
 from shardlift.messages.quoting import request
 from shardlift.messages.remedy import Remedy, advise, join_remedies
 from shardlift.model import EngineKind, Image, Observation
+from shardlift.planning.advice.remote_defaults import iter_remote_steps
 from shardlift.releases.changed_defaults import ReviewedDefault, SettingPlace
 
 
@@ -57,3 +58,6 @@ def _iter_steps(entries: Sequence[ReviewedDefault], observation: Observation, en
         lines = [f"{key}: {value}" for key, value in values.items()]
         quoted = join_remedies(", ", ("`" + Remedy(line, [line]) + "`" for line in lines))
         yield advise("add to each {}.yml that lacks the setting: {}", engine, quoted)
+    for entry in entries:
+        if entry.place is SettingPlace.REMOTE:
+            yield from iter_remote_steps(observation, entry, engine)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from shardlift.messages.formatting import format_names, format_release, pluralize
 from shardlift.model import Finding, Observation, ObservedIndex, Readiness
 from shardlift.planning.advice.changed_defaults import advise_keeping_defaults
+from shardlift.planning.advice.remote_defaults import find_unset_remote_settings
 from shardlift.planning.paths.versions import find_upgrade_problem
 from shardlift.planning.rules.rule_input import RuleInput, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, rule
@@ -78,6 +79,8 @@ def is_affected(observation: Observation, entry: ReviewedDefault, *, clears_tran
     """Return whether the cluster uses the default, and can notice its change."""
     if entry.only_if is not None and not _CONDITIONS[entry.only_if](observation):
         return False
+    if entry.place is SettingPlace.REMOTE:
+        return bool(find_unset_remote_settings(observation, entry))
     if entry.place is SettingPlace.TEMPLATE:
         # The engine stores such a default in each new index, so only a different value proves that someone chose it.
         return any(
