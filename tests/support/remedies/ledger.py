@@ -67,6 +67,9 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "changed_defaults._iter_steps": VerifiedRemedy(
         3, "long/engines/test_changed_defaults.py::test_printed_advice_keeps_old_behavior"
     ),
+    "remote_defaults.iter_remote_steps": VerifiedRemedy(
+        1, "long/engines/test_changed_defaults.py::test_printed_advice_keeps_remote_clusters_required"
+    ),
     "availability.not_leaving": UnverifiedRemedy(1, _MODULE.format("x-pack-shutdown")),
     "availability.report_last_started_copies": VerifiedRemedy(2),
     "availability.writes_go_on": VerifiedRemedy(1),
