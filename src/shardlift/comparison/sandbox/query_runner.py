@@ -124,12 +124,13 @@ class QueryRunner:
         limited = [ComparisonCase(query) for query in (build_min_score_query(*pair) for pair in scores) if query]
         await self._run_cases(limited, f"querying {release}", old=True)
         self.cases += limited
-        await self._create_indices(self.cases, old=True)
-        if any(case.query.is_pipeline_simulation or case.query.creates_index for case in self.cases):
+        if any(case.query.is_pipeline_simulation for case in self.cases):
             await self.client.clock.sleep(1)  # so that a timestamp in whole seconds shows as noise
-        successful = [case for case in self.cases if has_baseline(case.old)]
-        await self._repeat_read_queries(successful, release, old=True)
-        await self._create_indices(successful, old=True)
+        await self._repeat_read_queries([case for case in self.cases if has_baseline(case.old)], release, old=True)
+        await self._create_indices(self.cases, old=True)
+        if templates := [case for case in self.cases if case.query.creates_index and has_baseline(case.old)]:
+            await self.client.clock.sleep(1)  # the same for a setting, such as the start of a time series
+            await self._create_indices(templates, old=True)
 
     async def query_new_version(self, release: str, without: Iterable[str]) -> None:
         """Run the queries on the new version, and store the differences in `ComparisonCase.differences`.
@@ -170,7 +171,7 @@ class QueryRunner:
                 )
 
     async def _repeat_read_queries(self, cases: Sequence[ComparisonCase], release: str, *, old: bool) -> None:
-        reads = [case for case in cases if not (case.query.is_write or case.query.creates_index)]
+        reads = [case for case in cases if not case.query.is_write]
         await self._run_cases(reads, f"querying {release} again", old=old)
         pairs = [(case, query) for case in reads if (query := build_match_summary_query(case.query, case.old.runs[0]))]
         results = await self._run_queries([query for _, query in pairs], f"counting matches on {release}", old=old)
