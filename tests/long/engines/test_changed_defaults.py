@@ -188,21 +188,27 @@ def test_printed_advice_keeps_old_behavior(source: str, target: str) -> None:
 
 @pytest.mark.timeout(1200)
 def test_printed_advice_keeps_remote_clusters_required() -> None:
-    """The remote clusters are unavailable, because their port is reserved but does not listen."""
-    target, names = "elasticsearch:8.19.21", ("persistent", "file")
+    """No remote cluster is available. The one in the file must only time out, because 7.17 exits if it is refused."""
+    target = "elasticsearch:8.19.21"
 
-    def list_skipped() -> list[str]:
-        return [name for name in names if node.get(f"/books,{name}:books/_search").is_success]
+    def read_behavior() -> tuple[list[str], bool]:
+        """Return the optional remote clusters, and whether a search succeeds without the persistent one."""
+        optional = [name for name, remote in node.get("/_remote/info").json().items() if remote["skip_unavailable"]]
+        return optional, node.get("/books,persistent:books/_search").is_success
 
-    with socket.socket() as reserved, run_node("elasticsearch:7.17.29", target) as (home, node):
-        reserved.bind(("127.0.0.1", 0))
-        address = f"127.0.0.1:{reserved.getsockname()[1]}"
+    with (
+        socket.socket() as refusing,
+        socket.create_server(("127.0.0.1", 0)) as silent,
+        run_node("elasticsearch:7.17.29", target) as (home, node),
+    ):
+        refusing.bind(("127.0.0.1", 0))
+        refused, unanswered = (f"127.0.0.1:{port.getsockname()[1]}" for port in (refusing, silent))
         node.put("/books", json={"settings": {"number_of_replicas": 0}}).raise_for_status()
-        append_settings(home, f"cluster.remote.file.seeds: {address}")
+        append_settings(home, f"cluster.remote.file.seeds: {unanswered}", "cluster.remote.initial_connect_timeout: 1s")
         restart_node(home)
-        seeds = {layer: {f"cluster.remote.{layer}.seeds": address} for layer in ("persistent", "transient")}
+        seeds = {layer: {f"cluster.remote.{layer}.seeds": refused} for layer in ("persistent", "transient")}
         node.put("/_cluster/settings", json=seeds).raise_for_status()
-        assert list_skipped() == []
+        assert read_behavior() == ([], False)
 
         (finding,) = check_by_url(home, node, target)
         log_progress(finding["remedy"])
@@ -211,11 +217,11 @@ def test_printed_advice_keeps_remote_clusters_required() -> None:
         assert transient["cluster.remote.transient.skip_unavailable"] == "false"
         node.put("/_cluster/settings", json={"transient": dict.fromkeys(transient)}).raise_for_status()
         upgrade_node(home, target)
-        assert list_skipped() == []
+        assert read_behavior() == ([], False)
 
         default = {"cluster.remote.persistent.skip_unavailable": None}
         node.put("/_cluster/settings", json={"persistent": default}).raise_for_status()
-        assert list_skipped() == ["persistent"]
+        assert read_behavior() == (["persistent"], True)
 
 
 def test_check_by_url_reports_each_hop_of_path() -> None:
