@@ -24,7 +24,7 @@ from tests.support.real_hosts.fake_cluster import create_fake_cluster
 from tests.support.real_hosts.full_cluster import build_full_debs
 from tests.support.real_hosts.packages import build_all_packages, build_fake_releases
 from tests.support.real_hosts.rack import Rack, get_default_rack, run_temporary_rack
-from tests.support.real_hosts.shop import build_patch_repository
+from tests.support.real_hosts.shop import build_patch_repository, build_template_bug_repository
 from tests.support.real_hosts.small_cluster import open_small_cluster
 from tests.support.real_hosts.systems import build_uutils_system
 from tests.support.real_hosts.upgrades import adopt_over_ssh, export_credentials
@@ -44,6 +44,7 @@ def run_test_hosts(*, full: bool = True) -> Iterator[Rack]:
         build_all_packages()
         build_early_elasticsearch_debs()
         build_patch_repository()
+        build_template_bug_repository()
         build_unsecured_debs()
         build_real_jdk_debs()
         install_earlier_releases()

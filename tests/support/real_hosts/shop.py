@@ -15,6 +15,7 @@ import httpx
 
 from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
+from tests.support import needs
 from tests.support.cli_process import ShardliftProcess
 from tests.support.engine.cluster import get_shared_images_dir
 from tests.support.engine.secured import ADMIN
@@ -24,6 +25,7 @@ from tests.support.real_hosts.base import build_dir_once
 from tests.support.real_hosts.books import BooksCluster
 
 _COMPARE_TIMEOUT_S = 900
+TEMPLATE_BUG = "opensearch:3.6.0"
 PATCH = "opensearch:2.19.5"
 SECRET = "zebrafinch"
 """A word that most documents contain. It must not appear in any output unless --show-values is given."""
@@ -112,6 +114,20 @@ def build_patch_repository() -> Path:
     """Return an apt repository with the patch release. Call this before joining the hosts' network."""
     make = partial(packages._build_apt_repository, references=[PATCH], fill=_unpack_without_security)
     return build_dir_once(packages.get_share_dir() / "repo-patch", make)
+
+
+def build_template_bug_repository() -> Path:
+    """Return an apt repository with a release that merges templates incorrectly. Call this like the previous one."""
+
+    def unpack(reference: str, root: Path) -> Path:
+        """Bundle a complete JDK, because this release creates no index without the locale data for Thai."""
+        engine, java = _unpack_without_security(reference, root), needs.require_java(reference).home
+        unneeded = shutil.ignore_patterns("jmods", "src.zip")
+        shutil.copytree(java, engine / "jdk", ignore_dangling_symlinks=True, ignore=unneeded)
+        return engine
+
+    make = partial(packages._build_apt_repository, references=[TEMPLATE_BUG], fill=unpack)
+    return build_dir_once(packages.get_share_dir() / "repo-template-bug", make)
 
 
 def _unpack_without_security(reference: str, root: Path) -> Path:
