@@ -348,6 +348,12 @@ class Engine(Protocol):
         If its address is unknown, as for a spare node, it is checked through another node.
         """
 
+    async def is_listening(self, node: str) -> bool:
+        """Return whether the node sends any HTTP response within 2 s, even an error. Never raises.
+
+        Unlike `is_reachable`, this does not depend on a master, which a secured node needs to check credentials.
+        """
+
     async def send_test_search(self, node: str, index: str) -> None:
         """Send a minimal search to the node. It stops at the first document of each shard and returns no hits."""
 

@@ -56,6 +56,7 @@ T = TypeVar("T")
 _PING_TIMEOUT_S = 2.0
 DIRECT_TIMEOUT_S = 15.0  # a busy host may need seconds for the first TLS connection
 _STATUS_OK = frozenset({401, 403, 405})  # HTTP works, but access is denied or Elasticsearch 8 has no root page
+_PROXY_STATUSES = frozenset({502, 504})  # a proxy responds for a node that is down
 _INDEX_BATCHES_MAX = 10
 _STATUS_NO_MASTER = 503
 _STATUS_FORBIDDEN = 403
@@ -218,6 +219,13 @@ class RestEngine(RestSnapshots, Engine):
             await self._transport.query_node(node, calls.ROOT, timeout_s=_PING_TIMEOUT_S)
         except EngineError as error:
             return error.status in _STATUS_OK
+        return True
+
+    async def is_listening(self, node: str) -> bool:
+        try:
+            await self._transport.query_node(node, replace(calls.ROOT, anonymous=True), timeout_s=_PING_TIMEOUT_S)
+        except EngineError as error:
+            return error.status is not None and error.status not in _PROXY_STATUSES
         return True
 
     async def send_test_search(self, node: str, index: str) -> None:

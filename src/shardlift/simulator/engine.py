@@ -151,6 +151,9 @@ class _BaseSimEngine(Engine):
             return False  # The protocol does not allow this method to raise.
         return responds
 
+    async def is_listening(self, node: str) -> bool:
+        return await self.is_reachable(node) or self._world.nodes[node].is_responsive
+
     async def send_test_search(self, node: str, index: str) -> None:
         if not await self.is_reachable(node):
             raise EngineError(f"{node} does not answer a search in {index}")

@@ -194,6 +194,18 @@ async def test_liveness_check_depends_on_node_response(reply: FakeResponse, expe
         assert await engine.is_reachable("n1") is expected
 
 
+@pytest.mark.parametrize(
+    ("reply", "expected"),
+    [(OK, True), (UNAUTHORIZED, True), (FakeResponse(503, {}), True), (FakeResponse(502, {}), False), (RESET, False)],
+)
+async def test_node_is_listening_if_it_sends_any_response(reply: FakeResponse, expected: bool) -> None:
+    async with (
+        serve_nodes(FakeNode(respond_with(reply))) as endpoints,
+        RestEngine(Transport(endpoints, request_timeout_s=10)) as engine,
+    ):
+        assert await engine.is_listening("n1") is expected
+
+
 @pytest.mark.parametrize(("response", "expected"), [({"nodes": {"id": {"version": "7.10.2"}}}, True), ({}, False)])
 async def test_node_without_address_is_checked_through_another_node(
     response: dict[str, object], expected: bool
