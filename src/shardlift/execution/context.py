@@ -163,6 +163,7 @@ class StepContext:
     `host_command_progress`: a host command that may still be running; see `get_host_command_progress`.
     `approval_wait`: the approval wait that an earlier process recorded in this sub-step.
     `upgraded_batches`: the names of the nodes that this task has upgraded, by batch.
+    `starts_first`: the nodes that must start before the others in a full-cluster restart.
     `is_restart`: the task only restarts nodes.
     `rejected_task_id`: for a rejection, the ID of the upgrade whose canary is reverted.
     `waits_for_absent_nodes`: false during the cleanup after a task, which must not depend on a node that is down.
@@ -196,6 +197,7 @@ class StepContext:
     host_command_progress: Mapping[str, object] = field(default_factory=dict)
     approval_wait: Wait | None = None
     upgraded_batches: tuple[frozenset[str], ...] = ()
+    starts_first: tuple[str, ...] = ()
     is_restart: bool = False
     rejected_task_id: str | None = None
     waits_for_absent_nodes: bool = True

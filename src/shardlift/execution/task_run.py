@@ -226,6 +226,7 @@ class TaskRun:
             also_down=self._also_down[plan.name],
             host_command_progress=get_host_command_progress(row.progress),
             approval_wait=row.waits if row.waits is not None and row.waits.kind is WaitKind.APPROVAL else None,
+            starts_first=self.task.plan.starts_first or (),
             is_restart=self.task.kind is TaskKind.REBOOTING,
             upgraded_batches=self._batches[: self._batch_index[plan.name]],
         )

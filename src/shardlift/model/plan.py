@@ -228,6 +228,8 @@ class Plan:
     Both are used only for the ETA, and are None in plans stored by older releases.
     `downtime`: whether this is a full-cluster restart, with all nodes in a single batch.
     `downtime_s`: how long the cluster is expected to be unavailable.
+    `starts_first`: the nodes of a full-cluster restart that must respond over HTTP before any other starts, because
+    they may not find the others. It is None in rolling plans, and in plans stored by older releases.
     `keeps`: the image that all nodes ran before the upgrade. It is set only for a full-cluster restart in which the
     hosts save rollback data.
     `undoes`: the ID of the upgrade that a rollback or rejection undoes.
@@ -250,6 +252,7 @@ class Plan:
     balancing_max_s: float | None = None
     downtime: bool = False
     downtime_s: float | None = None
+    starts_first: tuple[str, ...] | None = None
     keeps: str | None = None
     undoes: str | None = None
     automatic: bool = False
