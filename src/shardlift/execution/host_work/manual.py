@@ -208,13 +208,13 @@ async def _build_instruction(ctx: StepContext, member: ObservedNode | None) -> s
     if ctx.rejected_task_id is not None:
         return describe_manual_rejection(member, ctx.image, await _fetch_data_paths(ctx, member))
     if not ctx.needs_replacement:
-        return describe_manual_restart(member, ctx.policy)
+        return describe_manual_restart(member, ctx.policy, ctx.starts_first)
     if ctx.plan.host is not None or ctx.plan.fresh_data:
         return describe_manual_replacement(
             member, ctx.image, ctx.plan, "" if ctx.plan.host else await _fetch_data_paths(ctx, member)
         )
     if ctx.policy.downtime:
-        return describe_full_restart_upgrade(member, ctx.image)
+        return describe_full_restart_upgrade(member, ctx.image, ctx.starts_first)
     return describe_manual_upgrade(member, ctx.image, canary=ctx.plan.canary)
 
 

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from shardlift.execution.context import StepContext
 from shardlift.execution.undo_log import JOBS, LIMIT, TOKEN, VALUE
 from shardlift.messages.quoting import command, quote_name, request
+from shardlift.planning.advice.discovery import describe_start_order
 from shardlift.store.hooks import TRAFFIC
 from shardlift.store.journal import SettingChange
 
@@ -24,6 +25,8 @@ async def build_recovery_note(ctx: StepContext) -> tuple[str, ...]:
     ]
     if (host := ctx.plan.host) is not None:
         lines.append(f"The node is moving from {host.source} to {host.address}. Start it on only one of these hosts.")
+    if ctx.starts_first:
+        lines.append(f"If you start the nodes manually, {describe_start_order(ctx.starts_first)}.")
     changes = await ctx.undo_log.list_unreverted_changes()
     if requests := [f"   {line}" for line in _generate_revert_requests(changes)]:
         lines += [

@@ -7,8 +7,9 @@ discovery bootstrap check. If its transport is on loopback, it starts, but can b
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 
+from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import Remedy, advise
 from shardlift.model import ObservedNode
 from shardlift.model.discovery import SEED_HOSTS, DiscoveryConfig
@@ -40,6 +41,15 @@ def advise_seed_hosts(
     if not masters or config.service or any(node.name in containers for node in masters):
         return f"set {key} to the host or service names of the master-eligible nodes, in {config.location}"
     return advise_setting(config, key, json.dumps([node.address for node in masters]))
+
+
+def describe_start_order(first: Sequence[str]) -> str:
+    """Return the instruction to start these nodes before the others. It continues the caller's sentence."""
+    subject = "it responds" if len(first) == 1 else "they respond"
+    return (
+        f"start {', '.join(map(quote_name, first))} first, and start no other node until {subject} over HTTP, "
+        "even with an error"
+    )
 
 
 def advise_setting(config: DiscoveryConfig, key: str, value: str) -> str:

@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 from shardlift.messages.quoting import command, quote_name
 from shardlift.messages.remedy import advise, join_remedies
 from shardlift.messages.scripts import build_script, comment
 from shardlift.model import EngineKind, Image, NodePlan, ObservedNode, Policy, Version
 from shardlift.planning.advice.data_paths import describe_data_move
-from shardlift.planning.advice.discovery import BOOTSTRAP_REMOVAL
+from shardlift.planning.advice.discovery import BOOTSTRAP_REMOVAL, describe_start_order
 from shardlift.planning.advice.host_commands import EngineService, PackageInstallation, is_official_plugin
 from shardlift.releases.packages import detect_product, find_systemd_unit, get_vendor_package_name, is_vendor_packaged
 
 _ZYPPER = ". On a host with zypper, use it for the same steps: download, stop, install, start"
 _STOP_ALL_FIRST = "Stop all nodes before you start any, and stop the master-eligible nodes last"
+_IN_TURN = "When it is this node's turn,"
 _BUNDLED = re.compile(r"opensearch-.*|query-insights")  # the package replaces these itself
 
 
@@ -40,13 +41,16 @@ def build_download_and_stop_commands(node: ObservedNode, image: Image) -> tuple[
     return download, command("sudo systemctl stop {}", str(image.engine))
 
 
-def describe_full_restart_upgrade(node: ObservedNode | None, image: Image) -> str:
+def describe_full_restart_upgrade(node: ObservedNode | None, image: Image, starts_first: Sequence[str] = ()) -> str:
     """Return the instructions for upgrading a node manually during a full-cluster restart.
 
     As with `describe_manual_upgrade`, the text continues a sentence that the caller begins.
     """
+    order = _STOP_ALL_FIRST
+    if starts_first:
+        order += f". Upgrade and {describe_start_order(starts_first)}"
     if node is None or (commands := build_upgrade_command(node, image)) is None:
-        return advise("{}. {}", describe_manual_upgrade(node, image), _STOP_ALL_FIRST)
+        return advise("{}. {}", describe_manual_upgrade(node, image), order)
     download, stop = build_download_and_stop_commands(node, image)
     source = (
         f"first add {needed} if the host does not have it; then "
@@ -54,11 +58,12 @@ def describe_full_restart_upgrade(node: ObservedNode | None, image: Image) -> st
         else ""
     )
     return advise(
-        "{}run `{}`, and repeat the download on all other hosts. Then run `{}`. {}. Then run `{}`{}",
+        "{}run `{}`, and repeat the download on all other hosts. Then run `{}`. {}. {} run `{}`{}",
         source,
         download,
         stop,
-        _STOP_ALL_FIRST,
+        order,
+        _IN_TURN if starts_first else "Then",
         commands,
         _ZYPPER if node.installed_as == "rpm" else "",
     )
@@ -152,7 +157,7 @@ def _describe_nonstandard_upgrade(node: ObservedNode, image: Image) -> str:
     )
 
 
-def describe_manual_restart(node: ObservedNode | None, policy: Policy) -> str:
+def describe_manual_restart(node: ObservedNode | None, policy: Policy, starts_first: Sequence[str] = ()) -> str:
     """Return the instructions for restarting a node manually.
 
     As with `describe_manual_upgrade`, the text continues a sentence that the caller begins.
@@ -174,12 +179,15 @@ def describe_manual_restart(node: ObservedNode | None, policy: Policy) -> str:
         parts.append("stop all other nodes (stop all before you start any, and the master-eligible nodes last)")
     if policy.script:
         parts.append(f"run {quote_name(policy.script)}")
-    parts.append(
+    start = (
         "reboot the host, and start the node if it does not start automatically"
         if policy.reboot
         else describe_service_action("start")
     )
-    return join_remedies(", then ", parts)
+    if not starts_first:
+        return join_remedies(", then ", [*parts, start])
+    order = describe_start_order(starts_first)
+    return advise("{}. Then {}. {} {}", join_remedies(", then ", parts), order, _IN_TURN, start)
 
 
 def describe_manual_replacement(node: ObservedNode | None, image: Image, plan: NodePlan, data: str) -> str:

@@ -20,6 +20,7 @@ from shardlift.planning.rules.rule_input import RuleInput, format_cluster_settin
 _REJOIN_RECOVERIES = 64
 _REBUILD_RECOVERIES = 8
 _INDEX_EXCLUDE = "index.routing.allocation.exclude._id"
+_LISTENING = "the node responds over HTTP, even with an error"
 _GREEN = "GET _cluster/health is green, or yellow only because new replicas are waiting for the next upgraded node"
 
 
@@ -129,8 +130,13 @@ def _iter_full_restart_actions(rule_input: RuleInput, plan: Plan) -> Iterator[Ru
     for name in lines:
         stop = before[name][1] if name in before else "stop the node"
         yield RunbookAction(name, name, stop, "its process has exited", in_words=name not in before)
-    for name, line in reversed(lines.items()):
-        until = f"GET _cat/nodes?h=name,version shows all nodes with {image.version}" * (name == plan.nodes[0].name)
+    first = plan.starts_first or ()
+    starts = [*first, *(name for name in reversed(lines) if name not in first)]
+    for name in starts:
+        line = lines[name]
+        until = _LISTENING if name in first else ""
+        if name == starts[-1]:
+            until = f"GET _cat/nodes?h=name,version shows all nodes with {image.version}"
         yield RunbookAction(
             name, name, line or describe_manual_upgrade(members[name], image, stopped=True), until, in_words=not line
         )

@@ -6,6 +6,7 @@ from shardlift.messages.quoting import quote_name
 from shardlift.model import Forecast, NodeForecast, NodePlan, Plan, Strategy
 from shardlift.planning.estimates.downtime import estimate_downtime_s
 from shardlift.planning.plan.batches import order_nodes
+from shardlift.planning.rules.discovery import list_first_nodes
 from shardlift.planning.rules.rule_input import RuleInput
 
 
@@ -27,6 +28,7 @@ def plan_full_restart(rule_input: RuleInput) -> Plan:
         zone_attribute=rule_input.zone_attribute,
         downtime=True,
         downtime_s=estimate_downtime_s(rule_input.node_downtime_s),
+        starts_first=list_first_nodes(rule_input),
         keeps=rule_input.cluster.nodes[0].image_id if rule_input.can_save_rollback_data else None,
         warnings=tuple(
             f"This upgrade cannot be rolled back, because {quote_name(name)} cannot store rollback data: {problem}."

@@ -7,6 +7,7 @@ import posixpath
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import cached_property
 
 from shardlift.messages.formatting import format_names
 from shardlift.messages.remedy import advise
@@ -23,6 +24,7 @@ from shardlift.planning.discovery import (
 )
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RuleStage, rule
+from shardlift.planning.start_order import SeedGraph
 
 _NOT_RECOVERIES = frozenset(TaskKind) - {TaskKind.ROLLING_BACK, TaskKind.REJECTING}
 _INITIAL_MASTERS = "cluster.initial_master_nodes"
@@ -48,8 +50,11 @@ def node_finds_cluster(rule_input: RuleInput) -> Iterator[Finding]:
     passes as soon as you have fixed a file. It also blocks if `cluster.name` was changed, and warns if `node.name` or
     `path.data` was. Host names and discovery plugins are assumed to work.
 
-    The rule only warns without host access, or if a script could change the settings. With `--downtime`, it only warns
-    about a node that the others list. It ignores nodes that are already down.
+    With `--downtime`, a master-eligible node needs no seed hosts if the others list it. The rule then warns, and the
+    task starts that node first. It blocks only if no start order can work.
+
+    The rule only warns without host access, or if a script could change the settings. It ignores nodes that are already
+    down.
     """
     check = _DiscoveryCheck(rule_input)
     alike = defaultdict[Finding, list[str]](list)
@@ -94,6 +99,11 @@ def bootstrap_over(rule_input: RuleInput) -> Iterator[Finding]:
             evidence="a node that loses its data directory would form a separate cluster",
             remedy=remedy,
         )
+
+
+def list_first_nodes(rule_input: RuleInput) -> tuple[str, ...]:
+    """Return the nodes that a full-cluster restart must start before the others."""
+    return _DiscoveryCheck(rule_input).first_nodes if _is_checked(rule_input) else ()
 
 
 def check_first_election(rule_input: RuleInput, *, can_roll: bool) -> Iterator[Finding]:
@@ -160,6 +170,21 @@ class _DiscoveryCheck:
         self.configs = self._running | readable
         self.stopping = [member for node in rule_input.nodes_to_stop if (member := observation.find_node(node.name))]
 
+    @cached_property
+    def _graph(self) -> SeedGraph:
+        addresses = {node.name: node.address for node in self._input.observation.nodes}
+        return SeedGraph(addresses, [node.name for node in self._masters], self._list_voters(), self.configs)
+
+    @cached_property
+    def first_nodes(self) -> tuple[str, ...]:
+        return self._graph.list_first_nodes()
+
+    def _list_voters(self) -> set[str]:
+        """Return the names of the voting nodes. A voter that has left the cluster is listed by its ID."""
+        voting = self._input.observation.voting
+        names = {master.id: master.name for master in self._masters}
+        return {names.get(node_id, node_id) for node_id in (voting and voting.config_ids) or names}
+
     def _locate_settings(self, name: str) -> str:
         if name in self._containers:
             return "the container's environment or configuration file"
@@ -199,6 +224,8 @@ class _DiscoveryCheck:
                 evidence="the engine requires one unless its transport address is on loopback",
                 remedy=self.advise_seeds(config),
             )
+        if self._input.downtime and node.is_master_eligible and len(self._masters) > 1:
+            return self._check_start_order(node, config)
         return self._check_seeds(node, config)
 
     def _check_single_node(self, config: DiscoveryConfig) -> Finding | None:
@@ -219,34 +246,44 @@ class _DiscoveryCheck:
         reachability = self._predict_reachability(node, others)
         if not others or reachability is Reachability.LIKELY:
             return None
-        evidence = describe_seeds(config)
-        # Nodes without a master search for the masters that they knew. After their own restart, they know only seeds.
-        if node.is_master_eligible and (not self._input.downtime or self._is_listed(node)):
-            if not self._can_elect_without(node):
-                return None
-            if self._input.downtime:
-                reachability = Reachability.UNLIKELY
-                evidence += "; the other nodes stop searching for it once they have elected a master"
+        if node.is_master_eligible and not self._can_elect_without(node):
+            return None  # nodes without a master search for the masters that they knew
         report, outcome = (blocks, "would") if reachability is Reachability.IMPOSSIBLE else (warns, "may")
         reason = f"the node {outcome} not find its cluster after a restart"
-        return report(reason=reason, evidence=evidence, remedy=self.advise_seeds(config))
+        return report(reason=reason, evidence=describe_seeds(config), remedy=self.advise_seeds(config))
+
+    def _check_start_order(self, node: ObservedNode, config: DiscoveryConfig) -> Finding | None:
+        """Check a master-eligible node for a full-cluster restart, after which all nodes know only their seed hosts."""
+        is_isolated = self._graph.is_isolated(node.name)
+        if not (is_isolated or self._graph.may_miss_election(node.name)):
+            return None
+        found = sorted(self._graph.find_reachable_masters(node.name) - {node.name})
+        seeds = f"its seed hosts lead only to {format_names(found)}" if found else describe_seeds(config)
+        remedy = self.advise_seeds(config)
+        if is_isolated:
+            report = warns if any(other.uncertainty for other in self.configs.values()) else blocks
+            return report(
+                reason="the node would not find its cluster after a restart",
+                evidence=f"{seeds}; in any start order, no node that can elect a master would contact it",
+                remedy=remedy,
+            )
+        if node.name in self.first_nodes:
+            return warns(
+                reason="the node must start before the others, which extends the downtime",
+                evidence=f"{seeds}; the other nodes stop searching for it once they have elected a master",
+                remedy=remedy,
+            )
+        return warns(reason="the node may not find its cluster after a restart", evidence=seeds, remedy=remedy)
 
     def _predict_reachability(self, node: ObservedNode, targets: list[ObservedNode]) -> Reachability:
-        if node.name not in self.configs:
-            return Reachability.LIKELY
         new_host = self._input.new_hosts.get(node.name)
         address = format_address(new_host.address, "") if new_host else node.address
         wanted = [target.address for target in targets]
         return predict_reachability(self.configs[node.name], node.name, address, wanted, self._addresses)
 
-    def _is_listed(self, node: ObservedNode) -> bool:
-        others = (other for other in self._input.observation.nodes if other is not node)
-        return any(self._predict_reachability(other, [node]) is not Reachability.IMPOSSIBLE for other in others)
-
     def _can_elect_without(self, node: ObservedNode) -> bool:
-        voting = self._input.observation.voting
-        voters = voting.config_ids if voting and voting.config_ids else {master.id for master in self._masters}
-        return 2 * len(voters - {node.id}) > len(voters)
+        voters = self._list_voters()
+        return 2 * len(voters - {node.name}) > len(voters)
 
     def _check_identity(self, node: ObservedNode) -> Iterator[Finding]:
         """Check the settings that the rehearsal overrides. A full-cluster restart can rename the whole cluster."""
