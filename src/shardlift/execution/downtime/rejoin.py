@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from shardlift.engine.state_recovery import GATEWAY_REMEDY, NOT_RECOVERED
 from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext, StepFailedError, StepResult
+from shardlift.execution.downtime.start_order import StartOrder
 from shardlift.execution.downtime.state import UNREPAIRED, FullRestartState
 from shardlift.execution.nodes.join_wait import JOIN_POLL_INTERVAL_S
 from shardlift.execution.nodes.missing_member import (
@@ -20,8 +21,6 @@ from shardlift.execution.nodes.missing_member import (
 from shardlift.execution.nodes.process_exit import make_engine_exit_error
 from shardlift.execution.nodes.versions import start_planned_version
 from shardlift.execution.steps.cluster_rejoin import require_node_matches_plan, restore_client_traffic
-from shardlift.execution.steps.node_start import start_node_engine
-from shardlift.hosts.concurrency import map_concurrently
 from shardlift.messages.formatting import format_names, pluralize
 from shardlift.model import ALLOCATION_ENABLE, Health, ObservedNode
 from shardlift.model.observation import Members
@@ -44,10 +43,11 @@ class ClusterRejoinSteps:
     ) -> None:
         self._downtime = downtime
         self._repair = repair
+        self._order = StartOrder(downtime)
         self._started: set[str] = set()
 
     async def start_node(self, ctx: StepContext) -> StepResult:
-        outcome = await start_node_engine(ctx)
+        outcome = await self._order.run_start_step(ctx)
         self._started.add(ctx.node.name)
         return outcome
 
@@ -59,7 +59,7 @@ class ClusterRejoinSteps:
         """
         if not ctx.policy.is_operator_managed:
             unstarted = [node for node in self._downtime.nodes if node.name not in self._started]
-            await map_concurrently(unstarted, lambda node: start_planned_version(ctx, node))
+            await self._order.start_nodes(ctx, unstarted, lambda node: start_planned_version(ctx, node))
             self._started.update(self._downtime.task.total)
         member = await self._wait_for_all_nodes(ctx)
         if member is not None:

@@ -44,6 +44,7 @@ def create_rollback_task(
         (nodes,),
         downtime=True,
         downtime_s=upgrade.plan.downtime_s,
+        starts_first=upgrade.plan.starts_first,  # the rollback restores the settings that this order was planned for
         undoes=upgrade.id,
         automatic=automatic,
     )

@@ -7,13 +7,14 @@ from contextlib import suppress
 
 from shardlift.errors import DriverError, EngineError
 from shardlift.execution.context import StepContext
+from shardlift.execution.downtime.start_order import StartOrder
 from shardlift.execution.downtime.state import FullRestartState
 from shardlift.execution.nodes.versions import WrongRollbackVersionError, start_planned_version, verify_rollback_data
 from shardlift.execution.procedures.procedure import FailureRecoveryResult
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.messages.formatting import format_names
 from shardlift.messages.remedy import advise
-from shardlift.model import NodePlan, RollbackData, SubStep, TaskKind, Version
+from shardlift.model import Node, NodePlan, RollbackData, SubStep, TaskKind, Version
 from shardlift.model.host_report import parse_version
 
 _RESTARTED = "all nodes are running again unchanged; a retry starts over"
@@ -100,7 +101,7 @@ async def _prepare_automatic_rollback(
     await map_concurrently(nodes, lambda node: driver.stop(node, timeout_s=ctx.settings.stop_timeout_s))
     if await is_data_untouched():
         return None
-    await _start_nodes(ctx, {node.name: {ctx.image.version} for node in nodes if node.name in running})
+    await _start_nodes(downtime, ctx, {node.name: {ctx.image.version} for node in nodes if node.name in running})
     return written
 
 
@@ -114,7 +115,7 @@ async def _restart_unchanged_nodes(downtime: FullRestartState, ctx: StepContext)
     """Restart all nodes on their original version, and return any problems."""
     nodes = downtime.nodes
     versions = {plan.name: _list_earlier_versions(downtime, ctx, plan) for plan in downtime.task.plan.nodes}
-    if problems := await _start_nodes(ctx, versions):
+    if problems := await _start_nodes(downtime, ctx, versions):
         return problems
     missing = list(downtime.task.total)
     async for _ in ctx.poll_until_timeout(ctx.settings.boot_timeout_s):
@@ -140,14 +141,17 @@ def _list_earlier_versions(downtime: FullRestartState, ctx: StepContext, plan: N
     return {before} if downtime.task.kind is TaskKind.UPGRADING else {before, ctx.image.version}
 
 
-async def _start_nodes(ctx: StepContext, versions: Mapping[str, Collection[Version]]) -> tuple[str, ...]:
+async def _start_nodes(
+    downtime: FullRestartState, ctx: StepContext, versions: Mapping[str, Collection[Version]]
+) -> tuple[str, ...]:
     """Start each node whose host has one of its allowed versions, and return a message for each failure."""
 
-    async def start(name: str) -> str:
+    async def start(node: Node) -> str:
         try:
-            await start_planned_version(ctx, ctx.cluster.get_node(name), versions[name])
+            await start_planned_version(ctx, node, versions[node.name])
         except DriverError as error:
-            return f"{name} failed to restart: {error.message}"
+            return f"{node.name} failed to restart: {error.message}"
         return ""
 
-    return tuple(filter(None, await map_concurrently(versions, start)))
+    nodes = [node for node in downtime.nodes if node.name in versions]
+    return tuple(filter(None, await StartOrder(downtime).start_nodes(ctx, nodes, start)))
