@@ -129,6 +129,15 @@ async def test_recovery_from_a_failed_upgrade_keeps_the_order(lab, hosts, step) 
 
 
 @pytest.mark.slow
+async def test_boot_timeout_of_the_first_node_allows_for_the_boot_of_the_others(lab) -> None:
+    task = await submit_restart(lab)
+    for node in lab.world.nodes.values():
+        node.boot_s = 0.7 * lab.service.settings.boot_timeout_s
+    await lab.run_tasks()
+    await lab.assert_success(task.id)
+
+
+@pytest.mark.slow
 async def test_other_nodes_wait_while_the_host_of_the_first_is_unreachable(lab, hosts) -> None:
     task, errors = await submit_restart(lab), [HostUnreachableError("the connection was lost")]
 

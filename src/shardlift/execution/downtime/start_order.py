@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import TypeVar
 
 from shardlift.errors import DriverError
@@ -82,8 +83,10 @@ class StartOrder:
         return first
 
     async def _run_first_start_step(self, ctx: StepContext) -> StepResult:
+        # A secured node may not accept Shardlift's requests until the others have booted too, and elected a master.
+        settings = ctx.settings.model_copy(update={"boot_timeout_s": 2 * ctx.settings.boot_timeout_s})
         try:
-            return await start_node_engine(ctx)
+            return await start_node_engine(replace(ctx, settings=settings))
         except HostUnreachableError:
             raise
         except (StepFailedError, DriverError) as error:
