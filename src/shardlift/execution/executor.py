@@ -31,7 +31,7 @@ from shardlift.execution.context import (
 )
 from shardlift.execution.gates import NextNodeGate
 from shardlift.execution.last_step import is_last_step
-from shardlift.execution.nodes.absent_nodes import OutdatedChecksError
+from shardlift.execution.nodes.absent_nodes import OutdatedChecksError, SharedShardError
 from shardlift.execution.nodes.new_hosts import list_pending_moves, prepare_new_hosts
 from shardlift.execution.preparation import prepare_task, run_with_host_progress
 from shardlift.execution.procedures import create_procedure
@@ -55,6 +55,7 @@ _INTERRUPTIONS = (
     SuspendedError,
     NewExecutorNeededError,
     OutdatedChecksError,
+    SharedShardError,
 )
 
 T = TypeVar("T")
@@ -265,11 +266,16 @@ class Executor:
                 break
             except OutdatedChecksError:
                 await self._run_between_steps(lambda: self._run.retry(self._run.reopen_batch))
+            except SharedShardError:
+                await self._run_between_steps(lambda: self._run.retry(self._run.reopen_batch))
+                self._run.split_batch()
         for plan in batch:
             await self._context.journal.record_node_image(plan.node_id, self._context.image.id, plan.to_zone)
 
     async def _run_batch_steps(self, batch: tuple[NodePlan, ...]) -> None:
         groups = await self._run_between_steps(lambda: self._run.retry(lambda: self._procedure.resume(batch)))
+        if self._run.is_split(batch):
+            groups = tuple((plan,) for group in groups for plan in group)
         for number, group in enumerate(groups):
             self._resuming = self._resuming or number > 0
             await self._run_steps(group)

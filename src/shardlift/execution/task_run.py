@@ -147,6 +147,13 @@ class TaskRun:
         )
         await self.context.load_balancer.restore_all_nodes()
 
+    def split_batch(self) -> None:
+        """Let the nodes of the current batch stop one at a time, for the rest of this run."""
+        self._also_down |= {plan.name: plan.stopped_spares for plan in self.batch}
+
+    def is_split(self, batch: tuple[NodePlan, ...]) -> bool:
+        return all(self._also_down[plan.name] == plan.stopped_spares for plan in batch)
+
     async def apply_cluster_settings(self) -> None:
         """Apply the cluster settings that stay in effect for the duration of the task."""
         await apply_task_settings(self.undo_log, self.context.engine, self.task.plan)

@@ -94,7 +94,20 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
 
 @pytest.mark.parametrize(
     "seed",
-    [1676, 1_000_368, 1_000_423, 2_000_358, 500_041, 500_320, 1_500_122, 3_500_498, 1_250_001, 1_250_003],
+    [
+        1676,
+        1_000_368,
+        1_000_423,
+        2_000_358,
+        500_041,
+        500_320,
+        1_500_122,
+        3_500_498,
+        1_250_001,
+        1_250_003,
+        125_238,
+        125_333,
+    ],
     ids=[
         "the wait for requests ends",
         "the wait for a lease ends",
@@ -106,6 +119,8 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
         "a member is slow during a revert",
         "a swap is applied late",
         "the write block is lifted before the swap",
+        "an absent node's replica is rebuilt within a batch",
+        "a master is absent beside a temporary master",
     ],
 )
 def test_regression_seed_finds_no_violations(seed: int, template: Path) -> None:

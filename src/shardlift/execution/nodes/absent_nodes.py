@@ -20,12 +20,19 @@ class OutdatedChecksError(Exception):
     """
 
 
+class SharedShardError(Exception):
+    """Raised if the nodes of a batch hold all copies of a shard, so that they must stop one at a time.
+
+    That happens when the engine rebuilds the replicas of an absent node on other nodes.
+    """
+
+
 def list_absent_nodes(ctx: StepContext, members: Members) -> list[str]:
     """Return the nodes that have left the cluster and can return, except the other nodes of the batch.
 
-    During a repair, every missing node was expected.
+    A repair and a full-cluster restart expect nodes to be missing.
     """
-    if ctx.plan.repair or not ctx.waits_for_absent_nodes:
+    if ctx.plan.repair or ctx.policy.downtime or not ctx.waits_for_absent_nodes:
         return []
     expected = {*ctx.also_down, *list_refused_nodes(ctx, members)}
     return [node.name for node in ctx.cluster.nodes if node.name not in members and node.name not in expected]

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from shardlift.errors import EngineError, UnresponsiveMemberError
 from shardlift.execution.context import StepContext, StepFailedError
+from shardlift.execution.nodes.absent_nodes import list_absent_nodes
 from shardlift.messages.formatting import pluralize
 
 _VOTING_TIMEOUT_S = 60.0
@@ -57,15 +58,22 @@ async def _find_quorum_problem(ctx: StepContext, leaving: frozenset[str], requir
 async def _wait_for_enough_voters(
     ctx: StepContext, description: str, leaving: frozenset[str], *, required: str | None
 ) -> None:
+    """Wait for the votes. While a node is absent, the timeout is extended by up to `safety_timeout_s`."""
     reason = ""
-    async for _ in ctx.poll_until_timeout(_VOTING_TIMEOUT_S):
+    since_s = ctx.clock.elapsed_s()
+    async for _ in ctx.poll_until_timeout(_VOTING_TIMEOUT_S + ctx.settings.safety_timeout_s):
+        start_s = ctx.clock.elapsed_s()
         try:
             reason = await _find_quorum_problem(ctx, leaving, required)
+            if reason and list_absent_nodes(ctx, await ctx.engine.fetch_members()):
+                since_s = since_s if (await ctx.control()).aborting else start_s
         except UnresponsiveMemberError:  # that has its own, longer wait
             raise
         except EngineError as error:
             reason = error.message
         if not reason:
             return
+        if start_s - since_s >= _VOTING_TIMEOUT_S:
+            break
         await ctx.report({"waiting_for": f"votes: {reason}"})
     raise StepFailedError(f"{description}: {reason}", evidence={"votes": reason}, remedy=_REMEDY)

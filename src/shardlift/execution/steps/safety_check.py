@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from shardlift.execution.context import POLL_IDLE_FACTOR, StepContext, StepFailedError, StepResult
-from shardlift.execution.nodes.absent_nodes import list_absent_nodes, wait_for_absent_nodes
+from shardlift.execution.nodes.absent_nodes import SharedShardError, list_absent_nodes, wait_for_absent_nodes
 from shardlift.execution.nodes.stop_check import fetch_stop_rule_input
 from shardlift.execution.shards.late_copies import relocate_new_shards
 from shardlift.messages.formatting import pluralize
@@ -11,6 +11,7 @@ from shardlift.model import Finding, Health, Observation, Severity
 from shardlift.model.observation import Members
 from shardlift.model.task import HAS_JOBS
 from shardlift.planning.rules.registry import check_node
+from shardlift.planning.safety import find_last_copies
 
 # Findings of these rules can clear without intervention, such as shards pinned for a shrink. A red cluster gets less
 # time than the others.
@@ -77,6 +78,8 @@ async def _poll_safety_checks(ctx: StepContext) -> tuple[Observation, tuple[Find
         if _depends_on_absent_node(ctx, state):
             await wait_for_absent_nodes(ctx)
             return None
+        if _can_stop_alone(ctx, state, blocking):
+            raise SharedShardError
         now_s = ctx.clock.elapsed_s()
         red_since_s = None if state.health.status is not Health.RED else red_since_s or now_s
         stays_red = red_since_s is not None and start_s - red_since_s >= ctx.settings.drain_stalled_s
@@ -96,6 +99,14 @@ def _depends_on_absent_node(ctx: StepContext, state: Observation) -> bool:
     """Return whether a node must return first. The node itself is repaired instead, unless a shard is missing."""
     absent = set(list_absent_nodes(ctx, Members(state.nodes))).difference(state.unresponsive)
     return bool(absent if state.health.status is Health.RED else absent - {ctx.node.name})
+
+
+def _can_stop_alone(ctx: StepContext, state: Observation, blocking: tuple[Finding, ...]) -> bool:
+    """Return whether the only obstacle is a shard that the node shares with its batch, and the plan moves no shards."""
+    if {finding.rule for finding in blocking} != {_LAST_COPY} or ctx.plan.moves_last_copies or ctx.plan.drained:
+        return False
+    alone = ctx.plan.stopped_spares | {ctx.node.name}
+    return ctx.down_nodes != alone and not find_last_copies(state.shards, alone)
 
 
 async def _find_wait_reason(ctx: StepContext, blocking: tuple[Finding, ...]) -> str | None:
