@@ -28,7 +28,7 @@ SEED_BY_BUG = {
     "other claims are ignored": 3_500_000,
     "extra master keeps its vote": 10,
     "nonempty spare node is deleted": 45,
-    "interrupted sub-step is skipped": 6,
+    "interrupted sub-step is skipped": 1,
     "no last-copy check": 22,
     "no wait for the temporary master": 10,
     "no fencing": 6,

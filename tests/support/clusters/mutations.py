@@ -392,7 +392,11 @@ def skip_temporary_master_exclusion() -> Iterator[None]:
 
 @contextmanager
 def treat_slow_members_as_gone() -> Iterator[None]:
-    with patch.object(Members, "__contains__", lambda self, name: name in self.details):
+    """Treat a slow member as a node that has left, and give such a node no time to return."""
+    with (
+        patch.object(Members, "__contains__", lambda self, name: name in self.details),
+        patch.object(cluster_rejoin._AbsentNodeTracker, "_is_patient", return_value=False),
+    ):
         yield
 
 

@@ -276,7 +276,7 @@ class _AbsentNodeTracker:
             node.name for node in ctx.cluster.nodes if node.name not in members and node.name not in self._refused
         ]
         gone = [name for name in missing if name not in ctx.also_down]
-        is_patient = bool(gone) and not (ctx.plan.repair or ctx.rejected_task_id or (await ctx.control()).aborting)
+        is_patient = bool(gone) and await self._is_patient()
         self.awaited = gone if is_patient else []
         if not gone:
             self._gone_since_s = None
@@ -298,9 +298,12 @@ class _AbsentNodeTracker:
         )
         if missing:
             return f"the cluster is missing {format_names(missing)}"
-        if not self.absence_notes or ctx.plan.repair or ctx.rejected_task_id or (await ctx.control()).aborting:
-            return ""
-        return self.absence_notes[0]
+        return self.absence_notes[0] if self.absence_notes and await self._is_patient() else ""
+
+    async def _is_patient(self) -> bool:
+        """Return whether other nodes are awaited. A repair, a rejection and an abort must not depend on them."""
+        ctx = self._ctx
+        return not (ctx.plan.repair or ctx.rejected_task_id or (await ctx.control()).aborting)
 
     def omit_replicas_of_refused_nodes(self, observation: Observation) -> tuple[ShardCopy, ...]:
         """Return the unexpected unassigned copies, except replicas that wait for the upgrade of the last old node."""
