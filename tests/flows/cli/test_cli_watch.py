@@ -128,7 +128,7 @@ def test_server_takes_over_task_only_after_command_exits(
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # must not expire on a busy machine
     create_cluster(shardlift, "--data", "10TiB", "--strategy", "drain")
     with start_cli_process("upgrade", "books", *TO, "--watch") as command:
-        command.wait_for_message(" to other nodes")
+        command.wait_for_message(": evacuating ")
         with start_server() as server:
             server.wait_for_message("serving")
             assert wait_for_lease_owner(fast_home) == "cli"

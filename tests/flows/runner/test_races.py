@@ -29,6 +29,7 @@ ES_710, OS_1, OS_2 = (
     make_sim_image("2.19.4"),
 )
 MOMENTS = (-1, *range(0, 40, 5))
+AFTER_START = 1000  # no number of iterations is certain to outlast the database's threads
 
 
 async def yield_to_event_loop(count: int) -> None:
@@ -43,7 +44,7 @@ async def test_no_upgrade_continues_after_upgrade_path_is_aborted(lab: Simulatio
     await lab.service.upgrades.start(replace(request, via=(OS_1.reference,)))
     await lab.run_tasks()  # finishes the first hop, so the next one is due
     hops = set()
-    for moment in MOMENTS:
+    for moment in (*MOMENTS, 100, 200, AFTER_START):
         state_dir = tmp_path / str(moment)
         state_dir.mkdir(mode=0o700)
         settings = lab.service.settings.model_copy(update={"home": state_dir})
@@ -75,6 +76,8 @@ async def _abort_after_iterations(lab: SimulationLab, moment: int) -> int:
         if moment >= 0:
             await planned.wait()
         await yield_to_event_loop(moment)
+        while moment == AFTER_START and (await paths.load_latest(lab.cluster)).begun == 1:
+            await yield_to_event_loop(1)
         await paths.abort(lab.cluster)
 
     await asyncio.gather(lab.advance_jobs(), abort())
