@@ -22,6 +22,7 @@ from shardlift.service.service import Service
 from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.driver import SimDriver
 from shardlift.simulator.world import SimWorld
+from shardlift.store.journal import list_unrestored_settings
 from shardlift.store.sqlite import connect
 from shardlift.store.sqlite_schema import migrate
 from shardlift.store.sync_connection import NullConnectionHooks, SynchronousConnection
@@ -296,8 +297,10 @@ class Trial:
             if not await service.leases.list_claimable() and await self._is_lease_free(service):
                 return
             await self._sleep(_POLL_INTERVAL_S)
-        for _ in range(200):  # the runner keeps trying to evacuate a spare node, so stop between two attempts
-            if await self._is_lease_free(service):
+        # The runner keeps trying to evacuate a spare node, so stop between two attempts. If a failed request has cut
+        # one short, the next one restores its settings.
+        for _ in range(1000):
+            if await self._is_lease_free(service) and not await list_unrestored_settings(service.store.database):
                 return
             await self._sleep(1)
 
