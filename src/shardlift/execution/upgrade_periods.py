@@ -23,6 +23,8 @@ from shardlift.model.upgrade_periods import (
     start_period,
 )
 
+_MIXING_KINDS = (TaskKind.UPGRADING, TaskKind.ROLLING_BACK)
+
 
 @dataclass
 class UpgradePeriodRecorder:
@@ -46,11 +48,16 @@ class UpgradePeriodRecorder:
             await context.journal.update_upgrade_periods(lambda periods: start_period(periods, period))
 
     async def record_step_start(self, plan: NodePlan, step: SubStep) -> None:
-        """Open a period before the first sub-step after which the new version may be running."""
-        if self._is_recorded or self._task.kind is not TaskKind.UPGRADING or step < self._get_first_step(plan):
+        """Open a period before the first sub-step after which two versions may be running.
+
+        That includes a rollback, because someone can start the nodes while only some of them are restored.
+        """
+        kind = self._task.kind
+        if self._is_recorded or kind not in _MIXING_KINDS or step < self._get_first_step(plan):
             return
         context = self._context
-        old, new = parse_version(plan.from_version) or context.cluster.version, context.image.version
+        before, after = parse_version(plan.from_version) or context.cluster.version, context.image.version
+        old, new = (before, after) if kind is TaskKind.UPGRADING else (after, before)
         if not is_newer(new, old):
             return
         is_isolated = plan.canary and not plan.repair and plan.spare is None

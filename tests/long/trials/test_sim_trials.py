@@ -107,6 +107,7 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
         1_250_003,
         125_238,
         125_333,
+        2_000_100,
     ],
     ids=[
         "the wait for requests ends",
@@ -121,6 +122,7 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
         "the write block is lifted before the swap",
         "an absent node's replica is rebuilt within a batch",
         "a master is absent beside a temporary master",
+        "a half-restored cluster takes a snapshot",
     ],
 )
 def test_regression_seed_finds_no_violations(seed: int, template: Path) -> None:
