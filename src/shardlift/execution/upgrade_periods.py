@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import datetime, timedelta
 
 from shardlift.errors import EngineError
 from shardlift.execution.context import ClusterContext
@@ -34,6 +35,11 @@ class UpgradePeriodRecorder:
     _task: Task
     _undo_log: UndoLog
     _is_recorded: bool = field(default=False, init=False)
+    _started_at: datetime = field(init=False)
+    _started_at_s: float = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._started_at, self._started_at_s = self._context.clock.now(), self._context.clock.elapsed_s()
 
     async def record_earlier_upgrade(self) -> None:
         """Record the period of nodes that were upgraded without a task, before this one restarts them.
@@ -68,7 +74,9 @@ class UpgradePeriodRecorder:
     async def record_task_end(self, *, succeeded: bool) -> None:
         """Close the open periods if all nodes run the same version again."""
         context = self._context
-        at = context.clock.now()
+        # If the clock was set back during this run, the snapshots from before that moment must stay in the period.
+        duration = timedelta(seconds=context.clock.elapsed_s() - self._started_at_s)
+        at = max(context.clock.now(), self._started_at + duration)
         if (succeeded and self._task.kind in IMAGE_CHANGING_KINDS) or await self._have_nodes_same_version():
             await context.journal.update_upgrade_periods(lambda periods: end_periods(periods, at))
 
