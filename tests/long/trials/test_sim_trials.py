@@ -108,6 +108,7 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
         125_238,
         125_333,
         2_000_100,
+        3_000_140,
     ],
     ids=[
         "the wait for requests ends",
@@ -123,6 +124,7 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
         "an absent node's replica is rebuilt within a batch",
         "a master is absent beside a temporary master",
         "a half-restored cluster takes a snapshot",
+        "the clock is set back before the task ends",
     ],
 )
 def test_regression_seed_finds_no_violations(seed: int, template: Path) -> None:
