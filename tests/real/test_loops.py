@@ -18,9 +18,9 @@ from shardlift.background.loops import run_all_loops
 from shardlift.config.settings import Settings
 from shardlift.model import TaskStatus
 from shardlift.store.database import Database
-from shardlift.store.postgresql import open_database
+from shardlift.store.postgresql import open_connection, open_database
 from tests.support.databases.fleet import submit_upgrades, wait_for_tasks
-from tests.support.databases.postgresql import run_postgres_server
+from tests.support.databases.postgresql import get_shared_server, run_postgres_server
 
 
 async def test_background_work_restarts_after_unexpected_error(fast_home: Path) -> None:
@@ -134,3 +134,25 @@ async def test_slow_read_transaction_does_not_time_out() -> None:
             await connection.exec_driver_sql("SELECT 1")
             await asyncio.sleep(5)
             assert await connection.scalar(text("SELECT 2")) == 2
+
+
+async def test_connection_is_closed_if_opening_is_canceled() -> None:
+    """A connection that stayed open would make `home copy` report that another process uses the database."""
+    url = get_shared_server().create_database()
+    waits = "SELECT wait_event FROM pg_stat_activity WHERE datname = current_database() AND application_name = %s"
+    with psycopg.connect(url, autocommit=True) as other:
+        # A function that hides the built-in one makes the setup of each new session hang.
+        other.execute("CREATE FUNCTION set_config(text, text, bool) RETURNS void LANGUAGE sql AS 'SELECT pg_sleep(60)'")
+        other.execute(f'ALTER DATABASE "{other.info.dbname}" SET search_path = public, pg_catalog'.encode())
+
+        async def wait_for_sessions(expected: list[tuple[str]]) -> None:
+            async with asyncio.timeout(20):
+                while other.execute(waits, ("shardlift",)).fetchall() != expected:  # noqa: ASYNC110  (no event)
+                    await asyncio.sleep(0.02)
+
+        opening = asyncio.create_task(open_connection(url))
+        await wait_for_sessions([("PgSleep",)])
+        opening.cancel()
+        await asyncio.wait([opening])  # The task keeps its traceback, so no garbage collection closes the connection.
+        await wait_for_sessions([])
+        assert opening.cancelled()

@@ -121,8 +121,12 @@ def _connect_sync(
 async def open_connection(url: str, *, autocommit: bool = False) -> psycopg.AsyncConnection[Any]:
     """Open an async connection with Shardlift's timeouts and without pipelining (see `_Cursor`)."""
     connection = await psycopg.AsyncConnection.connect(build_conninfo(url), autocommit=True, cursor_factory=_Cursor)
-    await connection.execute(_build_session_setup(_LOCK_TIMEOUT_S))
-    await connection.set_autocommit(autocommit)
+    try:
+        await connection.execute(_build_session_setup(_LOCK_TIMEOUT_S))
+        await connection.set_autocommit(autocommit)
+    except BaseException:  # including a cancellation: no caller has the connection yet, so none could close it
+        await connection.close()
+        raise
     return connection
 
 
