@@ -19,7 +19,6 @@ _INNER_HITS = "nested"
 
 
 def build_random_sample_call(index: str, size: int) -> Call:
-
     return _make_search(index, {"size": size, "_source": False, "query": {"function_score": {"random_score": {}}}})
 
 

@@ -31,10 +31,11 @@ from shardlift.execution.context import (
 )
 from shardlift.execution.gates import NextNodeGate
 from shardlift.execution.last_step import is_last_step
-from shardlift.execution.nodes.absent_nodes import OutdatedChecksError, SharedShardError
+from shardlift.execution.nodes.absent_nodes import OutdatedChecksError
 from shardlift.execution.nodes.new_hosts import list_pending_moves, prepare_new_hosts
 from shardlift.execution.preparation import prepare_task, run_with_host_progress
 from shardlift.execution.procedures import create_procedure
+from shardlift.execution.steps.safety_check import SharedShardError
 from shardlift.execution.task_claim import renew_claim
 from shardlift.execution.task_completion import TaskFinisher
 from shardlift.execution.task_run import StopRun, TaskRun

@@ -20,13 +20,6 @@ class OutdatedChecksError(Exception):
     """
 
 
-class SharedShardError(Exception):
-    """Raised if the nodes of a batch hold all copies of a shard, so that they must stop one at a time.
-
-    That happens when the engine rebuilds the replicas of an absent node on other nodes.
-    """
-
-
 def list_absent_nodes(ctx: StepContext, members: Members) -> list[str]:
     """Return the nodes that have left the cluster and can return, except the other nodes of the batch.
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from shardlift.execution.context import POLL_IDLE_FACTOR, StepContext, StepFailedError, StepResult
-from shardlift.execution.nodes.absent_nodes import SharedShardError, list_absent_nodes, wait_for_absent_nodes
+from shardlift.execution.nodes.absent_nodes import list_absent_nodes, wait_for_absent_nodes
 from shardlift.execution.nodes.stop_check import fetch_stop_rule_input
 from shardlift.execution.shards.late_copies import relocate_new_shards
 from shardlift.messages.formatting import pluralize
@@ -28,6 +28,13 @@ _TRANSIENT_RULES = frozenset(
 _LAST_COPY = "last_started_copy"
 
 
+class SharedShardError(Exception):
+    """Raised if the nodes of a batch hold all copies of a shard, so that they must stop one at a time.
+
+    That happens when the engine rebuilds the replicas of an absent node on other nodes.
+    """
+
+
 async def run_safety_check(ctx: StepContext) -> StepResult:
     """Evaluate every node rule on a fresh observation, and record the node's identity.
 
@@ -38,7 +45,10 @@ async def run_safety_check(ctx: StepContext) -> StepResult:
     moves the last copies of new indices. A resumed task repeats it, because the earlier result may be outdated.
     """
     notes = await ctx.undo_log.reapply_settings()
-    state, findings = await _wait_for_safety_checks_to_pass(ctx)
+    passed = None
+    while passed is None:  # a node that has returned gets the whole timeout for its recovery
+        passed = await _poll_safety_checks(ctx)
+    state, findings = passed
     notes = *notes, *(str(finding) for finding in findings)
     noted = f" Note: {'; '.join(notes)}." if notes else ""
     outcome = (
@@ -52,15 +62,11 @@ async def run_safety_check(ctx: StepContext) -> StepResult:
     return StepResult(outcome, {**identity, HAS_JOBS: bool(state.active_features)})
 
 
-async def _wait_for_safety_checks_to_pass(ctx: StepContext) -> tuple[Observation, tuple[Finding, ...]]:
-    """Poll until no rule blocks, and return that observation with its warnings. Raises StepFailedError."""
-    while True:  # a node that has returned gets the whole timeout for its recovery
-        if passed := await _poll_safety_checks(ctx):
-            return passed
-
-
 async def _poll_safety_checks(ctx: StepContext) -> tuple[Observation, tuple[Finding, ...]] | None:
-    """Like `_wait_for_safety_checks_to_pass`, but return None after a wait for an absent node."""
+    """Poll until no rule blocks, and return that observation with its warnings.
+
+    Returns None after a wait for an absent node. Raises StepFailedError or SharedShardError.
+    """
     blocking: tuple[Finding, ...] = ()
     next_check_s = ctx.clock.elapsed_s()
     red_since_s = None
