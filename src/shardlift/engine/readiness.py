@@ -267,11 +267,17 @@ def _parse_java_release(version: str | None) -> int | None:
 
 
 def parse_certificate_expiry(body: Json) -> dict[str, datetime]:
-    """Return the expiry dates of the node's own certificates, by file path.
+    """Return the earliest expiry date of the node's own certificates in each file.
 
-    Certificates without a private key are ignored, because an old CA certificate in the same file is harmless.
+    Certificates without a private key are ignored, because an old CA certificate in the same file is harmless. The
+    `http.p12` that Elasticsearch generates has two keys, and its CA is valid for longer than the node's certificate.
     """
-    return {entry["path"]: datetime.fromisoformat(entry["expiry"]) for entry in body if entry["has_private_key"]}
+    ends: dict[str, datetime] = {}
+    for entry in body:
+        if entry["has_private_key"]:
+            end = datetime.fromisoformat(entry["expiry"])
+            ends[entry["path"]] = min(end, ends.get(entry["path"], end))
+    return ends
 
 
 def parse_user_agents(body: Json) -> frozenset[str]:

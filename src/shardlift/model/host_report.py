@@ -109,7 +109,7 @@ class HostReport:
     A report for a restart includes only the conditions that affect startup.
 
     `start_timeout_s`: the start timeout, or None if unlimited.
-    `certificates`: each certificate file with its expiry time, or with None if it is unreadable.
+    `certificates`: each certificate file that the settings use, with its expiry time, or None if it is unreadable.
     `free`: the free space, by mount point.
     `interferes`: systemd units and cron files that could modify the host during the upgrade.
     `keystore`: `none`, `plain`, `password` or `unknown`.

@@ -9,11 +9,11 @@ import pytest
 
 from shardlift.engine.rest import RestEngine
 from shardlift.engine.transport import Transport
-from shardlift.model import EngineKind
+from shardlift.model import Deprecation, EngineKind, Readiness, Version
 from shardlift.planning.rules.readiness import deprecations_resolved
 from shardlift.simulator.builder import make_sim_image
 from tests.support.clusters.elastic_stack import GEOIP, ElasticStack
-from tests.support.clusters.observations import HOST, NAMES, make_rule_input
+from tests.support.clusters.observations import HOST, NAMES, make_observation, make_rule_input
 from tests.support.clusters.rest_cluster import RestNode, serve_cluster
 
 KIBANA, SIGNALS = ".kibana_7.17.29_001", ".siem-signals-default-000001"
@@ -22,6 +22,7 @@ MAPPINGS = {name: {} for name in ("books", GEOIP, ".tasks", KIBANA, SIGNALS)} | 
 }
 ROLES = {"librarian": {"indices": [{"names": ["books*"], "privileges": ["read", "write"]}]}}
 TRANSLATED = ("node.master", "node.data", "xpack.monitoring.enabled", "bootstrap.system_call_filter")
+REMOVE = "Remove the following settings or the node will fail to start in 8.0:"
 
 
 @contextmanager
@@ -50,6 +51,30 @@ async def test_only_translated_node_settings_stop_blocking_and_only_with_host_ac
     ):
         blocking = [finding.reason for finding in deprecations_resolved(rule_input) if finding.severity == "block"]
         assert blocking == [f"Setting [{key}] is deprecated" for key in expected]
+
+
+@pytest.mark.parametrize(
+    ("details", "blocks"),
+    [
+        (f"Use gateway.expected_data_nodes. {REMOVE} [gateway.expected_nodes,gateway.recover_after_nodes]", False),
+        (f"{REMOVE} [thread_pool.search.max_queue_size]. (nodes impacted: [data-0])", False),
+        ("Replace the search.remote settings [search.remote.a.seeds,search.remote.connect] with their secure", False),
+        (f"{REMOVE} [gateway.expected_nodes,plugin.unknown]", True),
+        ("Set [gateway.expected_nodes] to zero", True),
+    ],
+)
+def test_translated_settings_are_recognized_in_details_of_deprecation(details, blocks):
+    deprecation = Deprecation("node_settings", "", critical=True, message="It is unsupported", details=details, url="")
+    observation = make_observation(readiness=Readiness(deprecations=(deprecation,)))
+    old = [replace(node, engine=EngineKind.ELASTICSEARCH, version=Version(7, 17, 29)) for node in observation.nodes]
+    rule_input = make_rule_input(
+        observation=replace(observation, nodes=tuple(old)),
+        has_operator_installation=True,
+        image=make_sim_image("8.19.21", EngineKind.ELASTICSEARCH),
+    )
+    (by_hand,) = deprecations_resolved(rule_input)
+    assert "restart each node" in by_hand.remedy
+    assert bool([*deprecations_resolved(replace(rule_input, hosts={NAMES[0]: HOST}))]) is blocks
 
 
 @pytest.mark.slow

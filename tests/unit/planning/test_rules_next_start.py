@@ -12,9 +12,10 @@ from pathlib import Path
 import pytest
 
 from shardlift.execution.preparation import fetch_host_reports
+from shardlift.hosts.configuration.certificates import list_transport_certificates, list_used_certificates
 from shardlift.hosts.protocol import HostUnreachableError
-from shardlift.hosts.relocation.transport_certificates import list_transport_certificates
 from shardlift.model import Finding, Policy, Readiness, Severity, Strategy, TaskKind
+from shardlift.model.home_files import HomeChanges
 from shardlift.model.host_report import PasswordSource
 from shardlift.model.requests import Intent
 from shardlift.planning.rules.registry import check_plan
@@ -149,3 +150,39 @@ async def test_unreachable_host_does_not_fail_check(tmp_path: Path) -> None:
     assert (await fetch_host_reports(hosts, CLUSTER, NEW, replacement))[
         NAMES[0]
     ].unreachable_reason == "no route to host"
+
+
+HTTP = "xpack.security.http.ssl:\n  keystore.path: certs/node.pem\n"
+
+
+@pytest.mark.parametrize(
+    ("text", "is_used"),
+    [
+        (HTTP, True),
+        (f"{HTTP}  enabled: false\n", False),
+        (f"{HTTP}xpack.security.enabled: false\n", False),
+        (f"{HTTP}  enabled: false\nxpack.security.transport.ssl.certificate: ./certs/node.pem\n", True),
+        ("# a: certs/node.pem\na: certs/new.pem  # certs/node.pem\n", False),
+        ("a: new/certs/node.pem\n", False),
+        ("a: ['ca.pem', \"/etc/search/certs/node.pem\"]\n", True),
+        ("a:\n  - ca.pem\n  - certs/node.pem\n", True),
+        ("a: ${CONFIG}/certs/node.pem\n", True),
+        ("a: ${FILE:certs/node.pem}\n", True),
+        ("plugins.security.ssl.transport.pemcert_filepath: certs/node.pem\nplugins.security.disabled: true\n", False),
+        ("[", True),
+    ],
+)
+def test_certificate_counts_only_if_setting_in_effect_names_it(text: str, is_used: bool) -> None:
+    assert bool(list_used_certificates(["/etc/search/certs/node.pem"], text.encode(), "/etc/search")) is is_used
+
+
+async def test_upgrade_check_ignores_expired_certificates_that_lie_around(tmp_path: Path) -> None:
+    used, *others = (("/certs/node.pem", 1e9), (f"{HOST.config}/node.pem", 1e9), (f"{HOST.config}/node-2024.pem", 1e9))
+    _, hosts = make_remote_hosts(
+        tmp_path,
+        inspect_host=[replace(HOST, certificates=(used, *others))],
+        find_home_changes=[HomeChanges()],
+        read_config_file=[f"{PLUGIN}# until last year: node-2024.pem\n".encode()],
+    )
+    reports = await hosts.inspect_hosts([replace(node, image_id="opensearch:2.19.4") for node in CLUSTER.nodes])
+    assert {report.certificates for report in reports.values()} == {(used,)}

@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from shardlift.engine.readiness import parse_certificate_expiry
 from shardlift.model import (
     ClusterSettings,
     Deprecation,
@@ -275,6 +276,29 @@ def test_elastic_clients_two_major_versions_behind_are_reported() -> None:
 def test_certificate_severity_depends_on_time_until_expiry(days: float, severity: list[str]) -> None:
     readiness = Readiness(certificate_expiry={"certs/node.pem": make_observation().at + timedelta(days=days)})
     assert [str(finding.severity) for finding in check_plan(make_rule_input(readiness=readiness))] == severity
+
+
+@pytest.mark.parametrize(
+    ("layers", "expired", "severity"),
+    [
+        (("transport",), "http", "warn"),
+        (("transport",), "transport", "block"),
+        (("transport", "http"), "http", "block"),
+        ((), "transport", "warn"),
+    ],
+)
+def test_expired_certificate_blocks_only_if_its_layer_uses_tls(layers, expired: str, severity: str) -> None:
+    at = make_observation().at
+    settings = {f"xpack.security.{layer}.ssl.enabled": "true" for layer in layers}
+    listed = [
+        {"path": f"certs/{layer}.p12", "has_private_key": True, "expiry": (at + timedelta(days=days)).isoformat()}
+        for layer in ("http", "transport")
+        for days in (-1 if layer == expired else 100, 400)  # the second one is the CA
+    ]
+    host = ObservedHost("a", settings, java=21, has_custom_java=False)
+    readiness = Readiness(hosts=(host,), certificate_expiry=parse_certificate_expiry(listed))
+    findings = check_plan(make_rule_input(readiness=readiness))
+    assert [str(finding.severity) for finding in findings if finding.rule == "certificates_valid"] == [severity]
 
 
 def test_remote_clusters_in_config_file_are_reported_for_minor_upgrade() -> None:

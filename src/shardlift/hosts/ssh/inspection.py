@@ -12,10 +12,10 @@ from shardlift.hosts.activity import track_activity
 from shardlift.hosts.agent.compatibility import OutdatedAgentError
 from shardlift.hosts.agent.programs import MissingProgramsError
 from shardlift.hosts.concurrency import map_concurrently
+from shardlift.hosts.configuration.certificates import list_transport_certificates, list_used_certificates
 from shardlift.hosts.protocol import (
     HostUnreachableError,
 )
-from shardlift.hosts.relocation.transport_certificates import list_transport_certificates
 from shardlift.hosts.ssh.config_changes import UnitConfigPlanner, list_files_to_merge
 from shardlift.hosts.ssh.original_release import OriginalReleases
 from shardlift.hosts.ssh.rehearsal import run_upgrade_rehearsal
@@ -44,7 +44,7 @@ class UnitInspector:
             with track_activity(node.name, "reading its installation and package repositories"):
                 host_report = await self._driver.get_host_agent(node.address).inspect_host(self._driver.get_unit(node))
                 host_report = replace(
-                    host_report,
+                    await self._classify_certificates(node, host_report),
                     uploadable_files=self._images.extras.list_files(str(self._driver.get_release(node).engine)),
                 )
                 changes = await self._originals.find_changes(self._driver.get_host_agent(node.address), host_report)
@@ -71,6 +71,21 @@ class UnitInspector:
         return {
             node.name: report for node, report in zip(nodes, await map_concurrently(nodes, inspect_node), strict=True)
         }
+
+    async def _classify_certificates(self, node: Node, report: HostReport) -> HostReport:
+        """Drop the certificates that the node's next start will not use, and mark those of the transport layer."""
+        if not report.certificates:
+            return report
+        agent = self._driver.get_host_agent(node.address)
+        content = await agent.read_config_file(self._driver.get_unit(node), *self._driver.list_settings_files(node))
+        if not content:
+            return report
+        used = await asyncio.to_thread(list_used_certificates, dict(report.certificates), content, report.config)
+        return replace(
+            report,
+            certificates=tuple((file, end_s) for file, end_s in report.certificates if file in used),
+            transport_certificates=await asyncio.to_thread(list_transport_certificates, content, report.config),
+        )
 
     async def _find_restore_problem(
         self, node: Node, installed: InstalledPackage, *, rehearse: bool
@@ -109,13 +124,7 @@ class UnitInspector:
             try:
                 with track_activity(node.name, "checking the requirements for its next start"):
                     report = await agent.inspect_startup(self._driver.get_unit(node))
-                    content = (
-                        await agent.read_config_file(
-                            self._driver.get_unit(node), *self._driver.list_settings_files(node)
-                        )
-                        if report.certificates
-                        else None
-                    )
+                    return await self._classify_certificates(node, report)
             except MissingProgramsError as error:
                 return HostReport(unreachable_reason=error.message, missing_programs=error.missing)
             except DriverError as error:
@@ -123,8 +132,6 @@ class UnitInspector:
                     unreachable_reason=error.explanation,
                     cannot_empty=(error.message, str(error.remedy)) if isinstance(error, OutdatedAgentError) else None,
                 )
-            files = await asyncio.to_thread(list_transport_certificates, content, report.config) if content else ()
-            return replace(report, transport_certificates=files)
 
         return {
             node.name: report for node, report in zip(nodes, await map_concurrently(nodes, inspect_node), strict=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import posixpath
 import re
 from collections.abc import Iterator
 from datetime import timedelta
@@ -9,7 +10,7 @@ from datetime import timedelta
 from shardlift.messages.formatting import format_names, format_release
 from shardlift.messages.quoting import request
 from shardlift.messages.remedy import advise, join_remedies
-from shardlift.model import Deprecation, EngineKind, Finding, Image, ObservedHost, TaskKind, Version
+from shardlift.model import Deprecation, EngineKind, Finding, Image, ObservedHost, Readiness, TaskKind, Version
 from shardlift.model.cluster import COMPOSE, COMPOSE_SSH
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.remedy_requests import format_index_update
@@ -25,7 +26,12 @@ OVERRIDE = "compatibility.override_main_response_version"
 _SECURITY = "/_plugins/_security/api/validate"
 _DEPRECATIONS = "/_migration/deprecations"
 _ELASTIC_PROGRAM = re.compile(r"(beat|logstash|kibana|elasticsearch)[\w-]{0,64}/(\d{1,9})\.", re.IGNORECASE)
-_DEPRECATED_SETTING = re.compile(r"[Ss]etting \[([\w.-]+)\] is deprecated")  # as in `NodeDeprecationChecks`
+# The ways in which `NodeDeprecationChecks` names the settings to remove, in a message or in its details.
+_DEPRECATED_SETTINGS = (
+    re.compile(r"^[Ss]etting \[([\w.-]+)\] is deprecated"),
+    re.compile(r"Remove the following settings or the node will fail to start in 8\.0: \[([\w.,-]+)\]"),
+    re.compile(r"^Replace the search\.remote settings \[([\w.,-]+)\]"),
+)
 _EXPIRES_NOW = timedelta(days=1)
 _EXPIRES_SOON = timedelta(days=14)
 _SECURITY_INDEX = ".opendistro_security"
@@ -188,13 +194,21 @@ def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _can_translate(rule_input: RuleInput, deprecation: Deprecation) -> bool:
-    """Return whether the deprecation is about a line in the nodes' files that Shardlift can rename or remove."""
-    match = _DEPRECATED_SETTING.match(deprecation.message) if deprecation.group == "node_settings" else None
+    """Return whether the deprecation is about lines in the nodes' files that Shardlift can rename or remove."""
+    keys = _list_deprecated_settings(deprecation) if deprecation.group == "node_settings" else []
     settings = rule_input.observation.settings
-    if match is None or match[1] in {*settings.persistent, *settings.transient}:
+    if not keys or {*settings.persistent, *settings.transient}.intersection(keys):
         return False
-    removed = find_removed_setting(match[1], rule_input.image.engine, rule_input.image.version)
-    return removed is not None and not removed.decide
+    removals = (find_removed_setting(key, rule_input.image.engine, rule_input.image.version) for key in keys)
+    return all(removed is not None and not removed.decide for removed in removals)
+
+
+def _list_deprecated_settings(deprecation: Deprecation) -> list[str]:
+    for text in (deprecation.message, deprecation.details):
+        for pattern in _DEPRECATED_SETTINGS:
+            if match := pattern.search(text):
+                return match[1].split(",")
+    return []
 
 
 def _advise_deprecation_fix(rule_input: RuleInput, deprecations: list[Deprecation]) -> str:
@@ -210,8 +224,9 @@ def _advise_deprecation_fix(rule_input: RuleInput, deprecations: list[Deprecatio
     alternative = "; or upgrade with host access, so that Shardlift translates it" * _can_translate(
         rule_input, deprecation
     )
+    restart = "restart each node whose files you have changed, " * (deprecation.group == "node_settings")
     return (
-        f"follow {deprecation.url or 'the breaking changes of the target version'}, "
+        f"follow {deprecation.url or 'the breaking changes of the target version'}, {restart}"
         f"and verify that {_format_deprecations_request(rule_input)} "
         f"no longer lists it{alternative}"
     )
@@ -403,17 +418,29 @@ def certificates_valid(rule_input: RuleInput) -> Iterator[Finding]:
     A running node keeps its connections, but cannot rejoin with an expired certificate. The rule warns, and blocks an
     upgrade from one day before expiry. For a URL, it only warns, because the certificate may belong to a proxy. Only
     Elasticsearch lists transport certificates; check those of OpenSearch and of the other nodes manually.
+
+    Elasticsearch also lists the certificates of a layer whose TLS is off, but not which layer a file belongs to. If TLS
+    is off for HTTP, a file whose name starts with `http` only gets a warning. If it is off for both, every file does.
     """
     readiness = rule_input.observation.readiness
     at = rule_input.observation.at
     if readiness is None:
         return
     for path, end in sorted(readiness.certificate_expiry.items()):
-        if end - at < _EXPIRES_SOON:
+        if end - at >= _EXPIRES_SOON:
+            continue
+        evidence = f"{path} is valid until {end:%Y-%m-%d %H:%M} UTC"
+        if _is_certificate_unused(readiness, path):
+            yield warns(
+                reason="a certificate is about to expire, but seems to be unused, because TLS is off for HTTP",
+                evidence=evidence,
+                remedy="renew it before you turn TLS on, or remove its settings",
+            )
+        else:
             report = blocks if end - at < _EXPIRES_NOW and rule_input.kind is TaskKind.UPGRADING else warns
             yield report(
                 reason="a node certificate is about to expire, and the node cannot rejoin without a valid one",
-                evidence=f"{path} is valid until {end:%Y-%m-%d %H:%M} UTC",
+                evidence=evidence,
                 remedy="renew the certificates on all nodes; GET _ssl/certificates shows those of one node",
             )
     listed = set(readiness.certificate_expiry.values())
@@ -425,3 +452,13 @@ def certificates_valid(rule_input: RuleInput) -> Iterator[Finding]:
             evidence=f"the certificate at {format_names(urls)} is valid until {end:%Y-%m-%d %H:%M} UTC",
             remedy="renew it first, and also check the transport certificates",
         )
+
+
+def _is_certificate_unused(readiness: Readiness, path: str) -> bool:
+    def is_tls_off(layer: str) -> bool:
+        return all(host.settings.get(f"xpack.security.{layer}.ssl.enabled") != "true" for host in readiness.hosts)
+
+    if not readiness.hosts or readiness.unknown_settings or not is_tls_off("http"):
+        return False
+    has_other_file = len(readiness.certificate_expiry) > 1
+    return is_tls_off("transport") or (has_other_file and posixpath.basename(path).startswith("http"))
