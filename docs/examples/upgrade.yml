@@ -18,6 +18,12 @@
     usual:
       # Download before stopping the node, in case the package repository is unreachable or lacks the release.
       stop: |
+        # The package would overwrite the target of a linked JDK.
+        for link in /usr/share/{{ engine }}/jdk /usr/share/{{ engine }}/jdk/lib /usr/share/{{ engine }}/jdk/lib/security; do
+            test -L $link || continue
+            packaged=$(dpkg-query -L {{ engine }})
+            [[ $packaged != *"$link/"* ]] || { echo "remove the link $link first" >&2; exit 1; }
+        done
         dpkg --set-selections </dev/null  # if dpkg was interrupted, this updates its database
         apt-get update || true
         {{ get }} --download-only {{ engine }}={{ version }}

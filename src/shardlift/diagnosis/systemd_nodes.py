@@ -52,6 +52,7 @@ class UnitEvidence(NodeEvidence):
     reports_progress: bool = True
     may_engine_own_home: bool = True
     may_lack_bundled_plugins: bool = True
+    has_linked_jdk: bool = False
     linked_home: str = ""
     can_root_relink: bool = False
     other_jars: tuple[str, ...] = ()
@@ -137,6 +138,7 @@ async def _read_files(agent: HostAgent, node: UnitEvidence, response: AgentRespo
         reports_progress=reports_progress,
         may_engine_own_home=not response.get_value("read_only_home"),
         may_lack_bundled_plugins=not reports_progress or bool(response.get_values("removed_plugin")),
+        has_linked_jdk=bool(response.get_value("linked_jdk")),
         linked_home=decode_text(response.get_value("linked_home")),
         can_root_relink=bool(response.get_value("root_owns_link")),
         other_jars=tuple(map(decode_text, response.get_values("other_jar"))),

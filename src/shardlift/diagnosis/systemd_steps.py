@@ -164,7 +164,8 @@ class UnitRunbook:
         else:
             installation = self._plan_installation(target)
             text = f"Download {target}. The host needs the vendor's {target.version.major}.x package repository"
-            yield self._make_step(StepKind.DOWNLOAD, text, installation.iter_download())
+            check = installation.iter_jdk_link_check() if node.has_linked_jdk else ()
+            yield self._make_step(StepKind.DOWNLOAD, text, (*check, *installation.iter_download()))
             yield self._make_guarded_step(StepKind.INSTALL, f"Install {target}", installation.iter_install(), warning)
 
     def _make_archive_step(self, target: EngineRelease, warning: str) -> DiagnosisStep:

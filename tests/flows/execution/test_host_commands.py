@@ -197,3 +197,14 @@ def test_major_upgrade_requires_new_package_repository(wording) -> None:
     assert "opensearch 3.x" in major
     assert "opensearch 2.x" not in minor
     assert [message.partition("`")[0] for message in (major, minor)] == wording
+
+
+@pytest.mark.parametrize("method", ["canary", "playbook"])
+def test_linked_jdk_is_refused_before_node_stops(host: FakePackageHost, method: str) -> None:
+    """The canary's script uses pipefail, and the list of files is longer than a pipe's buffer."""
+    jdk = host.directory / "usr/share/opensearch/jdk"
+    jdk.symlink_to("lib")
+    (host.directory / "bin/dpkg-query").write_text(f"#!/bin/bash\nprintf '{jdk}/%s\\n' {{1..20000}}\n")
+    canary = build_upgrade_command(node(), make_image("3.4.0"), canary=True)
+    assert host.run(str(canary) if method == "canary" else build_playbook_command("stop")) == 1
+    assert host.read("runs") == "old\n"

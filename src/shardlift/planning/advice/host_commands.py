@@ -122,7 +122,8 @@ class PackageInstallation:
         yield command("jdk={}", f"{self.service.home}/jdk")
         yield 'for link in "$jdk"{,/lib,/lib/security}; do'
         yield 'test -L "$link" || continue'
-        yield f'! {self._build_file_listing()} | grep -qF "$link/" || fail "remove the link $link first"'
+        yield f"packaged=$({self._build_file_listing()})"  # a pipe to grep could fail, and would then pass the check
+        yield '[[ $packaged != *"$link/"* ]] || fail "remove the link $link first"'
         yield "done"
 
     def iter_download(self) -> Iterator[str]:

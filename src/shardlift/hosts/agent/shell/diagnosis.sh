@@ -58,6 +58,7 @@ diagnose() {
     list_diagnosed_data_paths | label_lines data_path
     plugins
     removed_plugins | label_lines removed_plugin
+    as_engine test ! -L "$home/jdk" -a ! -L "$home/jdk/lib" -a ! -L "$home/jdk/lib/security" || put linked_jdk yes
     ! root_only "$(above "$home")" || put root_owns_link yes
     sh -c "$READ_EVIDENCE" sh backups "/var/backups/${unit%.service}"
     if ! read_evidence installation "$home" "$conf" "$product" || ! read_data_evidence data; then
