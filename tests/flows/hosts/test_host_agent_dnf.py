@@ -120,3 +120,9 @@ def test_dnf5_version_lock_is_updated_on_upgrade(fedora: AgentShell) -> None:
     assert fedora.run(f"{SETUP} rpm_is_held && rpm_move_hold 2.19.4 && echo held") == "held\n"
     assert locks.read_text() == LOCKS.replace("2.19.4", "3.4.0", 1)
     assert fedora.run(f"{SETUP} package=elasticsearch; rpm_is_held && echo held") == ""
+
+
+def test_version_lock_of_other_package_is_no_hold(host: AgentShell) -> None:
+    for package, expected in (("opensearch-dashboards", ""), ("opensearch", "held\n")):
+        host.write("versionlock.toml", f"{package}-0:2.19.4-1.*\n")
+        assert host.run(f"{SETUP} rpm_is_held && echo held") == expected

@@ -29,7 +29,7 @@ rpm_unpackaged() {
 rpm_keeps_other_files() { :; }
 
 # shellcheck disable=SC2086 # several files
-rpm_is_held() { grep -qsE "^([0-9]+:)?$package-|^name *= *\"$package\"" $VERSION_LOCKS; }
+rpm_is_held() { grep -qsE "^([0-9]+:)?$package-[0-9]|^name *= *\"$package\"" $VERSION_LOCKS; }
 
 rpm_read_default() {
     rpm -qpl "$(staged_file rpm)" | grep -qxF "/etc/$package/$1" && rpm_read_file "$(staged_file rpm)" "/etc/$package/$1"
@@ -156,11 +156,13 @@ rpm_refresh_command() { echo 'dnf makecache'; }
 
 rpm_refresh() {
     local problem
+    # With repo_gpgcheck=1, dnf 4 asks before it accepts the repository's key. With dnf5, the operator installs the key.
     set -- --setopt=timeout=20 --setopt=retries=1 --refresh makecache
+    is_dnf5 || set -- --assumeyes "$@"
     run_dnf "$@" || locked "$output" || { problem=$output && run_dnf_anyway "$@" && output=$problem; }
 }
 
-rpm_source_errors() { printf '%s\n' "$1" | grep -E '^ *- |^Error:|^Failed to download'; } # OUTPUT of `refresh`
+rpm_source_errors() { printf '%s\n' "$1" | grep -E '^ *- |(^|: )Error:|^Failed to download'; } # OUTPUT of `refresh`
 
 rpm_offered() {
     run_dnf_anyway --cacheonly repoquery --queryformat '%{version}\n' "$package" && printf '%s\n' "$output" | grep '^[0-9]'
