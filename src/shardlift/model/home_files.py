@@ -1,4 +1,4 @@
-"""The files that the operator has changed or added in an engine's home directory."""
+"""The files that the operator has changed, added or deleted in an engine's home directory."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ COPIES_DIR = "/var/lib/shardlift-replaced"
 class TrustStoreState(StrEnum):
     """How the bundled JDK's trust store differs from the release.
 
+    `UNKNOWN`: it was not checked, or it has changed and keytool failed to run.
     `LINKED`: it is a link to a file outside the home directory.
     `OTHER_JDK`: the operator has replaced the JDK, or linked one of the directories that contain the store.
     `INACCESSIBLE`: it has changed, and the host agent cannot list or replace it.
@@ -32,7 +33,7 @@ class HomeFile:
     """A file that differs from the release.
 
     `name`: relative to the home directory.
-    `change`: changed, added or linked.
+    `change`: changed, added, linked, deleted, or `plugin` for a file in an added plugin, which may be the operator's.
     `copied`: whether an upgrade keeps a copy.
     `restorable`: whether the host agent can also write that copy back.
     """
@@ -45,11 +46,12 @@ class HomeFile:
 
 @dataclass(frozen=True, slots=True)
 class HomeChanges:
-    """The differences between a home directory and its release, without configuration, data, logs and plugins.
+    """The differences between a home directory and its release, without configuration, data and logs.
 
     `omitted`: the number of further files, which get no copy.
     `has_original`: whether the release's own trust store is available, which shows the added certificates.
     None if that depends on a download.
+    `is_partial`: the host agent is too old to find deleted files, and the files in plugins.
     `unchecked`, `remedy`: why the differences are unknown, and what to do about it. Both are empty if they are known.
     """
 
@@ -57,5 +59,6 @@ class HomeChanges:
     omitted: int = 0
     trust_store: TrustStoreState = TrustStoreState.UNKNOWN
     has_original: bool | None = None
+    is_partial: bool = False
     unchecked: str = ""
     remedy: str = ""

@@ -25,6 +25,7 @@ likely_data_paths() { echo "$home/disk [1]"; }
 """
 # In these tests, a store is the output of `keytool -list -rfc`. tests/real/hosts uses the real program.
 _KEYTOOL = "#!/bin/sh\ncat store\n"
+_PACKAGED = ("plugins/own/plugin-descriptor.properties", "plugins/own/a.txt", "bin/own/tool", "modules/ml/lib/a.jar")
 
 
 def format_entry(alias: str, encoded: str) -> str:
@@ -36,7 +37,7 @@ def format_entry(alias: str, encoded: str) -> str:
 def host() -> Iterator[AgentShell]:
     with open_agent_shell() as shell:
         shell.stub_program("sync", "true")
-        for name in ("bin/env", "lib/opensearch-2.19.4.jar", "jdk/release", "plugins/extra/a.jar", "config/a.yml"):
+        for name in ("bin/env", "lib/opensearch-2.19.4.jar", "jdk/release", "config/a.yml", *_PACKAGED):
             shell.write(f"engine/{name}", "original\n")
         shell.write("engine/jdk/bin/keytool", _KEYTOOL, 0o755)
         shell.write(f"engine/{TRUST_STORE}", format_entry("vendor", "VVVV"))
@@ -54,7 +55,7 @@ def find_changes(host: AgentShell, script: str = ":") -> HomeChanges:
     )
 
 
-def test_files_of_running_node_and_plugins_are_ignored(host: AgentShell) -> None:
+def test_files_of_running_node_and_programs_of_added_plugins_are_ignored(host: AgentShell) -> None:
     directories = ("data", "logs", "settings", "disk [1]", "plugins/extra", "bin/extra", "previous-version")
     for name in (
         "java_pid1.hprof",
@@ -132,3 +133,67 @@ def test_certificates_are_not_imported_through_link_of_new_release(host: AgentSh
     host.write(f"engine/{TRUST_STORE}", format_entry("mine", "MMMM"))
     install = f"save_home_files; set_aside_home_files; mv {linked} ../target; ln -s $HOST/target {linked}"
     assert "uncarried" in host.run(f"{SETUP} {install}; carry_trust_store; report_carried_files")
+
+
+def test_failure_of_keytool_fails_backup_unless_it_rejects_store(host: AgentShell) -> None:
+    host.write(f"engine/{TRUST_STORE}", format_entry("mine", "MMMM"))
+    fail_keytool = "use_keytool() {{ echo '{}'; false; }}".format
+    crash = fail_keytool("Error occurred during initialization of VM")
+    assert find_changes(host, crash).trust_store is TrustStoreState.UNKNOWN
+    assert "cannot list the certificates" in host.run(f"{SETUP} {crash}; save_home_files")
+    assert host.run(f"{SETUP} {crash}; set_aside_later_changes; ls $REPLACED/$key$home/jdk/lib/security") == "cacerts\n"
+    rejection = fail_keytool("keytool error: java.io.IOException: Invalid keystore format")
+    assert host.run(f"{SETUP} {rejection}; save_home_files; cat $task/$unit/home/trust-store") == "inaccessible\n"
+
+
+def test_files_in_plugins_are_named_and_copied(host: AgentShell) -> None:
+    for name in ("ik/config/brands.dic", "ik/ik.jar", "ik/plugin-descriptor.properties", "own/a.txt", "own/b.txt"):
+        host.write(f"engine/plugins/{name}", "mine")
+    changes = {file.name: file.change for file in find_changes(host).files}
+    assert changes == {
+        "plugins/ik/config/brands.dic": "plugin",
+        "plugins/own/a.txt": "changed",
+        "plugins/own/b.txt": "added",
+    }
+    copies = host.run(f"{SETUP} save_home_files; set_aside_home_files; cd $REPLACED/$key$home; find plugins -type f")
+    assert set(copies.split()) == changes.keys()
+
+
+@pytest.mark.parametrize("obstacle", ["COPY_BYTES_MAX=3", "rm $PACKAGES/opensearch-2.19.4.manifest"])
+def test_files_in_plugins_are_archived_if_they_get_no_copy(host: AgentShell, obstacle: str) -> None:
+    for name in ("ik.jar", "config/-my brands.dic"):
+        host.write(f"engine/plugins/ik/{name}", "mine")
+    script = "save_home_files; set_aside_home_files; tar -tf $REPLACED/$key$home/plugins.tar"
+    archived = host.run(f"{SETUP} {obstacle}; {script}").splitlines()
+    assert set(archived) == {"plugins/ik/config/-my brands.dic", "plugins/own/a.txt"}
+
+
+def test_deleted_files_stay_deleted_after_restore(host: AgentShell) -> None:
+    deleted = ["bin/env", "modules"]
+    changes = find_changes(host, f"cp -a . ../package; rm -r {' '.join(deleted)} plugins/own bin/own")
+    assert [(file.name, file.change) for file in changes.files] == [(name, "deleted") for name in deleted]
+    damage = "printf 'missing   %s\\n' $home/modules/ml/lib/a.jar $home/bin/environment | without_saved_changes"
+    assert host.run(f"{SETUP} save_home_files; {damage}").split() == [
+        "missing",
+        f"{host.directory}/engine/bin/environment",
+    ]
+    assert host.run(f"{SETUP} cp -a ../package/. .; restore_home_files; ls -d bin/env modules 2>/dev/null") == ""
+    reinstall = "cp -a ../package/. .; echo mine >bin/env; echo mine >modules/ml/mine"
+    assert host.run(f"{SETUP} {reinstall}; restore_home_files; find bin/env modules -type f").split() == [
+        "bin/env",
+        "modules/ml/mine",
+    ]
+
+
+@pytest.mark.parametrize("script", ["chmod 0 modules/ml", "rm -r modules/ml; ln -s ../bin modules/ml"])
+def test_hidden_file_is_not_reported_as_deleted(host: AgentShell, script: str) -> None:
+    assert "deleted" not in {file.change for file in find_changes(host, script).files}
+    host.run(f"{SETUP} chmod 755 modules/ml")
+
+
+@pytest.mark.parametrize(("options", "is_refused"), [("--groups --init-groups", False), ("--groups", True)])
+def test_old_setpriv_is_refused_before_files_seem_absent(host: AgentShell, options: str, is_refused: bool) -> None:
+    host.stub_program("setpriv", f"echo {options}")
+    host.write("engine/bin/opensearch", "")
+    host.stub_program("systemctl", 'echo User=nobody; echo "ExecStart={ path=$HOST/engine/bin/opensearch }"')
+    assert ("--by-hand" in host.run("unit=os.service; describe_folders")) is is_refused

@@ -36,7 +36,7 @@ class EngineHomes:
         return {line.partition(",")[0] for line in lines if "trustedCertEntry" in line and "[jdk]" not in line}
 
     def record_files(self, host: str = "h1") -> str:
-        return self.run(r"find bin lib jdk -printf '%p %u %m %l\n' -type f -exec md5sum {} + | sort", host)
+        return self.run(r"find bin lib jdk plugins -printf '%p %u %m %l\n' -type f -exec md5sum {} + | sort", host)
 
 
 def create_changed_homes(rack: Rack, directory: Path, kind: str, count: int = 1) -> EngineHomes:

@@ -20,6 +20,9 @@ CASES = {
     "carried": STORE,
     "no original": replace(STORE, has_original=False),
     "linked jdk": HomeChanges((HomeFile("jdk", "linked"),), trust_store=TrustStoreState.OTHER_JDK),
+    "keytool failed": replace(STORE, trust_store=TrustStoreState.UNKNOWN),
+    "history": HomeChanges((HomeFile("lib/a.jar", "deleted"), HomeFile("plugins/ik/a.dic", "plugin", copied=False))),
+    "older agent": HomeChanges(is_partial=True),
     "over the limit": HomeChanges((HomeFile("lib/a.jar", "added"), HomeFile("lib/b.jar", "changed", copied=False)), 3),
 }
 

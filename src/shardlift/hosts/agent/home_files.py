@@ -20,6 +20,7 @@ def parse_home_changes(response: AgentResponse) -> HomeChanges:
         omitted=int(response.get_value("total")) - len(files),
         trust_store=TrustStoreState(response.get_value("trust_store")),
         has_original={"yes": True, "no": False}.get(response.get_value("original")),
+        is_partial=not response.get_value("protocol"),  # reported from protocol 8 on
     )
 
 

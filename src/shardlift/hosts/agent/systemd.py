@@ -49,7 +49,7 @@ test "$(sha256sum <"$1.$$" | cut -c 1-64)" = "$2" && mv "$1.$$" "$1" || exit 1""
 PARTS = """head files arguments unit configured_paths next_start systemd guard data_entries data_paths staging sources
     installation packages deb rpm archive plugins keystore configuration restore_configuration restore install_job tidy
     moves spare settle kept kept_release running last_start metadata sandbox_environment rehearsal rollback_rehearsal
-    ask sandbox evidence diagnosis home_files trust_store deprecation_log main"""
+    ask sandbox evidence diagnosis home_files deleted_files trust_store deprecation_log main"""
 _NOTE_LINE_MAX = 2000  # as in shell/guard.sh
 
 

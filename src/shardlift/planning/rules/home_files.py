@@ -31,11 +31,11 @@ def _has_home_changes(rule_input: RuleInput) -> bool:
 
 @rule(RuleStage.PLAN | RuleStage.HOSTS, kinds=UPGRADES, verified_if=_has_home_changes)
 def engine_files_unchanged(rule_input: RuleInput) -> Iterator[Finding]:
-    """With `--ssh` or `--here`: no file in the engine's home directory was changed or added.
+    """With `--ssh` or `--here`: no file in the engine's home directory was changed, added or deleted.
 
-    An upgrade replaces the engine's files, including the bundled JDK and its trust store. Shardlift keeps a copy of
-    yours, and carries added certificates over. The rule only warns, also if it cannot check the files. It ignores
-    configuration, data, logs and plugins. See `shardlift docs hosts#changed-engine-files`.
+    An upgrade replaces the engine's files, including the plugins, the bundled JDK and its trust store. Shardlift keeps
+    a copy of yours, and carries added certificates over. The rule only warns, also if it cannot check the files. It
+    ignores configuration, data and logs. See `shardlift docs hosts#changed-engine-files`.
     """
     nodes = defaultdict[Finding, list[str]](list)
     for node in rule_input.nodes_to_stop:
@@ -55,12 +55,20 @@ def _check_home(host: HostReport, changes: HomeChanges) -> Iterator[Finding]:
             remedy=advise("{}; or, if you have added certificates, {}", changes.remedy, _advise_manual_import(host)),
         )
         return
+    if changes.is_partial:
+        yield warns(
+            reason="the upgrade keeps no copy of your files in plugins, and a recovery restores files that you deleted",
+            evidence="the installed host agent is too old to find them",
+            remedy=advise("update it with the commands that `shardlift host sudoers` prints"),
+        )
     if changes.files:
         yield _report_files(host, changes)
     if obstacle := _find_certificate_obstacle(host, changes):
         remedy = _advise_manual_import(host)
         if changes.trust_store is TrustStoreState.CHANGED:
             remedy = advise("add that release to Shardlift (`shardlift image add FILE`); or {}", remedy)
+        elif changes.trust_store is TrustStoreState.UNKNOWN:
+            remedy = "check that it runs and that /tmp has free space, then check again"
         yield warns(
             reason="certificates that you added to the JDK cannot be carried over", evidence=obstacle, remedy=remedy
         )
@@ -75,6 +83,8 @@ def _find_certificate_obstacle(host: HostReport, changes: HomeChanges) -> str:
             return f"{host.home}/jdk is linked or has been replaced, and the upgrade installs the bundled JDK there"
         case TrustStoreState.INACCESSIBLE:
             return f"the host agent cannot list or replace {host.home}/{TRUST_STORE}"
+        case TrustStoreState.UNKNOWN if any(file.name == TRUST_STORE for file in changes.files):
+            return f"{host.home}/jdk/bin/keytool failed to run; if it fails again, so does the upgrade"
         case _:
             return ""
 
@@ -88,29 +98,37 @@ def _report_files(host: HostReport, changes: HomeChanges) -> Finding:
     remedy = "after the upgrade, repeat the changes that you still need"
     if total == 1 and files[0].name == TRUST_STORE:
         remedy = "after the upgrade, test the connections that need your certificates"
-    if uncopied := total - sum(file.copied for file in files):
+    if uncopied := total - sum(map(_is_copied, files)):
         remedy = (
             f"back up {pluralize(uncopied, 'file')} yourself, because Shardlift copies at most {COPY_FILES_MAX} "
             f"readable files and {COPY_MIB_MAX} MiB; {remedy}"
         )
     return warns(
-        reason="files in the engine's home directory were changed or added",
+        reason="files in the engine's home directory differ from the release",
         evidence=f"{pluralize(total, 'file')} in {host.home}; the upgrade keeps copies in {COPIES_DIR}",
         details=details,
         remedy=remedy,
     )
 
 
+def _is_copied(file: HomeFile) -> bool:
+    return file.copied or file.name.startswith("plugins/")  # beyond the limits, these go into one archive
+
+
 def _describe_outcome(file: HomeFile, host: HostReport, changes: HomeChanges) -> str:
     is_package = host.installed.kind != "archive"
+    if file.change == "plugin":
+        return "in an added plugin, will not be copied to its new version"
     if file.name == TRUST_STORE and not _find_certificate_obstacle(host, changes):
         is_link = changes.trust_store is TrustStoreState.LINKED
         outcome = "the new JDK gets the same link" if is_link else "added certificates will be carried over"
+    elif file.change == "deleted":
+        outcome = "returns if the new release has it"
     elif file.change == "added":
         outcome = "stays in place" if is_package else "will not be copied to the new release"
     else:
         outcome = "will be replaced"
-    if not file.copied:
+    if not _is_copied(file):
         outcome += " (no copy)"
     elif is_package and file.change != "added" and not file.restorable:
         outcome += " (a rollback cannot restore it)"

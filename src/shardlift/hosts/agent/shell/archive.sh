@@ -215,6 +215,7 @@ archive_save() {
 archive_restore() {
     local real
     real=$(cat "$task/$unit/engine")
+    is_installed || (set_aside_plugin_files) # those of the newer release. A recovery does not depend on it.
     if was_side_by_side; then restore_side_by_side "$real"; else restore_in_place "$real"; fi
     find_task_markers 'unpack*' | xargs -r rm -f
 }

@@ -1,10 +1,12 @@
-# --- the files that the operator has changed or added in the engine's home, without configuration, data, logs and plugins.
+# --- the files that the operator has changed, added or deleted in the engine's home, without configuration, data and logs.
 #
 # A manifest has a line `DIGEST NAME` for each entry of a release, with `-` as the digest of a link or directory.
-# A change is a line `KIND COPY NAME`. KIND is changed, added or linked. COPY is `restorable`, `kept` if the agent
-# cannot write to that directory, or `none`. Names are relative to the home.
+# A change is a line `KIND COPY NAME`. KIND is changed, added, linked, deleted, or `plugin` for a file in an added plugin,
+# which has no manifest. COPY is `restorable`, `kept` if the agent cannot write to that directory, or `none`. Names are
+# relative to the home.
 #
-# TASK/UNIT/home has `version`, `changes`, and for the change in line N either N and N.mode, or N.link.
+# TASK/UNIT/home has `version`, `changes`, and for the change in line N either N and N.mode, or N.link, unless it is a
+# deletion. `uncopied-plugins` means that the changes lack a copy of some file in a plugin.
 # The same user reads and restores each file, so nobody gains permissions.
 COPY_BYTES_MAX=67108864 COPY_FILES_MAX=200 # as in model/home_files.py
 
@@ -45,7 +47,7 @@ can_replace() { beside "$1" test -w "$(above "$home/$1")"; } # NAME
 list_ignored_paths() { # print patterns for `find -path`
     local top path
     top=$(real_home)
-    printf './%s\n' config data logs plugins .cache pid '*.pid' '*.log' '*.hprof' "$NEXT*" "$PREVIOUS*"
+    printf './%s\n' config data logs .cache pid '*.pid' '*.log' '*.hprof' "$NEXT*" "$PREVIOUS*"
     echo ./securityadmin_demo.sh # from OpenSearch's earlier demo installer
     {
         as_engine ls "$home/plugins" | sed 's,^,./bin/,'
@@ -66,17 +68,21 @@ END
 
 digest_home() { # print `DIGEST  NAME` for the files in `manifest`
     local files
-    files=$(printf '%s\n' "$manifest" | grep -vE '^(- |[^ ]* (plugins|config)/)')
+    files=$(printf '%s\n' "$manifest" | grep -vE '^(- |[^ ]* config/)')
     printf '%s\n' "$files" | cut -d ' ' -f 2- | within "$home" xargs -d '\n' "$(digest_program "${files%% *}")" -- 2>/dev/null
 }
 
 compare_home() { # print `RANK BYTES KIND NAME`. The lowest ranks get a copy first.
     { printf '%s\n' "$manifest" | sed 's/^/was /' && digest_home | sed 's/  / /; s/^/is /' && list_home; } |
-        awk -v store="$TRUST_STORE" '
+        PLUGIN_PROGRAM=$PLUGIN_PROGRAM awk -v store="$TRUST_STORE" '
             { name = substr($0, length($1 $2) + 3) }
             $1 == "was" { listed[name]; if ($2 != "-") was[name] = $2 ""; next }
             $1 == "is" { is[name] = $2 ""; next }
             $1 == "end" { complete = 1; next }
+            split(name, parts, "/") > 2 && parts[1] == "plugins" && !(("plugins/" parts[2] "/plugin-descriptor.properties") in was) {
+                if (name !~ ENVIRON["PLUGIN_PROGRAM"]) print 1, $2, "plugin", name
+                next
+            }
             { leads_to_store = index(store "/", name "/") == 1 }
             $1 == "l" && (name in was || leads_to_store && (store in was || !(name in listed))) { print 0, 0, "linked", name; next }
             !(name in listed) { print 2, $2, "added", name; next }
@@ -92,6 +98,10 @@ choose_copy() { # NAME
 list_changes() { # fail if they are unknown
     local found bytes change entry copy count=0 total=0
     printf '%s\n' "$manifest" | grep -q '^[0-9a-f]' && found=$(compare_home) || return
+    list_deleted_entries | while IFS= read -r entry; do
+        if can_replace "$entry"; then copy=restorable; else copy=kept; fi
+        printf 'deleted %s %s\n' "$copy" "$entry"
+    done
     printf '%s\n' "$found" | grep -xE '[012] (0|[1-9][0-9]*) .*' | sort -k 1,1n -k 2,2n | while IFS= read -r entry; do
         entry=${entry#* } && bytes=${entry%% *} entry=${entry#* } && change=${entry%% *} entry=${entry#* } copy=none
         if test "$change" = unread; then # perhaps root can read it
@@ -111,6 +121,7 @@ report_changed_files() { # standard input has the manifest of an archive
     if test "$format" = archive; then manifest=$(head -c $PART_BYTES); else manifest=$(read_manifest); fi
     changes=$(list_changes) || fail "cannot compare $home with the files of $package $version" \
         "check that it is completely installed, and that the user $user can read it"
+    put protocol "$PROTOCOL"
     put total "$(printf %s "$changes" | grep -c '')"
     printf '%s\n' "$changes" | grep -m $COPY_FILES_MAX . | while read -r change copy entry; do put file "$entry" "$change" "$copy"; done
     put trust_store "$(classify_trust_store)"
@@ -135,7 +146,8 @@ each_saved_change() { # FUNCTION: call it with COPY_PATH NAME KIND COPY, until i
     done <"$task/$unit/home/changes"
 }
 
-save_home_file() { # COPY_PATH NAME
+save_home_file() { # COPY_PATH NAME KIND
+    test "$3" != deleted || return 0
     if is_home_link "$2"; then
         beside "$2" readlink -- "$home/$2" >"$1.link"
     else
@@ -143,33 +155,42 @@ save_home_file() { # COPY_PATH NAME
     fi || { ! beside "$2" test -e "$home/$2" && touch "$1.deleted"; } # a temporary file of the running node
 }
 
-save_home_files() {
-    local directory="$task/$unit/home" version manifest changes
+save_home_files() { # [FUNCTION that replaces `save_added_certificates`]
+    local directory="$task/$unit/home" version manifest changes uncopied
     version=$(installed_version)
     manifest=$(read_manifest)
-    if ! changes=$(list_changes) && test "$(choose_copy "$TRUST_STORE")" != none; then
-        changes="changed kept $TRUST_STORE" # it may have been
+    if changes=$(list_changes); then
+        uncopied=$(printf '%s\n' "$changes" | grep -m 1 '^[a-z]* none plugins/')
+    else
+        uncopied=unknown
+        test "$(choose_copy "$TRUST_STORE")" = none || changes="changed kept $TRUST_STORE" # it may have been
     fi
     {
         rm -rf "$directory" && mkdir "$directory" && echo "$version" >"$directory/version" &&
             printf '%s\n' "$changes" | awk 'NF && $2 != "none"' >"$directory/changes" &&
-            each_saved_change save_home_file && save_added_certificates "$directory" && find "$directory" -exec sync {} +
+            { test -z "$uncopied" || touch "$directory/uncopied-plugins"; } && each_saved_change save_home_file
     } || fail "cannot save the changed files of $home" "check the disk at $task, then try again"
+    "${1:-save_added_certificates}" "$directory" || fail "cannot list the certificates in $home/$TRUST_STORE" \
+        "check that $home/jdk/bin/keytool runs, and the disks at /tmp and $task, then try again"
+    find "$directory" -exec sync {} + || fail "cannot save the changed files of $home" "check the disk at $task, then try again"
 }
 
-set_aside_saved_file() { # COPY_PATH NAME
+set_aside_saved_file() { # COPY_PATH NAME KIND, if NAME starts with `scope`
+    case $3/$2 in deleted/*) return 0 ;; "$3/$scope"*) ;; *) return 0 ;; esac
     if test -e "$1.link"; then set_aside "$home/$2.link" cat "$1.link"; else set_aside "$home/$2" cat "$1"; fi
 }
 
-set_aside_home_files() { # these copies outlive the task and the rollback data
+set_aside_home_files() { # [DIRECTORY/ in the home]. These copies outlive the task and the rollback data.
+    local scope="${1-}"
     each_saved_change set_aside_saved_file || fail "cannot copy the changed files of $home" "check the disk at $REPLACED, then try again"
+    test ! -e "$task/$unit/home/uncopied-plugins" || set_aside_plugin_files
 }
 
 # --- restore. Only packages need this, because an archive gets its old directories back.
 
 set_aside_later_changes() { # those since the backup. A recovery does not depend on it.
     local task="$task/later"
-    mkdir -p "$task/$unit" && (save_home_files && set_aside_home_files)
+    mkdir -p "$task/$unit" && (save_home_files true && set_aside_home_files)
     rm -rf "$task"
 }
 
@@ -177,7 +198,14 @@ is_as_saved() { # COPY_PATH NAME
     if test -e "$1.link"; then beside "$2" readlink -- "$home/$2" | cmp -s - "$1.link"; else read_home_file "$2" | cmp -s - "$1"; fi
 }
 
-print_if_as_saved() { test "$3" = added || ! is_as_saved "$1" "$2" || printf '%s\n' "$home/$2"; } # COPY_PATH NAME KIND
+print_if_as_saved() { # COPY_PATH NAME KIND
+    case $3 in
+    added | plugin) return 0 ;;
+    deleted) as_engine test ! -e "$home/$2" ;;
+    *) is_as_saved "$1" "$2" ;;
+    esac || return 0
+    printf '%s\n' "$home/$2"
+}
 
 without_saved_changes() { # filter the output of `verify`: the operator's changes are not damage
     SAVED=$(each_saved_change print_if_as_saved) awk 'BEGIN { split(ENVIRON["SAVED"], paths, "\n") }
@@ -204,9 +232,14 @@ create_home_directory() { # NAME
 
 restore_home_file() { # COPY_PATH NAME KIND COPY
     local owner mode
-    test "$4" = restorable && ! is_as_saved "$1" "$2" || return 0
+    test "$4" = restorable && test "$3" != plugin || return 0 # `replace_plugins` restores an added plugin as a whole
+    if test "$3" = deleted; then
+        delete_packaged_entries "$2"
+        return
+    fi
+    ! is_as_saved "$1" "$2" || return 0
     if test "$3" = added; then # it is lost only if the newer package had a program file with the same name
-        case ${2%%/*} in agent | bin | jdk | lib | modules) ;; *) return 0 ;; esac
+        case $2 in agent/* | bin/* | jdk | jdk/* | lib/* | modules/* | plugins/*/*) ;; *) return 0 ;; esac
         ! beside "$2" test -e "$home/$2" -o -L "$home/$2" || return 0
     fi
     create_home_directory "$(dirname -- "$2")" || return
@@ -221,7 +254,9 @@ restore_home_file() { # COPY_PATH NAME KIND COPY
 has_files_of_version() { test "$version" = "$(cat "$task/$unit/home/version" 2>/dev/null)"; }
 
 restore_home_files() {
+    local manifest=''
     if has_files_of_version; then
+        ! grep -qs '^deleted ' "$task/$unit/home/changes" || manifest=$(read_manifest)
         each_saved_change restore_home_file ||
             fail "cannot restore the changed files of $home" "check the permissions and the disk there, then try again"
     else # they belong to a package that was installed while the node kept running

@@ -66,7 +66,8 @@ run_installation() { # as the job. `incomplete` exists while the node may have a
 install_release() {
     test ! -e "$task/analyzer" || systemctl stop "$ANALYZER" # it runs the programs that change now
     watch_configuration
-    has_files_of_version || set_aside_home_files
+    # If the operator has already installed this package, only the plugins are left to replace.
+    if has_files_of_version; then set_aside_home_files plugins/; else set_aside_home_files; fi
     installation install || exit
     has_files_of_version || carry_trust_store
     record_installed_files

@@ -38,6 +38,13 @@ detect_installation() { # PATH of a program: print the type, and the package tha
     fi
 }
 
+require_supported_setpriv() { # with an older one, every command of the engine's user fails, and every file seems absent
+    test "$user" != root || return 0
+    case $(setpriv --help 2>/dev/null) in '' | *--init-groups*) return 0 ;; esac # Shardlift reports a missing program
+    fail "the host agent needs setpriv from util-linux 2.31 or later, but this host has $(setpriv --version)" \
+        "adopt the cluster without --ssh or --here, and upgrade it manually: shardlift upgrade CLUSTER --by-hand"
+}
+
 installed_version() { installation version; }
 
 package_state() { installation state; }

@@ -1,5 +1,19 @@
 # --- plugins that a release does not include, and included ones that the operator has removed
 
+# The files that a plugin's maker supplies. Any other file in a plugin may be the operator's, such as a dictionary.
+PLUGIN_PROGRAM='[.](jar|so|so[.][0-9.]+)$|^plugins/[^/]*/(tools/[^/]*[.](sh|bat|md)|(LICENSE|NOTICE|README)[^/]*)$'
+PLUGIN_PROGRAM=$PLUGIN_PROGRAM'|/((stable-)?plugin-descriptor[.]properties|plugin-security[.]policy|entitlement-policy[.]yaml|named_components[.]json)$'
+
+list_plugin_files() { within "$home" find plugins/ ! -type d -print0 2>/dev/null | grep -zvE "$PLUGIN_PROGRAM"; }
+
+pack_plugin_files() { list_plugin_files | within "$home" tar --ignore-failed-read --null -T - -cf -; }
+
+set_aside_plugin_files() { # without a size limit, because the next step deletes them
+    test "$(list_plugin_files | wc -c)" != 0 || return 0
+    set_aside "$home/plugins.tar" pack_plugin_files ||
+        fail "cannot copy the files in $home/plugins" "check the disk at $REPLACED, then try again"
+}
+
 extra_plugins() { awk -F '\t' '$4 == "extra" { print $2 }' "$task/$unit/plugins"; }
 
 removed_plugins() { # each new package would install them again

@@ -56,10 +56,19 @@ classify_trust_store() { # print a TrustStoreState of model/home_files.py, for `
         echo inaccessible
     elif is_home_link $TRUST_STORE && has_external_store; then
         echo linked
-    elif read_home_file $TRUST_STORE | list_certificates >/dev/null; then
-        echo changed
-    else
+    elif is_home_link $TRUST_STORE || test "$(choose_copy $TRUST_STORE)" = none || ! as_engine test -e "$home/jdk/bin/keytool"; then
         echo inaccessible
+    else
+        classify_listing
+    fi
+}
+
+classify_listing() { # only keytool's own verdict is a fact about the store. Any other failure leaves its state unknown.
+    local listing
+    if listing=$(read_home_file $TRUST_STORE | use_keytool 2>&1); then
+        case $listing in *'Entry type: trustedCertEntry'*) echo changed ;; *) echo inaccessible ;; esac
+    else
+        case $listing in *'keytool error: '*) echo inaccessible ;; *) echo unknown ;; esac
     fi
 }
 
@@ -96,6 +105,7 @@ stage_original_store() { # of an installed package, if the operator has changed 
 save_added_certificates() { # DIRECTORY
     local original
     classify_trust_store >"$1/trust-store" || return
+    ! grep -qx unknown "$1/trust-store" || return
     grep -qx changed "$1/trust-store" && original=$(find_original_store) || return 0
     list_certificates <"$original" >"$1/original" && read_home_file $TRUST_STORE | list_certificates >"$1/current" || return
     # The alias identifies the CAs of an even older JDK, whose store the operator has copied.

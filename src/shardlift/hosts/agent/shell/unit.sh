@@ -55,6 +55,7 @@ describe_folders() { # set load, user, group, home, product, prefix and conf of 
         fail "the unit $unit does not specify the location of its engine" "set ExecStart= to the engine's program in HOME/bin"
     user=${user:-$(test "$load" = masked && echo $product || echo root)} group=${group:-$(id -gn -- "$user")} ||
         fail "the user $user of the unit $unit does not exist" "create the user, or correct User= in the unit"
+    require_supported_setpriv
     test $product = opensearch && prefix=OPENSEARCH || prefix=ES
     conf=$(setting ${prefix}_PATH_CONF)
     test -n "$conf" || { test "$load" = masked && conf=/etc/$product || conf=$home/config; }
