@@ -10,6 +10,7 @@ from tests.support.real_hosts.fake_cluster import TARGET, create_fake_cluster
 from tests.support.real_hosts.operators import start_operator_session
 from tests.support.real_hosts.rack import Rack
 
+# skip_if_unavailable=0 is the default of dnf itself. Debian's dnf.conf overrides it.
 _SIGN_REPOSITORY = r"""
 export GNUPGHOME=$(mktemp -d)
 sudo install -d -o $(id -u) /srv/signed
@@ -17,8 +18,8 @@ cp -r $releases/repodata /srv/signed
 gpg --batch --passphrase '' --quick-generate-key vendor rsa2048
 gpg --armor --export vendor >/srv/signed/key.asc
 gpg --armor --detach-sign /srv/signed/repodata/repomd.xml
-printf '%s\n' [signed] name=signed baseurl=file:///srv/signed repo_gpgcheck=1 gpgkey=file:///srv/signed/key.asc |
-    sudo tee /etc/yum.repos.d/local.repo
+printf '%s\n' [signed] name=signed baseurl=file:///srv/signed repo_gpgcheck=1 gpgkey=file:///srv/signed/key.asc \
+    skip_if_unavailable=0 | sudo tee /etc/yum.repos.d/local.repo
 """
 
 
