@@ -27,7 +27,7 @@ WAZUH = replace(
 async def test_rehearsal_is_skipped_for_third_party_package(tmp_path: Path) -> None:
     agent, hosts = make_remote_hosts(tmp_path, inspect_host=[WAZUH])
     assert (await hosts.inspect_hosts([NODE], NEW))[NODE.name].rehearsal is None
-    assert [args[0] for args in agent.calls] == ["inspect_host", "find_home_changes"]
+    assert [args[0] for args in agent.calls] == ["inspect_host", "read_config_file", "find_home_changes"]
 
 
 async def test_move_to_spare_host_is_rejected_for_third_party_package(tmp_path: Path, wording) -> None:
