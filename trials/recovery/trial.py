@@ -117,6 +117,12 @@ class RecoveryTrial(TriggeredFaultTrial):
         return name if task.status is TaskStatus.SUCCESS else f"aborted {name}"
 
     @property
+    def _is_upgraded(self) -> bool:
+        """Whether an upgrade still stands, for example because another operator finalized it before the rollback."""
+        has_target = all(node.version == self.scenario.target.version for node in self.world.nodes.values())
+        return has_target and self.invariants.status is TaskStatus.SUCCESS
+
+    @property
     def _should_continue(self) -> bool:
         return not self.invariants.violations and self.clock.elapsed_s() < _TRIAL_TIMEOUT_S * self.time_factor
 
@@ -127,7 +133,7 @@ class RecoveryTrial(TriggeredFaultTrial):
         """
         invariants = self.invariants
         before = self.invariants.task_id
-        if action is RequestedAction.UPGRADE and invariants.kept is not None:
+        if action is RequestedAction.UPGRADE and (invariants.kept is not None or self._is_upgraded):
             return
         for tries in range(_TRIES_MAX):
             if tries == _TRIES_MAX // 2 and self._ailments is not None:  # a refusal is correct while they last

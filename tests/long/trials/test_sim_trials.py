@@ -109,6 +109,7 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
         125_333,
         2_000_100,
         3_000_140,
+        2_250_195,
     ],
     ids=[
         "the wait for requests ends",
@@ -125,6 +126,7 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
         "a master is absent beside a temporary master",
         "a half-restored cluster takes a snapshot",
         "the clock is set back before the task ends",
+        "an upgrade is finalized before its rollback",
     ],
 )
 def test_regression_seed_finds_no_violations(seed: int, template: Path) -> None:
