@@ -97,6 +97,8 @@ def rules() -> Iterator[str]:
         *earlier, last = (label for label, stage in _STAGES.items() if stage in rule.stages)
         when = f"{', '.join(earlier)} and {last}" if earlier else last
         text = f"{' '.join((rule.check.__doc__ or '').split())} *Checked {when}.*"
+        if rule.ignorable:
+            text += f" *You can [ignore](#ignoring-a-rule) {rule.ignorable}.*"
         # Docstrings refer to the manual with a command. Convert those references to links.
         text = re.sub(r"`shardlift docs ([\w-]+)#([\w-]+)`", r"[\1.md](\1.md#\2)", text)
         yield f"### {rule.id}"

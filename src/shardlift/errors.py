@@ -23,9 +23,13 @@ class ConnectionProblem(StrEnum):
 
     CREDENTIALS = "credentials"
     PRIVILEGES = "privileges"
+    LICENSE = "license"
     CERTIFICATE = "certificate"
     NO_MASTER = "no_master"
     NO_RESPONSE = "no_response"
+
+
+LICENSE_REMEDY = "check the license with GET _license, and install a valid one; no role can replace it"
 
 
 class ShardliftError(Exception):

@@ -22,6 +22,7 @@ ACCEPTED = "accepted"
 REFUSED = "refused"
 FAILED = "failed"
 SIGN_IN = "sign_in"
+_SUBJECT_MAX = 128  # as in store/tables.py
 
 _current_entry: ContextVar[AuditEntry | None] = ContextVar("shardlift_act", default=None)
 
@@ -75,6 +76,12 @@ def set_audit_action(
     entry.cluster_id = cluster_id or entry.cluster_id
     entry.task_id = task_id or entry.task_id
     entry.subject = subject or entry.subject
+
+
+def audit_ignored_rules(rules: Collection[str]) -> None:
+    """Record the rules that the request ignores on the current audit entry, if there is one."""
+    if rules and (entry := _current_entry.get()) is not None:
+        entry.subject = f"ignoring {','.join(rules)}"[:_SUBJECT_MAX]
 
 
 @deny_by_default

@@ -59,6 +59,7 @@ class Permission(Enum):
     CREATE_CLUSTERS = AccessLevel.ADMINISTRATOR, "create and delete local clusters"
     PULL_IMAGES = AccessLevel.ADMINISTRATOR, "pull images"
     ROLL_BACK = AccessLevel.ADMINISTRATOR, "roll back an upgrade"
+    IGNORE_RULES = AccessLevel.ADMINISTRATOR, "ignore a rule"
     OVERWRITE = AccessLevel.ADMINISTRATOR, "replace indices or the global state in a restore"
     REBUILD_INDICES = AccessLevel.ADMINISTRATOR, "rebuild indices"
     FOLLOW_OPERATIONS = AccessLevel.ADMINISTRATOR, "follow and abort operations"

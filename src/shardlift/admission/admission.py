@@ -39,6 +39,7 @@ from shardlift.model.rule_options import RuleOptions
 from shardlift.model.task import Preparation
 from shardlift.planning.plan.batches import explain_single_node_batches
 from shardlift.planning.rules.archived_settings import list_removable_settings
+from shardlift.planning.rules.ignoring import list_ignored_findings
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.snapshots.repository_verification import RepositoryVerifier
 from shardlift.store.cluster_status import require_idle, require_not_busy
@@ -113,7 +114,8 @@ class Admission:
         `on_check`: receives the complete check on which the task is based.
         """
         require_not_busy(cluster)
-        intent = replace(intent, rehearse=intent.installs_image and intent.rehearse is not False)
+        if intent.kind is not TaskKind.REBOOTING:
+            intent = replace(intent, rehearse=intent.installs_image and intent.rehearse is not False)
         intent = await add_node_duration_estimate(self.store, cluster, intent)
         cluster = await self.verify_snapshot_repositories(cluster, intent)
         hosts = self.backend.get_cluster_driver(cluster)
@@ -131,6 +133,7 @@ class Admission:
                 )
                 await claim.require_unclaimed()  # another task explains what the rules have found
                 draft = self._build_task(cluster, intent, report, rule_input)
+                intent = replace(intent, down_nodes=frozenset(node.name for node in rule_input.missing_nodes))
 
             async def try_admit_task() -> Task:
                 async with self._lock_hosts(cluster, lease) as held_lease, AsyncExitStack() as claims:
@@ -180,7 +183,8 @@ class Admission:
             async with self._lock_hosts(cluster, None) as lease:
                 await require_idle(self.store.database, cluster)  # the cleanup would remove a task's image
                 try:
-                    await self.backend.get_cluster_driver(cluster).prepare_image(image)
+                    if intent.kind is not TaskKind.REBOOTING:
+                        await self.backend.get_cluster_driver(cluster).prepare_image(image)
                     return await check_with_downtime_alternative(self.backend, self.clock, cluster, image, intent)
                 finally:
                     await self._remove_staged_packages(cluster, lease)
@@ -279,7 +283,10 @@ class Admission:
                 balancing_max_s=self.settings.rejoin_timeout_s,
                 findings=_collapse_warnings(report.findings),
                 removable_settings=list_removable_settings(rule_input) if intent.kind is TaskKind.UPGRADING else (),
-                rule_options=RuleOptions(**extract_options(intent, RuleOptions)),
+                rule_options=replace(
+                    RuleOptions(**extract_options(intent, RuleOptions)),
+                    accepted_findings=list_ignored_findings(report.findings),
+                ),
             ),
             agency=intent.agency,
             created_at=self.clock.now(),

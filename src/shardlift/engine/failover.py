@@ -26,7 +26,7 @@ from shardlift.engine.failures import (
 )
 from shardlift.engine.logins import REFUSALS_MAX
 from shardlift.engine.outcomes import ChangeRefusedError, UnknownOutcomeError
-from shardlift.errors import ConnectionProblem, EngineError, is_retryable
+from shardlift.errors import LICENSE_REMEDY, ConnectionProblem, EngineError, is_retryable
 from shardlift.timing.deadlines import Stopwatch
 
 if TYPE_CHECKING:
@@ -243,6 +243,8 @@ class FailoverRequest:
                 raise self._make_login_error() from None
             return
         self._transport.record_response(name)
+        if error.status == HTTPStatus.FORBIDDEN and "license is non-compliant" in str(error):
+            raise self._make_error(str(error), error.status, LICENSE_REMEDY, ConnectionProblem.LICENSE) from None
         problem = ConnectionProblem.PRIVILEGES if error.status == HTTPStatus.FORBIDDEN else None
         raise self._make_error(str(error), error.status, find_http_status_remedy(error.status), problem) from None
 

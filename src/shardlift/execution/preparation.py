@@ -49,7 +49,11 @@ async def fetch_host_reports(hosts: Hosts, cluster: Cluster, image: Image, inten
     staying = [
         node for node in cluster.nodes if node.name in (intent.selected_nodes or ()) and node.name not in intent.hosts
     ]
-    reports = await hosts.inspect_startup(staying)
+    reports = dict(await hosts.inspect_startup(staying))
+    if intent.kind is TaskKind.REBOOTING and intent.rehearse:
+        running = [node for node in staying if node.name in reports and node.name not in intent.down_nodes]
+        for name, rehearsal in (await hosts.rehearse_restart(running, reports)).items():
+            reports[name] = replace(reports[name], rehearsal=rehearsal)
     return {name: replace(report, has_operator_script=bool(intent.policy.script)) for name, report in reports.items()}
 
 
@@ -91,7 +95,10 @@ async def prepare_task(context: ClusterContext, task: Task) -> None:
     chosen = frozenset(task.total)
     moves = {node.name: node.host.name for node in task.plan.nodes if node.host}
     rehearse = task.to_prepare is Preparation.REHEARSE
-    intent = Intent(task.kind, task.strategy, chosen, hosts=moves, policy=task.policy, rehearse=rehearse)
+    down = frozenset(node.name for node in task.plan.nodes if node.repair)
+    intent = Intent(
+        task.kind, task.strategy, chosen, hosts=moves, policy=task.policy, rehearse=rehearse, down_nodes=down
+    )
     reports = await run_with_host_progress(context, task, prepare_hosts(hosts, cluster, image, intent))
     rule_input = RuleInput(
         **asdict(task.plan.rule_options),

@@ -35,6 +35,11 @@ class ClusterType:
         """Whether the nodes run on the same machine as the state directory."""
         return self.is_provisioned or self.is_machine_bound
 
+    @property
+    def has_host_access(self) -> bool:
+        """Whether the cluster was adopted with `--ssh`, `--here` or `--compose`."""
+        return not (self.is_provisioned or self.by_hand)
+
 
 KINDS = {
     "local": ClusterType(is_provisioned=True, nodes_max=200),

@@ -247,6 +247,15 @@ class Hosts(ABC):
         """
         return {}
 
+    async def rehearse_restart(
+        self, nodes: Collection[Node], reports: Mapping[str, HostReport]
+    ) -> Mapping[str, Rehearsal]:
+        """Test-start a copy of each node as it is now, and return the results by node name. No error is raised.
+
+        `reports` are from `inspect_startup`. A node is omitted if its report already shows that it cannot restart.
+        """
+        return {}
+
     async def read_discovery_config(self, node: Node) -> DiscoveryConfig | None:
         """Return the discovery settings for the node's next start, or None without host access. Read-only."""
         return None

@@ -31,6 +31,13 @@ class FindingTag(StrEnum):
     NO_OLD_PACKAGE = "no_old_package"
 
 
+class Prediction(StrEnum):
+    """What a block predicts. Only a prediction can be wrong, so only such a block can be ignored."""
+
+    FAILED_START = "failed_start"
+    FAILED_REQUESTS = "failed_requests"
+
+
 @dataclass(frozen=True, slots=True)
 class Finding:
     """A result that a rule reports, with a reason, evidence and a remedy.
@@ -39,6 +46,8 @@ class Finding:
     `tag`: an internal classification that is never stored or serialized.
     `commands`: the commands in the remedy. They are filled in automatically if `remedy` is a `Remedy` instance.
     `details`: a list that belongs to the evidence, such as log messages. Views show each item on its own line.
+    `prediction`: set if `--ignore-rule` can turn this block into a warning. Like `tag`, it is internal.
+    `ignored_as`: if that has happened, the finding's key in `RuleOptions.accepted_findings`. It is also internal.
     """
 
     rule: str
@@ -50,6 +59,8 @@ class Finding:
     tag: FindingTag | None = field(default=None, compare=False)
     commands: tuple[str, ...] = field(default=(), compare=False)
     details: tuple[str, ...] = ()
+    prediction: Prediction | None = field(default=None, compare=False)
+    ignored_as: str = field(default="", compare=False)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "commands", get_commands(self.remedy) or self.commands)

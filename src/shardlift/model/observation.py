@@ -166,6 +166,11 @@ class ObservedNode:
         return {role for role in self.roles if role == "data" or role.startswith("data_")} == {"data_frozen"}
 
     @property
+    def is_dedicated_search_node(self) -> bool:
+        """Whether the node holds only OpenSearch's mounted indices. Disk watermarks do not apply to its file cache."""
+        return not self.is_data_node and not self.roles.isdisjoint({"search", "warm"})
+
+    @property
     def is_master_eligible(self) -> bool:
         return "master" in self.roles or "cluster_manager" in self.roles
 

@@ -77,7 +77,7 @@ class TaskOptions(RuleOptions):
 
     `policy`: how the task proceeds from node to node.
     `rehearse`: whether to first test-start a copy of each node on the target image, which requires host access. If
-    None, a task rehearses and a check does not.
+    None, only an upgrade task rehearses.
     `needs_batches`: whether to reject the request if nodes can only stop one at a time. This is for clients that do not
     preview the plan.
     """
@@ -184,13 +184,16 @@ class RestartRequest:
     """A request for a rolling restart.
 
     `value` is a comma-separated list of node types, node IDs or names, or zones, depending on `by`. `policy` controls
-    how the task proceeds between nodes, and what runs on each host while its node is down.
+    how the task proceeds between nodes, and what runs on each host while its node is down. `rehearse` and
+    `ignore_rules` are as in `TaskOptions`.
     """
 
     cluster_id: str
     by: Literal["role", "node", "az"] = "role"
     value: str = "all"
     policy: Policy = field(default_factory=Policy)
+    rehearse: bool = False
+    ignore_rules: tuple[str, ...] = ()
 
 
 Move = MigrateRequest | ReplaceRequest | RestartRequest
@@ -208,6 +211,7 @@ class Intent(TaskOptions):
     `snapshot_first`: the check assumes that Shardlift takes a snapshot first.
     `node_downtime_s`: how long a node was down in the cluster's previous task, or None if unknown.
     `skipped`: warnings about requested names that match no node.
+    `down_nodes`: the nodes that the task repairs, if they are known. A restart does not wait for their rehearsal.
     """
 
     kind: TaskKind
@@ -220,6 +224,7 @@ class Intent(TaskOptions):
     snapshot_first: bool = False
     node_downtime_s: float | None = None
     skipped: tuple[Finding, ...] = ()
+    down_nodes: frozenset[str] = frozenset()
 
     @property
     def installs_image(self) -> bool:

@@ -15,8 +15,13 @@ class RuleOptions:
     `backup_check`: whether every index must be in a successful snapshot.
     `load_check`: whether to reject the request while the nodes are under load.
     `batch_size`: the maximum number of nodes that stop together.
+    `ignore_rules`: the IDs of the rules whose predictions only warn.
+    `accepted_findings`: the keys of the findings that were ignored when the request was accepted. From then on, no
+    others are. None until then.
     """
 
     backup_check: bool = False
     load_check: bool = False
     batch_size: int = 1
+    ignore_rules: tuple[str, ...] = ()
+    accepted_findings: tuple[str, ...] | None = None

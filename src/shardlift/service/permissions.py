@@ -6,9 +6,11 @@ from typing import TYPE_CHECKING
 
 from shardlift.access.permissions import Permission, has_permission, require_permission
 from shardlift.hosts.kinds import get_cluster_type
-from shardlift.model.requests import ReplaceRequest
+from shardlift.model.requests import ReplaceRequest, RestartRequest
 
 if TYPE_CHECKING:
+    from collections.abc import Collection
+
     from shardlift.execution.backend import ClusterBackend
     from shardlift.model import Cluster, Policy
     from shardlift.model.requests import Move, UpgradeRequest
@@ -27,6 +29,15 @@ def authorize_policy(policy: Policy) -> None:
         require_permission(Permission.NAME_PROGRAMS)
 
 
+def authorize_ignored_rules(rules: Collection[str]) -> None:
+    """Raise NotPermittedError if anyone but an administrator ignores a rule, and UsageError if it does not exist."""
+    from shardlift.planning.rules.registry import require_known_rules  # noqa: PLC0415 - slow to import
+
+    if rules:
+        require_permission(Permission.IGNORE_RULES)
+        require_known_rules(rules)
+
+
 def authorize_request_values(spare_hosts: SpareHosts, cluster: Cluster, request: UpgradeRequest | Move) -> None:
     """Raise NotPermittedError if the request contains values that only the owner may specify.
 
@@ -34,6 +45,8 @@ def authorize_request_values(spare_hosts: SpareHosts, cluster: Cluster, request:
     restricted because Shardlift would log in to them.
     """
     authorize_policy(request.policy)
+    if isinstance(request, RestartRequest):
+        authorize_ignored_rules(request.ignore_rules)
     if isinstance(request, ReplaceRequest) and request.host and request.host not in spare_hosts.get_host_zones(cluster):
         require_permission(Permission.NAME_PROGRAMS)
 

@@ -19,6 +19,7 @@ from shardlift.summary.wording import (
 CONNECTION_LABELS: dict[ConnectionProblem | None, str] = {
     ConnectionProblem.CREDENTIALS: "Credentials rejected",
     ConnectionProblem.PRIVILEGES: "Privilege missing",
+    ConnectionProblem.LICENSE: "License problem",
     ConnectionProblem.CERTIFICATE: "Certificate problem",
     ConnectionProblem.NO_MASTER: "No master",
 }
@@ -26,6 +27,7 @@ CONNECTION_LABELS: dict[ConnectionProblem | None, str] = {
 _STEP_TITLES = {
     ConnectionProblem.CREDENTIALS: "Replace the credentials",
     ConnectionProblem.PRIVILEGES: "Extend the account's roles",
+    ConnectionProblem.LICENSE: "Renew the license",
     ConnectionProblem.CERTIFICATE: "Fix the certificate",
 }
 

@@ -13,8 +13,10 @@ from datetime import timedelta
 import pytest
 from sqlalchemy.exc import IntegrityError
 
+from shardlift.access.audit import AuditEntry, use_audit_entry
+from shardlift.access.permissions import AccessLevel, use_access_level
 from shardlift.admission.admission import RequestDeadline
-from shardlift.errors import DriverError, RefusedError, ShardliftError
+from shardlift.errors import DriverError, NotPermittedError, RefusedError, ShardliftError
 from shardlift.hosts.activity import track_activity
 from shardlift.hosts.protocol import Hosts
 from shardlift.model import (
@@ -54,6 +56,7 @@ class SlowPreparationDriver(SimDriver):
     inspects, prepares_at_once = True, False
     calls: list[str]
     starts = downloads = True
+    cause = "Unrecognized VM option"
 
     async def prepare_image(self, image: Image) -> None:
         if not await self.is_image_ready(image):
@@ -67,7 +70,7 @@ class SlowPreparationDriver(SimDriver):
         rehearsal = None
         if rehearse is not None:
             await self._simulate_slow_call(nodes, "rehearses")
-            rehearsal = Rehearsal(self.starts, "" if self.starts else "Unrecognized VM option")
+            rehearsal = Rehearsal(self.starts, "" if self.starts else self.cause)
         installed = InstalledPackage("archive", "opensearch", "2.19.4", "installed")
         return {node.name: HostReport(installed, enabled=True, home=node.name, rehearsal=rehearsal) for node in nodes}
 
@@ -277,3 +280,41 @@ async def test_start_checks_once_before_and_once_after_preparation(slow: Simulat
     slow.interceptor.read_fault = lambda _when, call, _where: calls.append(call) if call == "observe" else None
     await slow.service.upgrades.start(UpgradeRequest(slow.cluster.id, target.id))
     assert calls == ["observe", "download", "rehearses", "observe"]
+
+
+@pytest.mark.slow
+async def test_ignored_rule_covers_only_findings_that_were_shown(slow: SimulationLab) -> None:
+    get_slow_driver(slow).starts = False
+    request = UpgradeRequest(slow.cluster.id, NEW.id, ignore_rules=("target_starts",))
+    with use_access_level(AccessLevel.PROJECT), pytest.raises(NotPermittedError, match="ignore a rule"):
+        await slow.service.upgrade(request)
+    deferred = await slow.service.upgrade(request, deadline=RequestDeadline(10))
+    assert "after the request was accepted" in str(
+        (await slow.run_tasks()).get_node_steps(deferred.total[0])[0].evidence
+    )
+    await slow.service.abort(deferred.id)
+    await slow.run_tasks()
+
+    with use_audit_entry(AuditEntry("native")) as entry:
+        task = await slow.service.upgrade(request)
+    assert entry.subject == "ignoring target_starts"
+    assert [finding.rule for finding in task.plan.findings if "(ignored)" in finding.reason] == ["target_starts"]
+    await slow.finish_upgrade(task)
+
+
+@pytest.mark.slow
+@pytest.mark.lab(images=(OLDER, OLD, NEW), runs=OLDER)
+@pytest.mark.parametrize("is_new", [False, True])
+async def test_new_finding_of_ignored_rule_blocks_later_hop(slow: SimulationLab, *, is_new: bool) -> None:
+    make_indices_compatible(slow)
+    driver = get_slow_driver(slow)
+    driver.starts = False
+    request = UpgradeRequest(slow.cluster.id, NEW.id, ignore_rules=("target_starts",))
+    await slow.service.upgrades.start(request, kind=UpgradeKind.PATH)
+    await slow.run_tasks()
+    driver.cause = "jar hell" if is_new else driver.cause
+    await slow.advance_jobs()
+    path = await slow.service.upgrade_paths.load_latest(slow.cluster)
+    tasks = (await slow.service.list_tasks(slow.cluster.id)).items
+    assert len(tasks) == (1 if is_new else 2)
+    assert not is_new or path.waits.rules == ("target_starts",)

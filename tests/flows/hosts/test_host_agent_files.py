@@ -120,6 +120,7 @@ def test_rehearsal_does_not_unpack_plugin_files_into_real_config(host: AgentShel
     script = f"""{SETUP} REHEARSAL=$HOST/rehearsal; mkdir $REHEARSAL
     tar -C $HOST/staged -cf $HOST/extra.tar plugins config
     staged_file() {{ echo $HOST/extra.tar; }}; installed_version() {{ :; }}; future_service() {{ :; }}
+    copy_added_files() {{ :; }}
     installation() {{ test $1 != unpack || mkdir -p $2$home/plugins; }}
     lay_out_copy </dev/null; find $conf $REHEARSAL/config -name new.yml"""
     assert host.run(script).split() == [f"{host.directory}/rehearsal/config/extra/new.yml"]

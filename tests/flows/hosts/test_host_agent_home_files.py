@@ -10,6 +10,7 @@ import pytest
 from shardlift.hosts.agent.home_files import parse_home_changes
 from shardlift.hosts.agent.node import AgentResponse
 from shardlift.hosts.ssh.original_release import read_original_archive
+from shardlift.model import ObservedPlugin
 from shardlift.model.home_files import COPY_FILES_MAX, COPY_MIB_MAX, TRUST_STORE, HomeChanges, TrustStoreState
 from tests.support.fake_hosts.agent_shell import AgentShell, open_agent_shell
 
@@ -197,3 +198,24 @@ def test_old_setpriv_is_refused_before_files_seem_absent(host: AgentShell, optio
     host.write("engine/bin/opensearch", "")
     host.stub_program("systemctl", 'echo User=nobody; echo "ExecStart={ path=$HOST/engine/bin/opensearch }"')
     assert ("--by-hand" in host.run("unit=os.service; describe_folders")) is is_refused
+
+
+def test_programs_that_are_newer_than_their_plugin_are_copied(host: AgentShell) -> None:
+    host.write("engine/plugins/jdbc/plugin-descriptor.properties", "version=1")
+    later = ("plugins/jdbc/driver.jar", "plugins/jdbc/plugin-security.policy", "bin/jdbc/tool")
+    for name in (*later, "plugins/jdbc/jdbc.jar"):
+        host.write(f"engine/{name}", "mine")
+    changes = find_changes(host, f"touch -d '1 hour' {' '.join(later)}")
+    assert {(file.name, file.change) for file in changes.files} == {(name, "plugin") for name in later}
+    script = "COPY_BYTES_MAX=1; save_home_files; set_aside_home_files; tar -tf $REPLACED/$key$home/plugins.tar"
+    assert set(host.run(f"{SETUP} {script}").split()) == {*later, "plugins/own/a.txt"}
+
+
+def test_plugin_is_identified_by_its_descriptor(host: AgentShell) -> None:
+    host.write("engine/plugins/ik/plugin-descriptor.properties", "name=analysis-ik\r\nversion=7\r\n")
+    assert AgentResponse(host.run(f"{SETUP} plugins").encode()).parse_plugins() == (ObservedPlugin("analysis-ik", "7"),)
+    stubs = 'add_plugin() { echo "add $3"; }; remove_plugin() { echo "remove $2"; }; unpackaged() { echo "$@"; }'
+    assert (
+        host.run(f"{SETUP} {stubs}; plugins >$task/$unit/plugins; replace_plugins .") == "remove ik\nadd analysis-ik\n"
+    )
+    assert "add analysis-ik\n" in host.run(f"{SETUP} {stubs}; complete_release $HOST/new .")

@@ -149,6 +149,7 @@ def test_rehearsal_is_inconclusive_when_out_of_memory(host: AgentShell, wording)
 
 
 _NEW_RELEASE = "home=$HOST/home format={}; mkdir -p $REHEARSAL/new$home/lib; is_side_by_side() {{ :; }};"
+_NEW_RELEASE += " deb_list_files() {{ echo $home/jdk/old.jar; }};"
 
 
 @pytest.mark.parametrize(

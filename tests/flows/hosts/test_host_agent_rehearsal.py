@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from shardlift.hosts.agent.archives import pack_rehearsal_files
+from shardlift.hosts.agent.archives import SandboxSettings, pack_rehearsal_files
 from tests.support.fake_hosts.agent_shell import AgentShell, open_agent_shell
 
 UNIT, DROP_IN = "units/opensearch.service", "units/opensearch.service.d/slow.conf"
@@ -147,5 +147,6 @@ def test_temporary_directory_set_by_start_script_is_detected(host: AgentShell) -
 )
 def test_rehearsal_applies_setting_overrides(host: AgentShell, overrides: dict[str, str] | None, options: str) -> None:
     host.write("config/opensearch.yml", "node.search.cache.size: 2tb\n")
-    host.write("rehearsal/replacements.tar", "").write_bytes(pack_rehearsal_files({}, overrides))
+    settings = None if overrides is None else SandboxSettings(overrides)
+    host.write("rehearsal/replacements.tar", "").write_bytes(pack_rehearsal_files({}, settings))
     assert f'set -- "$@" {options}\n' in host.run(f"{SETUP} data=/data folders=/data heap_mib=512; copied_node")

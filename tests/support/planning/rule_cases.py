@@ -20,6 +20,7 @@ from shardlift.model import (
     Rehearsal,
     RollbackData,
     Strategy,
+    TaskKind,
     Version,
     VotingConfig,
 )
@@ -78,6 +79,12 @@ BLOCKS: dict[str, RuleInput] = {
     ),
     "target_starts": make_rule_input(
         hosts={NAMES[0]: replace(HOST, rehearsal=Rehearsal(starts=False, cause="unknown setting [path.dta]"))}
+    ),
+    "node_restarts": replace(
+        make_rule_input(
+            hosts={NAMES[0]: replace(HOST, rehearsal=Rehearsal(starts=False), files_changed_since_start=("a.yml",))}
+        ),
+        kind=TaskKind.REBOOTING,
     ),
     "nodes_present": make_rule_input(cluster=LAST_ON_NEW, nodes=tuple(make_observed_node(name) for name in NAMES[:2])),
     "unavailable_budget": make_rule_input(nodes=(make_observed_node(NAMES[0]),), shards=(), indices=()),

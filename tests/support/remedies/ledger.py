@@ -194,6 +194,9 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "compatibility.build_install_command": VerifiedRemedy(
         2, f"{_HOSTS}test_printed_commands_install_agent_and_sudoers_rule"
     ),
+    "home_files.advise_replaced_jars": VerifiedRemedy(
+        1, "long/hosts/test_history.py::test_host_with_history_is_upgraded_after_printed_remedies_and_rolled_back"
+    ),
     "home_files._advise_manual_import": VerifiedRemedy(
         3, "long/hosts/test_engine_files.py::test_printed_commands_carry_certificate_without_original_release"
     ),

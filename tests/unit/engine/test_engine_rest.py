@@ -72,6 +72,15 @@ async def test_opensearch_node_in_elasticsearch_cluster_is_queried_directly(
         assert {node.name: str(node.version) for node in await engine.fetch_nodes()} == expected
 
 
+async def test_expired_license_is_not_reported_as_missing_role() -> None:
+    reason = "current license is non-compliant for [security]"
+    expired = FakeResponse(403, {"error": {"type": "security_exception", "reason": reason}, "status": 403})
+    async with open_recorded_engine(overrides={"GET /_cluster/health": expired}) as (engine, _node):
+        with pytest.raises(EngineError) as raised:
+            await engine.observe()
+    assert (raised.value.connection_problem, "GET _license" in raised.value.remedy) == ("license", True)
+
+
 async def test_failed_optional_requests_leave_observation_fields_unset() -> None:
     missing = ("GET /_nodes/stats", "GET /_snapshot", "GET /_tasks", "GET /_dangling")
     async with open_recorded_engine(overrides=dict.fromkeys(missing, REFUSED)) as (engine, _node):

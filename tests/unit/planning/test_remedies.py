@@ -161,6 +161,17 @@ def test_searchable_snapshot_index_moves_within_tier_or_blocks_restart(
     assert finding.remedy == wording
 
 
+def test_file_cache_of_search_node_does_not_count_as_used_disk() -> None:
+    mounted = make_observed_index(replicas=0, settings={"index.store.type": "remote_snapshot"})
+    inputs = make_input_with_roles(
+        "data+master", "search", "search", indices=(mounted,), shards=(make_shard_copy(NAMES[1], primary=True),)
+    )
+    first, *others = inputs.observation.nodes
+    nodes = (first, *(replace(node, disk_available_bytes=0) for node in others))
+    inputs = adapt_input_to_task(replace(inputs, observation=replace(inputs.observation, nodes=nodes)), "restart")
+    assert plan_and_forecast(replace(inputs, selected_nodes=frozenset({NAMES[1]})))[0] is not None
+
+
 def is_destructive(option: RemedyOption, inputs: RuleInput) -> bool:
     """Return whether a remedy option deletes an index or reduces a shard below its number of started copies."""
     for method, path, body in option.requests:

@@ -11,6 +11,7 @@ from shardlift.hosts.agent.compatibility import OutdatedAgentError
 from shardlift.messages.remedy import get_commands
 from shardlift.model import Finding, Severity
 from shardlift.model.home_files import TRUST_STORE, HomeChanges, HomeFile, TrustStoreState
+from shardlift.planning.rules.home_files import engine_files_unchanged
 from shardlift.planning.rules.registry import check_hosts
 from tests.support.clusters.observations import CLUSTER, HOST, NAMES, make_rule_input
 from tests.support.fake_hosts.fake_agent import make_remote_hosts
@@ -22,6 +23,7 @@ CASES = {
     "linked jdk": HomeChanges((HomeFile("jdk", "linked"),), trust_store=TrustStoreState.OTHER_JDK),
     "keytool failed": replace(STORE, trust_store=TrustStoreState.UNKNOWN),
     "history": HomeChanges((HomeFile("lib/a.jar", "deleted"), HomeFile("plugins/ik/a.dic", "plugin", copied=False))),
+    "replaced JAR": HomeChanges((HomeFile("lib/log4j-2.1.jar", "deleted"), HomeFile("lib/log4j-2.17.jar", "added"))),
     "older agent": HomeChanges(is_partial=True),
     "over the limit": HomeChanges((HomeFile("lib/a.jar", "added"), HomeFile("lib/b.jar", "changed", copied=False)), 3),
 }
@@ -41,6 +43,22 @@ def test_identical_hosts_share_warnings(case: str, wording) -> None:
     findings = find_warnings(CASES[case])
     assert {finding.severity for finding in findings} == {Severity.WARN}
     assert "\n\n".join("\n".join((one.reason, one.evidence, *one.details, one.remedy)) for one in findings) == wording
+
+
+def test_installed_target_package_leaves_only_files_in_added_plugins_to_report() -> None:
+    rule_input = make_rule_input()
+    installed = replace(HOST.installed, version=str(rule_input.image.version))
+    hosts = dict.fromkeys(NAMES, replace(HOST, installed=installed, home_changes=CASES["history"]))
+    (finding,) = engine_files_unchanged(replace(rule_input, hosts=hosts))
+    assert [detail.partition(":")[0] for detail in finding.details] == ["plugins/ik/a.dic"]
+
+
+@pytest.mark.parametrize(("has_original", "count"), [(True, 0), (False, 1)])
+def test_edited_logging_file_is_reported_if_it_cannot_be_merged(count: int, *, has_original: bool) -> None:
+    edited, offered = (f"{HOST.config}/log4j2.properties",), (HOST.installed.version,) * has_original
+    hosts = dict.fromkeys(NAMES, replace(HOST, edited=edited, offered=offered, home_changes=HomeChanges()))
+    reasons = [finding.reason for finding in engine_files_unchanged(make_rule_input(hosts=hosts))]
+    assert ["log4j2.properties" in reason for reason in reasons] == [True] * count
 
 
 async def test_outdated_agents_are_reported_once_as_unchecked(tmp_path: Path) -> None:

@@ -30,6 +30,7 @@ from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_clu
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 _VIA, _WINDOW = "opensearch:3.3.2", "mon 01:00-02:00 UTC"
+_RULE = "known_faults"
 _NUMBERS = count()
 
 
@@ -63,6 +64,10 @@ OPTIONS = {name: make_flag(name) for name in RULE_FLAGS} | {
     "batch_size": Option(
         ("--batch-size", "2"), {"batch_size": 2}, {"batch_size": "2"}, lambda _, rules: rules.batch_size == 2,
         css={"batch_size": 2},
+    ),
+    "ignore_rules": Option(
+        ("--ignore-rule", _RULE), {"ignore_rules": [_RULE]}, {"ignore_rules": _RULE, "planned_ignore_rules": _RULE},
+        lambda _, rules: rules.ignore_rules == (_RULE,),
     ),
     "via": Option(("--via", _VIA), {"via": [_VIA]}, None, lambda _, rules: rules.image.reference == _VIA),
     "snapshot": Option(("--snapshot",), {"snapshot": True}, {"snapshot": "yes"}, lambda _, rules: rules.snapshot_first),
@@ -101,7 +106,10 @@ OPTIONS = {name: make_flag(name) for name in RULE_FLAGS} | {
 
 async def test_option_table_covers_every_request_field() -> None:
     declared = {option.name for kind in (UpgradeRequest, Policy) for option in fields(kind)}
-    internal, restart_only = {"cluster_id", "image", "policy", "needs_batches"}, {"script", "reboot"}
+    internal, restart_only = (
+        {"cluster_id", "image", "policy", "needs_batches", "accepted_findings"},
+        {"script", "reboot"},
+    )
     assert declared - internal - restart_only == OPTIONS.keys()
 
 

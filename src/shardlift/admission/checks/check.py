@@ -147,6 +147,9 @@ async def _observe_and_plan(
         observation = await _observe_cluster(engine, cluster, backend.get_clock(cluster, clock), readiness=readiness)
         if intent.kind is TaskKind.UPGRADING and not get_cluster_type(cluster.driver).is_provisioned:
             observation = await add_missing_privileges(engine, observation)
+        intent = replace(
+            intent, down_nodes=frozenset(node.name for node in cluster.nodes).difference(observation.members)
+        )
         rule_input = replace(
             await build_rule_input(observation, hosts, cluster, image, intent),
             new_hosts=new_hosts or await inspect_new_hosts(hosts, cluster, observation, intent),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated
@@ -10,6 +10,7 @@ from typing import Annotated
 import typer
 
 from shardlift.cli.commands.clusters import Project
+from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import get_api_client
 from shardlift.cli.display.output import AsJson, print_json, print_notice, print_result, print_table
 from shardlift.cli.options.log_files import open_log_file
@@ -49,7 +50,7 @@ def list_(
             row["actor"],
             row["address"],
             row["action"],
-            names.get(row["cluster_id"]) or row["subject"] or row["cluster_id"],
+            _describe_target(row, names),
             (row["task_id"] or "")[:_SHORT_ID_LENGTH],
             f"{row['outcome']} {row['code']}".strip(),
         )
@@ -57,6 +58,13 @@ def list_(
     ]
     columns = ["AT", "WHO", "ADDRESS", "ACTION", "OF", "TASK", "OUTCOME"]
     print_table(columns, rows, empty="no records yet", drop=["ADDRESS", "TASK"])
+
+
+def _describe_target(row: Document, names: Mapping[str, str]) -> str:
+    name = names.get(row["cluster_id"])
+    if name and row["subject"].startswith("ignoring "):
+        return f"{name}, {row['subject']}"
+    return str(name or row["subject"] or row["cluster_id"])
 
 
 @app.command("verify")

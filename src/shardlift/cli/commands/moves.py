@@ -21,6 +21,7 @@ from shardlift.cli.options.common import (
     Downtime,
     Gate,
     HostCommand,
+    IgnoreRule,
     Verbose,
     Window,
     build_policy_body,
@@ -124,6 +125,14 @@ def restart(
         bool, typer.Option("--canary", help="Restart one node first. It receives no shards until `task approve`.")
     ] = False,
     downtime: Downtime = False,
+    rehearse: Annotated[
+        bool | None,
+        typer.Option(
+            "--rehearse/--no-rehearse",
+            help="First start a sandboxed copy of each node. Default with host access, except for --check.",
+        ),
+    ] = None,
+    ignore_rule: IgnoreRule = None,
     gate: Gate = None,
     window: Window = None,
     by_hand: ByHand = False,
@@ -154,9 +163,22 @@ def restart(
         canary=canary, gate=gate, window=window, by_hand=by_hand, host_command=host_command, downtime=downtime
     )
     body = {"by": by, "value": value, "policy": policy, "script": str(run.absolute()) if run else "", "reboot": reboot}
+    if ignore_rule:
+        body["ignore_rules"] = ignore_rule
+    if not check if rehearse is None else rehearse:
+        body |= _request_rehearsal(get_api_client(context), cluster, is_explicit=bool(rehearse))
     if by != "role" and "," in value and not check:  # --check reports these as findings
         _warn_about_unknown_names(get_api_client(context), cluster, by, value)
     _check_or_start_task(context, cluster, "restart", body, check=check, watch=watch, as_json=as_json)
+
+
+def _request_rehearsal(client: NativeApiClient, ref: str, *, is_explicit: bool) -> dict[str, bool]:
+    """Return the field that requests a rehearsal, if the server can run one. An older server would reject the field."""
+    if client.get("clusters", ref, states=False).get("can_rehearse"):
+        return {"rehearse": True}
+    if is_explicit:
+        print_notice("--rehearse has no effect, because the server is too old or has no access to the hosts")
+    return {}
 
 
 def _warn_about_unknown_names(client: NativeApiClient, ref: str, by: str, value: str) -> None:

@@ -161,6 +161,7 @@ def format_upgrade_command(ref: str, body: Document, extra_flag: str) -> str:
         ("--batch-size", body["batch_size"] > 1 and body["batch_size"]),
         *(("--gate", f"{name}={value}") for name, value in (policy.get("gates") or {}).items()),
         *(("--window", window) for window in policy.get("windows", ())),
+        *(("--ignore-rule", rule) for rule in body.get("ignore_rules", ())),
         ("--host-command", shlex.join(policy.get("host_command", ()))),
     ]
     flags = {

@@ -40,6 +40,7 @@ from shardlift.cli.options.common import (
     Downtime,
     Gate,
     HostCommand,
+    IgnoreRule,
     SystemIndices,
     Verbose,
     Window,
@@ -134,6 +135,7 @@ def check(
     batch_size: BatchSize = 1,
     backup_check: BackupCheck = False,  # noqa: ARG001 - see `_build_body`
     load_check: LoadCheck = False,  # noqa: ARG001
+    ignore_rule: IgnoreRule = None,
     canary: Canary = None,
     rehearse: RehearseInCheck = None,
     gate: Gate = None,
@@ -160,7 +162,7 @@ def check(
     upgrade path that `upgrade` would offer.
     """
     client = get_api_client(context)
-    body = _build_body(context, strategy, batch_size, via) | ({} if to is None else {"image": to})
+    body = _build_body(context, strategy, batch_size, via, ignore_rule) | ({} if to is None else {"image": to})
     if ":" in cluster:  # names never contain a colon, and users often omit https://
         if rehearse:
             raise UsageError(
@@ -214,13 +216,16 @@ def check(
         raise typer.Exit(RefusedError.exit_code)
 
 
-def _build_body(context: typer.Context, strategy: Strategy | None, batch_size: int, via: list[str] | None) -> Document:
+def _build_body(
+    context: typer.Context, strategy: Strategy | None, batch_size: int, via: list[str] | None, ignored: list[str] | None
+) -> Document:
     """Build the request fields shared by `check` and `upgrade`.
 
     The options listed in `RULE_FLAGS` are read by name from the Typer context.
     """
     flags = {name: context.params[name] for name in RULE_FLAGS}
-    return {"strategy": strategy, "batch_size": batch_size, "via": via or [], **flags}
+    body = {"strategy": strategy, "batch_size": batch_size, "via": via or [], **flags}
+    return body | ({"ignore_rules": ignored} if ignored else {})
 
 
 def _strip_upgrade_path_fields(body: Document) -> Document:
@@ -289,6 +294,7 @@ def upgrade(
     batch_size: BatchSize = 1,
     backup_check: BackupCheck = False,  # noqa: ARG001 - see `_build_body`
     load_check: LoadCheck = False,  # noqa: ARG001
+    ignore_rule: IgnoreRule = None,
     canary: Canary = None,
     rehearse: Rehearse = None,
     gate: Gate = None,
@@ -330,7 +336,7 @@ def upgrade(
     policy = build_policy_body(
         canary=canary, gate=gate, window=window, by_hand=by_hand, host_command=host_command, downtime=downtime
     )
-    body = _build_body(context, strategy, batch_size, via)
+    body = _build_body(context, strategy, batch_size, via, ignore_rule)
     body |= {"image": to, "rehearse": rehearse, "policy": policy, "reindex": reindex, "snapshot": snapshot}
     if system_indices:
         if not reindex:

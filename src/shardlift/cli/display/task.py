@@ -82,6 +82,7 @@ def print_task(task: Document, status: Document, *, verbose: bool) -> None:
     extra_fields = {
         "strategy": task["strategy"],
         "policy": describe_task_policy(task["policy"]),
+        "ignored rules": ", ".join(task.get("ignored_rules", ())),
         "moved": format_size(moved) if moved else None,
         "attempts": task["execute_times"] if task["execute_times"] > 1 else None,
         "message": task["fail_message"] if verbose or not status.get("summary") else None,

@@ -22,6 +22,14 @@ from shardlift.model.values.gates import GATE_NAMES, parse_gate_limit, parse_gat
 ROLES = {"data": "ess", "cold": "ess-cold", "client": "ess-client", "master": "ess-master"}
 _ROLE_ALIASES = {"cluster-manager": "master", "manager": "master", "coordinating": "client", "data-cold": "cold"}
 ClusterRef = Annotated[str, typer.Argument(help="Cluster name or ID.", autocompletion=complete_cluster_name)]
+IgnoreRule = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--ignore-rule",
+        metavar="RULE",
+        help="Turn this rule's predictions into warnings. Repeatable. See `docs rules`.",
+    ),
+]
 Gate = Annotated[
     list[str] | None,
     typer.Option("--gate", help="Limit that must hold before each node, such as search_latency_ms=200. Repeatable."),

@@ -37,11 +37,12 @@ _FEATURES = (
     (7, "read the deprecation log", "deprecation-log"),
     (7, "read the build date of a package", "staged-jar"),
     (7, "find and keep changed engine files", "changed-files stage-trust-store"),
+    (8, "find the original of an edited file", "stage-default"),
 )
 REQUIREMENTS = {verb: (protocol, purpose) for protocol, purpose, verbs in _FEATURES for verb in verbs.split()}
 """The first protocol version that safely supports each verb, and the verb's purpose. Unlisted verbs need version 1."""
 OPTIONAL_VERBS = frozenset(
-    {"rebooted", "note", "sandbox-end", "discard", "preflight", "last-start", "variable", "staged-jar"}
+    {"rebooted", "note", "sandbox-end", "discard", "preflight", "last-start", "variable", "staged-jar", "stage-default"}
 )
 """Verbs that are skipped if the agent is too old to support them."""
 

@@ -217,8 +217,10 @@ class AgentResponse:
         return tuple(values[0] for values in self.get_rows(name))
 
     def parse_plugins(self, origin: str | None = None) -> tuple[ObservedPlugin, ...]:
+        """Return the plugins under the names in their descriptors, which can differ from their directories."""
+        declared = {directory: name for directory, name in self.get_rows("descriptor")}  # noqa: C416 - rows are lists
         return tuple(
-            ObservedPlugin(name, version)
+            ObservedPlugin(declared.get(name, name), version)
             for name, version, source in self.get_rows("plugin")
             if origin in (None, source)
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import date
@@ -10,7 +11,7 @@ from enum import StrEnum
 from functools import cache
 
 from shardlift.errors import DriverError
-from shardlift.hosts.agent.archives import pack_rehearsal_files
+from shardlift.hosts.agent.archives import SandboxSettings, pack_rehearsal_files
 from shardlift.hosts.agent.compatibility import (
     AGENT,
     OPTIONAL_VERBS,
@@ -47,9 +48,12 @@ _REHEARSAL_TIMEOUT_S = 660.0  # up to 300 s waiting for another rehearsal, then 
 _UPLOAD = """umask 077 && mkdir -p "${1%/*}" && cat >"$1.$$" || exit
 test "$(sha256sum <"$1.$$" | cut -c 1-64)" = "$2" && mv "$1.$$" "$1" || exit 1"""
 PARTS = """head files arguments unit configured_paths next_start systemd guard data_entries data_paths staging sources
-    installation packages deb rpm archive plugins keystore configuration restore_configuration restore install_job tidy
-    moves spare settle kept kept_release running last_start metadata sandbox_environment rehearsal rollback_rehearsal
-    ask sandbox evidence diagnosis home_files deleted_files trust_store deprecation_log main"""
+    installation packages deb rpm archive plugin_names plugins keystore configuration restore_configuration restore
+    install_job tidy moves spare settle kept kept_release running last_start metadata sandbox_environment rehearsal
+    rehearsal_inputs rollback_rehearsal ask sandbox evidence diagnosis home_files deleted_files trust_store
+    deprecation_log main"""
+_HOST_NAMES_PROTOCOL = 8
+_NAME_ERROR = re.compile(r"UnknownHostException|Failed to resolve (?:publish )?(?:host|address)|name resolution")
 _NOTE_LINE_MAX = 2000  # as in shell/guard.sh
 
 
@@ -195,6 +199,10 @@ class HostAgent(MoveAgent):
         """Stage the original of a changed JDK trust store. Return True if its package must be staged first."""
         return bool(AgentResponse(await self._call("stage-trust-store", unit, timeout_s=600)).get_rows("lacks"))
 
+    async def stage_default_config(self, unit: str, name: str) -> bool:
+        """Stage the original of an edited configuration file. Return True if its package must be staged first."""
+        return bool(AgentResponse(await self._call("stage-default", unit, name, timeout_s=600)).get_rows("lacks"))
+
     async def require_restorable(self, unit: str, running: str) -> None:
         """Raise DriverError if the programs or plugins of the running version cannot be restored.
 
@@ -239,33 +247,36 @@ class HostAgent(MoveAgent):
         files: Mapping[str, bytes],
         *,
         metadata: bool = True,
-        overrides: Mapping[str, str] | None = None,
+        settings: SandboxSettings | None = None,
     ) -> Rehearsal:
         """Test-start a copy of the node with the staged or installed version, then stop it.
 
         `files`: the files to use in place of the node's own.
         `metadata`: whether to start with a fresh copy of the node's metadata instead of empty data directories.
-        `overrides`: settings that apply only to the test node. If this is None, or the host agent is too old to support
-        it, the agent applies its own cache size limits.
+        `settings`: without them, or if it is too old to read them, the host agent applies its own cache size limits.
         """
         args = ("rehearse", unit, package, version, "yes" if metadata else "no")
-        return await self._run_rehearsal(args, files, overrides)
+        return await self._run_rehearsal(args, files, settings)
 
     async def rehearse_rollback(
-        self, rollback_key: str, unit: str, overrides: Mapping[str, str] | None = None
+        self, rollback_key: str, unit: str, settings: SandboxSettings | None = None
     ) -> Rehearsal:
         """Test-start a copy of the node from the release, configuration and metadata in its rollback data."""
-        return await self._run_rehearsal(("rehearse-rollback", rollback_key, unit), {}, overrides)
+        return await self._run_rehearsal(("rehearse-rollback", rollback_key, unit), {}, settings)
 
     async def _run_rehearsal(
-        self, args: Sequence[str], files: Mapping[str, bytes], overrides: Mapping[str, str] | None
+        self, args: Sequence[str], files: Mapping[str, bytes], settings: SandboxSettings | None
     ) -> Rehearsal:
         response = AgentResponse(
-            await self._call(*args, stdin=pack_rehearsal_files(files, overrides), timeout_s=_REHEARSAL_TIMEOUT_S)
+            await self._call(*args, stdin=pack_rehearsal_files(files, settings), timeout_s=_REHEARSAL_TIMEOUT_S)
         )
+        starts = {"yes": True, "no": False}.get(response.get_value("starts"))
+        cause = explain_sandbox_failure(response)
+        if starts is False and self._selected.protocol < _HOST_NAMES_PROTOCOL and _NAME_ERROR.search(cause):
+            starts, cause = None, f"the host agent is too old to resolve host names for the sandbox: {cause}"
         return Rehearsal(
-            starts={"yes": True, "no": False}.get(response.get_value("starts")),
-            cause=explain_sandbox_failure(response),
+            starts=starts,
+            cause=cause,
             is_cached=response.get_value("earlier") == "yes",
             served_certificates=tuple((address, certificate) for address, certificate in response.get_rows("served")),
             has_metadata=response.get_value("metadata") == "copied",

@@ -16,7 +16,7 @@ from shardlift.hosts.compose.discovery_config import read_container_discovery
 from shardlift.hosts.compose.file_edit import File, FileEdit
 from shardlift.hosts.compose.findings import make_blocker, make_warning
 from shardlift.hosts.compose.project import Sources
-from shardlift.hosts.compose.rehearsal import ComposeRehearsal
+from shardlift.hosts.compose.rehearsal import ComposeRehearsal, NodeRehearsal
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import decode_setting, remove_bootstrap_variables
 from shardlift.hosts.compose.sidecars import check_external_sidecars
@@ -25,13 +25,26 @@ from shardlift.hosts.compose.upgrade_plan import plan_upgrade
 from shardlift.hosts.protocol import Hosts, HostUnreachableError
 from shardlift.images.catalog import ImageCatalog
 from shardlift.messages.formatting import format_names
-from shardlift.model import EngineKind, Finding, HostReport, Image, InstalledPackage, NewHost, Node, Severity, Version
+from shardlift.model import (
+    EngineKind,
+    Finding,
+    HostReport,
+    Image,
+    InstalledPackage,
+    NewHost,
+    Node,
+    Rehearsal,
+    Severity,
+    Version,
+)
 from shardlift.model.access import ComposeNode
 from shardlift.model.deprecation_log import DeprecationLog
 from shardlift.model.discovery import DiscoveryConfig
 from shardlift.releases.build_dates import JAR_HEAD_BYTES, parse_jar_build_date
 from shardlift.releases.built_in_plugins import is_built_in_plugin
 from shardlift.releases.engine_release import EngineRelease
+
+_KEEPS_CONTAINER = "a restart keeps the container, so it does not apply changes in the Compose files"
 
 
 class ComposeInspection(Hosts):
@@ -87,7 +100,7 @@ class ComposeInspection(Hosts):
             spec = self._get_compose_node(node)
             if (plan := upgrade.nodes.get(spec.service)) is not None:
                 container, current = await self._services.require_container(spec.service), self._get_release(node)
-                rehearsal = ComposeRehearsal(self._services, spec, container, plan, str(current.engine))
+                rehearsal = ComposeRehearsal(self._services, spec, container, str(current.engine), plan)
                 with track_activity(node.name, f"rehearsing the start with {rehearse.reference}"):
                     result = await rehearsal.rehearse_upgrade(str(current.version), rehearse)
                 reports[node.name] = replace(reports[node.name], rehearsal=result)
@@ -116,14 +129,35 @@ class ComposeInspection(Hosts):
             with suppress(DriverError):  # a restart needs no files, and the report has this error
                 sources, version = await self._services.project.load(), report.installed.version
                 if drift := await checks.check_node_drift(self._services, sources, spec, container, version):
-                    reason = "a restart keeps the container, so it does not apply changes in the Compose files"
-                    findings += (replace(drift, severity=Severity.WARN, reason=reason),)
+                    findings += (replace(drift, severity=Severity.WARN, reason=_KEEPS_CONTAINER),)
             obstacles = [
                 (f"{finding.reason}: {finding.evidence}", finding.remedy)
                 for finding in _list_blocking_findings([report])
             ]
             reports[node.name] = replace(report, findings=findings, cannot_empty=[*obstacles, report.cannot_empty][0])
         return reports
+
+    async def rehearse_restart(
+        self, nodes: Collection[Node], reports: Mapping[str, HostReport]
+    ) -> Mapping[str, Rehearsal]:
+        return {
+            node.name: await self._rehearse_restart(node, reports[node.name])
+            for node in nodes
+            if not reports[node.name].unreachable_reason
+        }
+
+    async def _rehearse_restart(self, node: Node, report: HostReport) -> Rehearsal:
+        if any(finding.reason == _KEEPS_CONTAINER for finding in report.findings):
+            return Rehearsal(
+                starts=None, cause="its copy is made from the Compose files, which differ from its container"
+            )
+        spec = self._get_compose_node(node)
+        try:
+            container = await self._services.require_container(spec.service)
+            with track_activity(node.name, "rehearsing the restart"):
+                return await NodeRehearsal(self._services, spec, container, report.installed.package).rehearse_restart()
+        except DriverError as error:
+            return Rehearsal(starts=None, cause=error.message)
 
     async def read_discovery_config(self, node: Node) -> DiscoveryConfig:
         file = f"{self._get_release(node).engine}.yml"

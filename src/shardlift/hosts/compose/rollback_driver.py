@@ -100,7 +100,7 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
         async with services.plan_lock:
             with track_activity(node.name, "rehearsing the rollback"):
                 rehearsal = ComposeRehearsal(
-                    services, spec, await services.require_container(spec.service), plan, engine
+                    services, spec, await services.require_container(spec.service), engine, plan
                 )
                 return await rehearsal.rehearse_rollback(make_rollback_key(task_id, node))
 

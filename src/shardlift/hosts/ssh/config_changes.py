@@ -12,8 +12,6 @@ from shardlift.hosts.configuration.translation import translate_settings
 from shardlift.hosts.ssh.unit_access import UnitAccess, to_release
 from shardlift.model import HostReport, Image, Node, Version
 
-DEFAULT_FILES = (JVM_OPTIONS_FILE, LOG4J_FILE)
-
 
 class UnitConfigPlanner:
     """Computes configuration changes without writing them."""
@@ -42,10 +40,27 @@ class UnitConfigPlanner:
             changes |= {name: change} if change.content != content else {}
         return changes
 
+    def list_mergeable_files(self, node: Node, image: Image, kind: str) -> tuple[str, ...]:
+        """Return the files into which the image's defaults are merged, unless a package manager replaces them.
+
+        The logging configuration needs its original, for which the host downloads the installed package again. Only a
+        new major version is worth that.
+        """
+        is_major = self._driver.get_release(node).version.major != image.version.major
+        return (JVM_OPTIONS_FILE, LOG4J_FILE) if kind == "archive" or is_major else (JVM_OPTIONS_FILE,)
+
+    def list_files_to_merge(self, node: Node, image: Image, kind: str, edited: Collection[str]) -> tuple[str, ...]:
+        """Return those of `list_mergeable_files` that no package manager will replace."""
+        return tuple(
+            name for name in self.list_mergeable_files(node, image, kind) if kind == "archive" or name in edited
+        )
+
     async def _merge_defaults(self, node: Node, image: Image, name: str, content: bytes) -> ConfigChange:
         """Merge the image's defaults into a configuration file, keeping the operator's changes."""
         source = self._driver.get_release(node)
         old = await self.read_default_config(node, source.version, name)
+        if old is None and name == LOG4J_FILE:  # only the original shows which lines are the operator's
+            return ConfigChange(content, "", ())
         new = await self.read_default_config(node, image.version, name)
         fit = partial(merge_defaults, name, content, new, old=source if old is None else old)
         oldest = fit(image.java_min)
@@ -66,11 +81,6 @@ class UnitConfigPlanner:
         if content:
             self._defaults[file] = content
         return content
-
-
-def list_files_to_merge(kind: str, edited: Collection[str]) -> tuple[str, ...]:
-    """Return the default configuration files that no package manager will replace."""
-    return DEFAULT_FILES if kind == "archive" else (JVM_OPTIONS_FILE,) * (JVM_OPTIONS_FILE in edited)
 
 
 def _predict_java_version(report: HostReport, image: Image) -> int:

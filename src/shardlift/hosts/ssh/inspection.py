@@ -6,6 +6,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 
 from shardlift.errors import DriverError
 from shardlift.hosts.activity import track_activity
@@ -16,9 +17,9 @@ from shardlift.hosts.configuration.certificates import list_transport_certificat
 from shardlift.hosts.protocol import (
     HostUnreachableError,
 )
-from shardlift.hosts.ssh.config_changes import UnitConfigPlanner, list_files_to_merge
+from shardlift.hosts.ssh.config_changes import UnitConfigPlanner
 from shardlift.hosts.ssh.original_release import OriginalReleases
-from shardlift.hosts.ssh.rehearsal import run_upgrade_rehearsal
+from shardlift.hosts.ssh.rehearsal import run_restart_rehearsal, run_upgrade_rehearsal
 from shardlift.hosts.ssh.staging import ReleaseStager
 from shardlift.hosts.ssh.unit_access import UnitAccess
 from shardlift.images.store import ImageStore
@@ -137,12 +138,42 @@ class UnitInspector:
             node.name: report for node, report in zip(nodes, await map_concurrently(nodes, inspect_node), strict=True)
         }
 
+    async def rehearse_restart(
+        self, nodes: Collection[Node], reports: Mapping[str, HostReport]
+    ) -> Mapping[str, Rehearsal]:
+        host_locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
+
+        async def rehearse_node(node: Node) -> Rehearsal:
+            report = reports[node.name]
+            if missing := report.missing_programs.select(Purpose.REHEARSAL):
+                return Rehearsal(starts=None, cause=f"the host is missing {', '.join(missing)}")
+            rehearse = partial(
+                self._driver.make_rehearser(node).rehearse_start,
+                self._driver.get_unit(node),
+                str(self._driver.get_release(node).engine),
+                report.installed.version,
+                {},
+            )
+            async with host_locks[node.address]:
+                with track_activity(node.name, "rehearsing the restart"):
+                    return await run_restart_rehearsal(lambda metadata: rehearse(metadata=metadata))
+
+        startable = [node for node in nodes if self._can_rehearse_restart(node, reports[node.name])]
+        results = await map_concurrently(startable, rehearse_node)
+        return {node.name: result for node, result in zip(startable, results, strict=True)}
+
+    def _can_rehearse_restart(self, node: Node, report: HostReport) -> bool:
+        """Return False in the cases that `node_can_start` reports."""
+        return not (
+            report.unreachable_reason or report.masked or self._driver.is_version_replaced(node, report.installed)
+        )
+
     async def _rehearse_upgrade(self, node: Node, report: HostReport, image: Image) -> Rehearsal:
         """Test-start a copy of the node with the image and its translated configuration."""
         edited = [path.removeprefix(f"{report.config}/") for path in report.edited]
         try:
             changes = await self._config_planner.plan_config_changes(
-                node, image, list_files_to_merge(report.installed.kind, edited)
+                node, image, self._config_planner.list_files_to_merge(node, image, report.installed.kind, edited)
             )
         except HostUnreachableError:
             raise

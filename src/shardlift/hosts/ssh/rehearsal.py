@@ -7,16 +7,19 @@ metadata or the host.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Protocol
 
 from shardlift.errors import DriverError
+from shardlift.hosts.agent.archives import SandboxSettings
 from shardlift.hosts.agent.systemd import HostAgent
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
 from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.model import Image, Rehearsal
 from shardlift.releases.node_storage import build_sandbox_cache_overrides
+
+_HOST_SETTINGS = ("network.host", "http.host", "transport.host", "remote_cluster.host", ".bind_host", ".publish_host")
 
 
 class Rehearser(Protocol):
@@ -36,11 +39,11 @@ class UnitRehearser:
     async def rehearse_start(
         self, unit: str, package: str, version: str, files: Mapping[str, bytes], *, metadata: bool = True
     ) -> Rehearsal:
-        overrides = await self.find_overrides(unit, files)
-        return await self.agent.rehearse_start(unit, package, version, files, metadata=metadata, overrides=overrides)
+        settings = await self.read_sandbox_settings(unit, files)
+        return await self.agent.rehearse_start(unit, package, version, files, metadata=metadata, settings=settings)
 
-    async def find_overrides(self, unit: str, files: Mapping[str, bytes]) -> dict[str, str] | None:
-        """Return the settings to override in the sandbox, or None if the settings file is unreadable.
+    async def read_sandbox_settings(self, unit: str, files: Mapping[str, bytes]) -> SandboxSettings | None:
+        """Return what the sandbox needs to know about the settings, or None if the settings file is unreadable.
 
         An unreadable file is not an error here, because it must not block a rollback that could repair it.
         """
@@ -55,9 +58,9 @@ class UnitRehearser:
             return None
         settings = {name: ",".join(setting.scalars) for name, setting in parsed.settings.items()}
         configured = settings.get("node.roles", "")
-        return build_sandbox_cache_overrides(
-            settings, self.roles if "${" in configured else configured.replace(",", " ").split()
-        )
+        roles = self.roles if "${" in configured else configured.replace(",", " ").split()
+        names = {value for name, value in settings.items() if name.endswith(_HOST_SETTINGS)}
+        return SandboxSettings(build_sandbox_cache_overrides(settings, roles), tuple(sorted(names)))
 
 
 async def run_upgrade_rehearsal(
@@ -97,13 +100,30 @@ async def run_upgrade_rehearsal(
     return result
 
 
+async def run_restart_rehearsal(start_copy: Callable[[bool], Awaitable[Rehearsal]]) -> Rehearsal:
+    """Test-start a copy of the node as it is now. `start_copy` receives whether the copy gets the node's metadata.
+
+    A failure counts only if it also occurs without the metadata, because the copy of that could be the cause.
+    """
+    try:
+        result = await start_copy(True)
+        if result.starts or not result.has_metadata:
+            return result
+        empty = await start_copy(False)
+    except DriverError as error:
+        return Rehearsal(starts=None, cause=error.message)
+    return replace(empty, unchecked_reason=result.cause) if empty.starts else empty
+
+
 async def rehearse_from_rollback_data(rehearser: UnitRehearser, unit: str, rollback_key: str) -> Rehearsal:
     """Test-start a copy of the node from its rollback data.
 
     A failure is reported as inconclusive if the sandbox itself could be the cause. To find out, the installed version
     is started in the sandbox too.
     """
-    result = await rehearser.agent.rehearse_rollback(rollback_key, unit, await rehearser.find_overrides(unit, {}))
+    result = await rehearser.agent.rehearse_rollback(
+        rollback_key, unit, await rehearser.read_sandbox_settings(unit, {})
+    )
     if result.starts is not False or result.tls_failed:
         return result
     installed = await rehearser.agent.fetch_installed_package(unit)

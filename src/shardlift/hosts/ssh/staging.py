@@ -11,11 +11,11 @@ from shardlift.errors import DriverError
 from shardlift.hosts.activity import track_activity
 from shardlift.hosts.agent.compatibility import OutdatedAgentError
 from shardlift.hosts.agent.systemd import PART_BYTES
-from shardlift.hosts.configuration.jvm_options import JVM_OPTIONS_FILE
+from shardlift.hosts.configuration.jvm_options import JVM_OPTIONS_FILE, LOG4J_FILE
 from shardlift.hosts.protocol import (
     HostUnreachableError,
 )
-from shardlift.hosts.ssh.config_changes import DEFAULT_FILES, UnitConfigPlanner
+from shardlift.hosts.ssh.config_changes import UnitConfigPlanner
 from shardlift.hosts.ssh.original_release import OriginalReleases
 from shardlift.hosts.ssh.unit_access import UnitAccess
 from shardlift.images.archive import compute_file_sha256, is_gzip
@@ -61,11 +61,11 @@ class ReleaseStager:
                 if path is not None:
                     await self.upload_file(node, (package, version, name), path)
             # The host may have to decompress the whole release for these files. No stopped node should wait for that.
-            for name in DEFAULT_FILES if kind == "archive" else (JVM_OPTIONS_FILE,):
+            for name in (JVM_OPTIONS_FILE, LOG4J_FILE) if kind == "archive" else (JVM_OPTIONS_FILE,):
                 await self._config_planner.read_default_config(node, image.version, name)
 
     async def stage_originals(self, image: Image, node: Node) -> None:
-        """Stage what the agent needs of the installed release to identify the operator's files and certificates."""
+        """Stage what the agent needs of the installed release to identify the operator's changes."""
         agent = self._driver.get_agent(node)
         unit = self._driver.get_unit(node)
         installed = await agent.fetch_installed_package(unit)
@@ -77,6 +77,12 @@ class ReleaseStager:
         with suppress(OutdatedAgentError):  # the check reports the files as unchecked
             if await agent.stage_trust_store(unit) and await self._stage_installed_package(node, installed):
                 await agent.stage_trust_store(unit)
+        if (
+            LOG4J_FILE in self._config_planner.list_mergeable_files(node, image, installed.kind)
+            and await agent.stage_default_config(unit, LOG4J_FILE)
+            and await self._stage_installed_package(node, installed)
+        ):
+            await agent.stage_default_config(unit, LOG4J_FILE)
 
     async def _stage_installed_package(self, node: Node, installed: InstalledPackage) -> bool:
         """Stage the package, or return False if it is available nowhere, which the check reports."""
@@ -87,7 +93,7 @@ class ReleaseStager:
             not in (await self._driver.get_agent(node).inspect_host(self._driver.get_unit(node))).offered
         ):
             return False
-        with track_activity(node.name, f"downloading {installed.package}:{installed.version} for its trust store"):
+        with track_activity(node.name, f"downloading {installed.package}:{installed.version} for its original files"):
             await self.stage_package(node, installed.kind, installed.package, installed.version)
         return True
 

@@ -21,7 +21,6 @@ from shardlift.hosts.agent.rollback_driver import AgentRollbackDriver, make_roll
 from shardlift.hosts.agent.systemd import HostAgent, JobState
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.configuration.change import ConfigChange
-from shardlift.hosts.configuration.jvm_options import JVM_OPTIONS_FILE
 from shardlift.hosts.protocol import (
     CannotRevertError,
     ConfigRestoreResult,
@@ -30,7 +29,7 @@ from shardlift.hosts.protocol import (
     RevertDriver,
     Sandbox,
 )
-from shardlift.hosts.ssh.config_changes import DEFAULT_FILES, UnitConfigPlanner, list_files_to_merge
+from shardlift.hosts.ssh.config_changes import UnitConfigPlanner
 from shardlift.hosts.ssh.discovery_config import read_unit_discovery
 from shardlift.hosts.ssh.inspection import UnitInspector
 from shardlift.hosts.ssh.original_release import OriginalReleases
@@ -87,6 +86,11 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
     async def inspect_startup(self, nodes: Collection[Node]) -> Mapping[str, HostReport]:
         return await self._inspector.inspect_startup(nodes)
 
+    async def rehearse_restart(
+        self, nodes: Collection[Node], reports: Mapping[str, HostReport]
+    ) -> Mapping[str, Rehearsal]:
+        return await self._inspector.rehearse_restart(nodes, reports)
+
     async def read_discovery_config(self, node: Node) -> DiscoveryConfig:
         return await read_unit_discovery(
             self.get_host_agent(node.address), self.get_unit(node), *self.list_settings_files(node)
@@ -101,12 +105,9 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
     def get_sandbox(self, node: Node, *, job_id: str) -> Sandbox:
         async def stage_release(image: Image, kind: str, edited: Collection[str]) -> dict[str, bytes]:
             await self.stager.stage_release(image, node)
-            return {
-                name: change.content
-                for name, change in (
-                    await self._config_planner.plan_config_changes(node, image, list_files_to_merge(kind, edited))
-                ).items()
-            }
+            keeps = self._config_planner.list_files_to_merge(node, image, kind, edited)
+            changes = await self._config_planner.plan_config_changes(node, image, keeps)
+            return {name: change.content for name, change in changes.items()}
 
         return UnitSandbox(self.get_host_agent(node.address), self.get_unit(node), job_id, stage_release)
 
@@ -270,18 +271,24 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         unit = self.get_unit(node)
         if self.has_release(node, image):
             return await self.remove_bootstrap_setting(node, image, task_id=task_id)
-        keeps: tuple[str, ...] = DEFAULT_FILES
-        if (
+        kind = (
             self.stager.package_kinds.get(node.name) or (await self.get_agent(node).fetch_installed_package(unit)).kind
-        ) != "archive":
-            # The package manager has replaced this file, unless an operator had edited it. It may append lines.
-            saved = await self.get_agent(node).read_backup_file(task_id, unit, JVM_OPTIONS_FILE)  # empty for a link
-            current = await self.read_config_file(node, JVM_OPTIONS_FILE)
-            keeps = (JVM_OPTIONS_FILE,) if saved is not None and current and current.startswith(saved) else ()
+        )
+        keeps = [
+            name
+            for name in self._config_planner.list_mergeable_files(node, image, kind)
+            if kind == "archive" or await self._is_file_kept(node, name, task_id)
+        ]
         changes = await self._config_planner.plan_config_changes(node, image, keeps)
         for name, change in changes.items():
             await self.get_agent(node).write_config_file(task_id, unit, name, change.content)
         return list(changes.values())
+
+    async def _is_file_kept(self, node: Node, name: str, task_id: str) -> bool:
+        """Return whether the package manager has kept a file, because it was edited. A package may append lines."""
+        saved = await self.get_agent(node).read_backup_file(task_id, self.get_unit(node), name)  # empty for a link
+        current = await self.read_config_file(node, name)
+        return saved is not None and current is not None and bool(current) and current.startswith(saved)
 
     async def check_installation(self, node: Node, image: Image, *, task_id: str) -> None:
         if not self.has_release(node, image):

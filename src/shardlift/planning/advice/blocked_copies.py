@@ -11,7 +11,7 @@ from shardlift.messages.quoting import request
 from shardlift.messages.remedy import advise
 from shardlift.model import Decision, Explanation, Finding, Forecast, MoveVerdict, StuckCopies, TaskKind
 from shardlift.planning.advice.remedies import suggest_allocation_remedy
-from shardlift.planning.allocation.deciders import list_objections
+from shardlift.planning.allocation.deciders import data_role, list_objections
 from shardlift.planning.allocation.state import AllocationCopy, AllocationNode, AllocationState
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.safety import find_last_copies
@@ -79,9 +79,14 @@ class BlockedCopies:
     def _collect_negative_decisions(self, copy: AllocationCopy) -> list[tuple[Decision, ...]]:
         """Return the allocation decisions that reject the shard copy, grouped by candidate node.
 
-        Only nodes that accept shards are candidates.
+        The candidates are the nodes that accept shards, and have a data role or the role that this copy needs.
         """
-        nodes = [node for node in self._state.nodes.values() if node.accepts_copies and node.holds_data]
+        state, constraints = self._state, copy.group.index.constraints
+        nodes = [
+            node
+            for node in state.nodes.values()
+            if node.accepts_copies and (node.holds_data or data_role(state, constraints, node) is None)
+        ]
         return [objections for node in nodes if (objections := list_objections(self._state, copy, node))]
 
     def list_groups(self) -> tuple[StuckCopies, ...]:

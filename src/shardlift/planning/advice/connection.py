@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from shardlift.errors import ConnectionProblem
+from shardlift.errors import LICENSE_REMEDY, ConnectionProblem
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster
 from shardlift.model.containers import advise_adoption
@@ -11,13 +11,19 @@ from shardlift.planning.advice.diagnose_commands import advise_diagnosis
 CONNECTION_PHRASES = {
     ConnectionProblem.CREDENTIALS: "rejects Shardlift's credentials",
     ConnectionProblem.PRIVILEGES: "denies Shardlift's account a privilege",
+    ConnectionProblem.LICENSE: "refuses requests because of its license",
     ConnectionProblem.CERTIFICATE: "has a certificate problem",
     ConnectionProblem.NO_MASTER: "has no elected master",
     ConnectionProblem.NO_RESPONSE: "is not responding",
 }
 """What follows the cluster's name in a sentence."""
 ACCESS_PROBLEMS = frozenset(
-    {ConnectionProblem.CREDENTIALS, ConnectionProblem.PRIVILEGES, ConnectionProblem.CERTIFICATE}
+    {
+        ConnectionProblem.CREDENTIALS,
+        ConnectionProblem.PRIVILEGES,
+        ConnectionProblem.LICENSE,
+        ConnectionProblem.CERTIFICATE,
+    }
 )
 """The problems that say nothing about the health of the nodes."""
 
@@ -31,6 +37,8 @@ def advise_connection(cluster: Cluster, problem: ConnectionProblem) -> str:
             return advise(
                 "grant the account the roles that `shardlift cluster role {} --upgrade` prints", cluster.engine
             )
+        case ConnectionProblem.LICENSE:
+            return LICENSE_REMEDY
         case ConnectionProblem.CERTIFICATE:
             return advise(
                 "renew an expired certificate; for a new CA or client certificate, {}, and with the new file",

@@ -50,6 +50,8 @@ def _suggest_mounted_index_remedy(rule_input: RuleInput, name: str) -> str:
     The engine pins such an index to its tier, and reloads it from the repository if its node stops.
     """
     add = f"add a node with the same roles and enough space for {name}, which is mounted from a snapshot"
+    if rule_input.kind is TaskKind.UPGRADING and rule_input.node is None:
+        return f"{add}; or use --downtime, which moves no shards"
     if rule_input.kind is not TaskKind.REBOOTING:
         return add
     return (

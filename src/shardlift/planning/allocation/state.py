@@ -305,7 +305,7 @@ def _build_present_node(
         total_bytes=node.disk_total_bytes,
         # Without disk statistics the engine applies no limit. The disk_room rule reports that.
         max_bytes=None
-        if used is None or node.is_dedicated_frozen_node
+        if used is None or node.is_dedicated_frozen_node or node.is_dedicated_search_node
         else compute_max_used_bytes(settings, node.disk_total_bytes),
         used_bytes=used or 0,
         peak_bytes=used or 0,

@@ -22,7 +22,7 @@ from shardlift.planning.discovery import (
     needs_first_election,
     predict_reachability,
 )
-from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, predicts_failed_start, warns
 from shardlift.planning.rules.scope import RuleStage, rule
 from shardlift.planning.start_order import SeedGraph
 
@@ -41,6 +41,7 @@ def _is_checked(rule_input: RuleInput) -> bool:
     kinds=_NOT_RECOVERIES,
     only_if=_is_checked,
     verified_if=lambda rule_input: bool(rule_input.discovery),
+    ignorable="missing or unreachable seed hosts of a node",
 )
 def node_finds_cluster(rule_input: RuleInput) -> Iterator[Finding]:
     """On an adopted cluster: the discovery settings let each node start again and rejoin.
@@ -219,7 +220,7 @@ class _DiscoveryCheck:
             return self._check_single_node(config)
         release = self._input.image if self._input.kind is TaskKind.UPGRADING else node
         if fails_bootstrap_check(config, node, release.engine, release.version):
-            return blocks(
+            return predicts_failed_start(
                 reason="the node would not start again, because it has no discovery setting",
                 evidence="the engine requires one unless its transport address is on loopback",
                 remedy=self.advise_seeds(config),
@@ -248,7 +249,9 @@ class _DiscoveryCheck:
             return None
         if node.is_master_eligible and not self._can_elect_without(node):
             return None  # nodes without a master search for the masters that they knew
-        report, outcome = (blocks, "would") if reachability is Reachability.IMPOSSIBLE else (warns, "may")
+        report, outcome = (
+            (predicts_failed_start, "would") if reachability is Reachability.IMPOSSIBLE else (warns, "may")
+        )
         reason = f"the node {outcome} not find its cluster after a restart"
         return report(reason=reason, evidence=describe_seeds(config), remedy=self.advise_seeds(config))
 

@@ -292,6 +292,7 @@ def _check_disk_after_restart(
         sum(other.is_serving for other in observation.groups[copy.group]) > 1
         for copy in observation.get_node_copies(node.name)
     )
+    report: Callable[..., Finding]
     if is_node_above_watermark(get_flood_stage_headroom) and not is_node_above_watermark(
         get_flood_stage_headroom, observation.settings
     ):
@@ -310,7 +311,8 @@ def _check_disk_after_restart(
             or not is_node_above_watermark(get_high_watermark_headroom)
         ):
             return
-        report, reason = blocks, "the disk is above the high watermark, so after the restart no index can be created"
+        report = blocks
+        reason = "the disk is above the high watermark, so after the restart no index can be created"
     else:
         refused = "writes" if is_only_data_node else "replicas"
         report, reason = (

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import replace
@@ -9,7 +10,8 @@ from dataclasses import replace
 from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import command, to_printable
 from shardlift.messages.remedy import advise
-from shardlift.model import Finding, HostReport
+from shardlift.model import Finding, HostReport, Image
+from shardlift.model.finding import FindingTag
 from shardlift.model.home_files import (
     COPIES_DIR,
     COPY_FILES_MAX,
@@ -23,6 +25,7 @@ from shardlift.planning.rules.rule_input import RuleInput, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, rule
 
 _FILES_SHOWN = 10
+_VERSIONED_JAR = re.compile(r"(.{1,300}?)-\d[^/]{0,100}\.jar")
 
 
 def _has_home_changes(rule_input: RuleInput) -> bool:
@@ -40,14 +43,20 @@ def engine_files_unchanged(rule_input: RuleInput) -> Iterator[Finding]:
     nodes = defaultdict[Finding, list[str]](list)
     for node in rule_input.nodes_to_stop:
         host = rule_input.hosts.get(node.name)
-        if host and host.home_changes and host.installed.version != str(rule_input.image.version):
-            for finding in _check_home(host, host.home_changes):
+        if host and host.home_changes:
+            for finding in _check_home(host, host.home_changes, rule_input.image):
                 nodes[finding].append(node.name)
     for finding, names in nodes.items():
         yield replace(finding, subject=format_names(names))
 
 
-def _check_home(host: HostReport, changes: HomeChanges) -> Iterator[Finding]:
+def _check_home(host: HostReport, changes: HomeChanges, image: Image) -> Iterator[Finding]:
+    if host.installed.version == str(image.version):  # only the added plugins are left to replace
+        files = tuple(file for file in changes.files if file.change == "plugin")
+        if files and host.installed.kind != "archive":
+            yield _report_files(host, replace(changes, files=files, omitted=0))
+        return
+    yield from _check_logging_file(host, changes, image)
     if changes.unchecked:
         yield warns(
             reason="the engine's files are unchecked, so the upgrade may drop your changes, such as a private CA",
@@ -58,11 +67,18 @@ def _check_home(host: HostReport, changes: HomeChanges) -> Iterator[Finding]:
     if changes.is_partial:
         yield warns(
             reason="the upgrade keeps no copy of your files in plugins, and a recovery restores files that you deleted",
-            evidence="the installed host agent is too old to find them",
+            evidence="the installed host agent is too old to find them, and to rehearse with files that you added",
             remedy=advise("update it with the commands that `shardlift host sudoers` prints"),
         )
     if changes.files:
         yield _report_files(host, changes)
+    if remedy := advise_replaced_jars(host):
+        yield warns(
+            reason="a JAR that you replaced stays beside the new release's, so the node will probably not start",
+            evidence=format_names([added for added, _ in _list_replaced_jars(host)]),
+            remedy=remedy,
+            tag=FindingTag.NODE_WOULD_NOT_START,
+        )
     if obstacle := _find_certificate_obstacle(host, changes):
         remedy = _advise_manual_import(host)
         if changes.trust_store is TrustStoreState.CHANGED:
@@ -72,6 +88,49 @@ def _check_home(host: HostReport, changes: HomeChanges) -> Iterator[Finding]:
         yield warns(
             reason="certificates that you added to the JDK cannot be carried over", evidence=obstacle, remedy=remedy
         )
+
+
+def _check_logging_file(host: HostReport, changes: HomeChanges, image: Image) -> Iterator[Finding]:
+    """Warn if the new major version's defaults cannot be merged into an edited log4j2.properties."""
+    installed, file = host.installed, f"{host.config}/log4j2.properties"
+    if file not in host.edited or installed.version.partition(".")[0] == str(image.version.major):
+        return
+    has_original = installed.version in host.offered or (installed.version, installed.kind) in host.uploadable_files
+    if not has_original or changes.is_partial or changes.unchecked:
+        yield warns(
+            reason="your edited log4j2.properties will keep the old major version's content",
+            evidence=f"merging it needs the package {installed.package} {installed.version} and a current host agent",
+            remedy=advise(
+                "add that package to Shardlift (`shardlift image add FILE`), and update the agent; or afterward, "
+                "repeat your changes in the new package's file"
+            ),
+        )
+
+
+def _list_replaced_jars(host: HostReport) -> list[tuple[str, str]]:
+    """Return each added JAR that stays, together with the deleted version of the same library."""
+    files = host.home_changes.files if host.home_changes and host.installed.kind != "archive" else ()
+    jars = [(match[1], file) for file in files if (match := _VERSIONED_JAR.fullmatch(file.name))]
+    deleted = {library: file.name for library, file in jars if file.change == "deleted"}
+    return [(file.name, deleted[library]) for library, file in jars if file.change == "added" and library in deleted]
+
+
+def advise_replaced_jars(host: HostReport) -> str:
+    """Return the remedy for JARs that the operator has replaced with other versions, or an empty string.
+
+    Deleting them would break the current version, and therefore a rollback.
+    """
+    renames = [
+        command("sudo mv {} {}", f"{host.home}/{added}", f"{host.home}/{deleted}")
+        for added, deleted in _list_replaced_jars(host)
+    ]
+    if not renames:
+        return ""
+    return advise(
+        "give your JAR the name of the one that it replaced, so that the upgrade replaces it and a rollback restores "
+        "it: run `{}` on the host",
+        " && ".join(renames),
+    )
 
 
 def _find_certificate_obstacle(host: HostReport, changes: HomeChanges) -> str:
@@ -112,7 +171,9 @@ def _report_files(host: HostReport, changes: HomeChanges) -> Finding:
 
 
 def _is_copied(file: HomeFile) -> bool:
-    return file.copied or file.name.startswith("plugins/")  # beyond the limits, these go into one archive
+    return (
+        file.copied or file.change == "plugin" or file.name.startswith("plugins/")
+    )  # beyond the limits, these go into one archive
 
 
 def _describe_outcome(file: HomeFile, host: HostReport, changes: HomeChanges) -> str:

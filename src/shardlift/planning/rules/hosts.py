@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from dataclasses import replace
 
 from shardlift.messages.formatting import format_names, format_release
 from shardlift.messages.remedy import advise
@@ -19,18 +20,20 @@ from shardlift.planning.advice.system_indices import (
 )
 from shardlift.planning.paths.versions import find_index_incompatibility, find_upgrade_problem, is_out_of_order
 from shardlift.planning.reindex.obstacles import advise_write_block
+from shardlift.planning.rules.home_files import advise_replaced_jars
 from shardlift.planning.rules.next_start import check_host_environment
 from shardlift.planning.rules.release_order import advise_later_release, check_release_order
-from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
-from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_host_reports, rule
+from shardlift.planning.rules.rule_input import RuleInput, blocks, predicts_failed_start, warns
+from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_host_reports, has_rehearsal, rule
 from shardlift.releases.built_in_plugins import is_built_in_plugin
 from shardlift.releases.dates import list_known_releases
 
-_REHEARSAL_FINDINGS = {  # the finding constructor, reason and remedy for each rehearsal result
+# The finding constructor, reason and remedy for each rehearsal result.
+_REHEARSAL_FINDINGS: dict[str, tuple[Callable[..., Finding], str, str]] = {
     "fails": (
-        blocks,
+        predicts_failed_start,
         "the node failed to start with {image} in the rehearsal",
-        "fix the node's configuration and check again; if you are sure that the node will start, use --no-rehearse",
+        "fix the node's configuration and check again; or skip the rehearsal with --no-rehearse",
     ),
     "refuses": (
         blocks,
@@ -260,7 +263,9 @@ def plugins_available(rule_input: RuleInput) -> Iterator[Finding]:
             )
 
 
-@rule(RuleStage.PLAN | RuleStage.HOSTS, kinds=UPGRADES, verified_if=has_host_reports)
+@rule(
+    RuleStage.PLAN | RuleStage.HOSTS, kinds=UPGRADES, verified_if=has_host_reports, ignorable="an expired certificate"
+)
 def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
     """With host access: each host can get the target version and its plugins, and nothing on it interferes with the
     upgrade.
@@ -289,11 +294,12 @@ def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
                 )
 
 
-def _has_rehearsal(rule_input: RuleInput) -> bool:
-    return any(report.rehearsal for report in rule_input.hosts.values())
-
-
-@rule(RuleStage.PLAN | RuleStage.HOSTS, kinds=UPGRADES, verified_if=_has_rehearsal)
+@rule(
+    RuleStage.PLAN | RuleStage.HOSTS,
+    kinds=UPGRADES,
+    verified_if=has_rehearsal,
+    ignorable="a failed rehearsal, unless the target rejects the metadata",
+)
 def target_starts(rule_input: RuleInput) -> Iterator[Finding]:
     """With host access: a sandboxed copy of each node starts with the target version and the node's metadata.
 
@@ -302,18 +308,20 @@ def target_starts(rule_input: RuleInput) -> Iterator[Finding]:
     configuration line that Shardlift will change. See `shardlift docs hosts#rehearsal`.
     """
     waiting = {node.name for node in rule_input.nodes_to_stop}
-    nodes: defaultdict[tuple[str, str], list[str]] = defaultdict(list)  # node names by rehearsal result
+    nodes = defaultdict[Finding, list[str]](list)
     for name, host in rule_input.hosts.items():
         # Without its plugins, the rehearsal cannot succeed. `hosts_ready` reports them.
         if host.rehearsal is not None and name in waiting and not _list_missing_plugins(host, rule_input.image):
-            for result in _iter_rehearsal_results(host.rehearsal, host.installed.version):
-                nodes[result].append(name)
-    image = rule_input.image.reference
-    for (kind, evidence), names in nodes.items():
-        report, reason, remedy = _REHEARSAL_FINDINGS[kind]
-        yield report(
-            format_names(names), reason=reason.format(image=image), evidence=evidence, remedy=remedy.format(image=image)
-        )
+            for kind, evidence in _iter_rehearsal_results(host.rehearsal, host.installed.version):
+                nodes[_report_rehearsal_result(kind, evidence, host, rule_input.image.reference)].append(name)
+    for finding, names in nodes.items():
+        yield replace(finding, subject=format_names(names))
+
+
+def _report_rehearsal_result(kind: str, evidence: str, host: HostReport, image: str) -> Finding:
+    report, reason, remedy = _REHEARSAL_FINDINGS[kind]
+    remedy = (kind == "fails" and advise_replaced_jars(host)) or remedy.format(image=image)
+    return report(reason=reason.format(image=image), evidence=evidence, remedy=remedy)
 
 
 def _iter_rehearsal_results(rehearsal: Rehearsal, current: str) -> Iterator[tuple[str, str]]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from datetime import UTC, datetime
 
 from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import command
@@ -10,7 +11,7 @@ from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind, Finding, HostReport, Readiness, TaskKind
 from shardlift.model.security_default import KEEP_SECURITY_REMEDY, SECURITY
 from shardlift.planning.advice.discovery import advise_setting
-from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, predicts_failed_start, warns
 from shardlift.planning.rules.scope import RuleStage, has_host_reports, rule
 from shardlift.planning.rules.versions import check_installed_version
 from shardlift.releases.removed_settings import find_removed_setting
@@ -20,14 +21,18 @@ _CLOCK_S = 60
 _SECURE_BY_DEFAULT = 8
 
 
-@rule(RuleStage.PLAN | RuleStage.HOSTS, verified_if=has_host_reports)
+@rule(
+    RuleStage.PLAN | RuleStage.HOSTS,
+    verified_if=has_host_reports,
+    ignorable="an expired certificate, a missing keystore password, an `-E` option or the security default",
+)
 def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
     """With host access: each node to be stopped can start again.
 
     The rule blocks if the unit has no keystore password, or if a reboot would clear a variable that was only set with
     `systemctl set-environment`. Before a reboot, it warns about a password file on tmpfs. Before a restart or a
     replacement, it also blocks for a masked unit or an expired transport certificate. In those cases, it warns about
-    files that have changed since the last start, an unreachable host, and the host findings of `hosts_ready`. The rule
+    changed files that no rehearsal has tested, an unreachable host, and the host findings of `hosts_ready`. The rule
     only warns if your script or a command in the unit could fix the cause before the start.
 
     It also blocks a task that empties a node if a file system is mounted inside the engine's data, or the host agent is
@@ -59,7 +64,7 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
             yield from _check_untranslated_settings(name, host, rule_input)
             continue  # `hosts_ready` and the rehearsal cover the rest
         yield from check_host_environment(name, host, rule_input)
-        if host.files_changed_since_start:
+        if host.files_changed_since_start and (host.rehearsal is None or host.rehearsal.starts is None):
             yield warns(
                 name,
                 reason="configuration files have changed since the node last started",
@@ -74,7 +79,7 @@ def _check_untranslated_settings(name: str, host: HostReport, rule_input: RuleIn
     target = rule_input.image
     if config is None or config.read_error or node is None:
         return
-    report = warns if config.uncertainty else blocks
+    report = warns if config.uncertainty else predicts_failed_start
     for key in sorted(config.option_names):
         if removed := find_removed_setting(key, target.engine, target.version):
             yield report(
@@ -90,7 +95,7 @@ def _check_untranslated_settings(name: str, host: HostReport, rule_input: RuleIn
         target.engine is EngineKind.ELASTICSEARCH and node.version.major < _SECURE_BY_DEFAULT <= target.version.major
     )
     if enables and not is_reported and SECURITY not in config.settings:
-        yield blocks(
+        yield predicts_failed_start(
             name,
             reason=f"{target.reference} enables security by default, which requires TLS between nodes",
             evidence=f"{SECURITY} is not set",
@@ -129,7 +134,7 @@ def _check_keystore_password(name: str, host: HostReport, rule_input: RuleInput)
     in_unit = advise("set a password file in the unit: `{}`, then [Service] Environment={}=FILE", edit, variable)
     forgotten = rule_input.reboots and source.configured_by == "manager"
     certain = source.has_vendor_command and not host.has_operator_script
-    report, outcome = (blocks, "cannot") if certain else (warns, "may not")
+    report, outcome = (predicts_failed_start, "cannot") if certain else (warns, "may not")
     if needed and not source.configured_by:
         yield report(
             name,
@@ -203,14 +208,14 @@ def check_host_environment(name: str, host: HostReport, rule_input: RuleInput) -
         )
     for file, end_s in host.certificates:
         if end_s is not None and end_s - now_s < _CERTIFICATE_S:
-            days = abs(end_s - now_s) / 86_400
+            days = (end_s - now_s) / 86_400
             needed = upgrades or (file in host.transport_certificates and not host.has_operator_script)
-            yield (blocks if end_s < now_s and needed else warns)(
+            yield (predicts_failed_start if end_s < now_s and needed else warns)(
                 name,
                 reason="a certificate has expired, so the node may not rejoin after its restart"
                 if end_s < now_s
                 else "a certificate expires soon",
-                evidence=f"{file}, {pluralize(round(days), 'day')} ago"
+                evidence=f"{file}, on {datetime.fromtimestamp(end_s, UTC):%Y-%m-%d %H:%M} UTC"
                 if end_s < now_s
                 else f"{file}, in {pluralize(round(days), 'day')}",
                 remedy="renew it on all nodes first",

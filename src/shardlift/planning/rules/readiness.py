@@ -16,7 +16,7 @@ from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.remedy_requests import format_index_update
 from shardlift.planning.paths.versions import find_index_incompatibility
 from shardlift.planning.rules.leftovers import format_settings_removal
-from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, predicts_failed_start, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_readiness_data, rule
 from shardlift.releases.jvm_options import list_incompatible_jvm_options
 from shardlift.releases.known_issues import REMOTE_CLUSTER, KnownIssue, format_documents_condition, list_release_issues
@@ -40,7 +40,7 @@ _OPENSEARCH_3 = 3
 _FIRST_AFTER_XPACK_PREFIX = 7
 
 
-@rule(RuleStage.PLAN, kinds=UPGRADES, verified_if=has_readiness_data)
+@rule(RuleStage.PLAN, kinds=UPGRADES, verified_if=has_readiness_data, ignorable="a known issue")
 def known_faults(rule_input: RuleInput) -> Iterator[Finding]:
     """The target version has no known issue that affects this cluster.
 
@@ -53,7 +53,7 @@ def known_faults(rule_input: RuleInput) -> Iterator[Finding]:
     for fault in find_known_issues(rule_input, assume_authentication=unknown):
         if unknown and fault.authentication is not None and fault.blocks:
             continue  # an assumption must not block; `logins_tested` reports the issue
-        report = blocks if fault.blocks else warns
+        report = predicts_failed_start if fault.blocks else warns
         yield report(
             reason=f"upgrading to {rule_input.image.reference} has a known issue: {fault.what}",
             evidence=fault.source,
@@ -142,7 +142,7 @@ def _is_setting_in_effect(rule_input: RuleInput, key: str, value: str) -> bool:
     return settings.get_effective_value(key) == value or bool(_list_nodes_with_setting(rule_input, key, value))
 
 
-@rule(RuleStage.PLAN, kinds=UPGRADES, verified_if=has_readiness_data)
+@rule(RuleStage.PLAN, kinds=UPGRADES, verified_if=has_readiness_data, ignorable="a critical deprecation")
 def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
     """The Elasticsearch deprecation API (`GET _migration/deprecations`) reports nothing for the next major version.
 
@@ -184,7 +184,7 @@ def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
             ).append(deprecation)
     for (group, message, forbids), deprecations in groups.items():
         subjects = [entry.subject for entry in deprecations if entry.subject]
-        report = blocks if forbids else warns
+        report = predicts_failed_start if forbids else warns
         yield report(
             format_names(subjects),
             reason=message,
@@ -411,7 +411,7 @@ def jvm_options_fit(rule_input: RuleInput) -> Iterator[Finding]:
             )
 
 
-@rule(RuleStage.PLAN, verified_if=has_readiness_data)
+@rule(RuleStage.PLAN, verified_if=has_readiness_data, ignorable="an expiring certificate")
 def certificates_valid(rule_input: RuleInput) -> Iterator[Finding]:
     """The certificates of the responding node, and those at all cluster URLs, are valid for at least 14 more days.
 
@@ -437,7 +437,9 @@ def certificates_valid(rule_input: RuleInput) -> Iterator[Finding]:
                 remedy="renew it before you turn TLS on, or remove its settings",
             )
         else:
-            report = blocks if end - at < _EXPIRES_NOW and rule_input.kind is TaskKind.UPGRADING else warns
+            report = (
+                predicts_failed_start if end - at < _EXPIRES_NOW and rule_input.kind is TaskKind.UPGRADING else warns
+            )
             yield report(
                 reason="a node certificate is about to expire, and the node cannot rejoin without a valid one",
                 evidence=evidence,

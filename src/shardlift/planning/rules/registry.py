@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 
+from shardlift.errors import UsageError
 from shardlift.model import Finding, Node, Strategy
+from shardlift.model.values.names import format_name_suggestion
 from shardlift.planning.rules import (
     archived_settings,
     authentication,
@@ -29,11 +31,13 @@ from shardlift.planning.rules import (
     readiness,
     reallocation,
     removed_settings,
+    restart_rehearsal,
     rollback_data,
     stack,
     write_clients,
     zones,
 )
+from shardlift.planning.rules.ignoring import apply_ignored_rules
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.rules.scope import RestartMode, Rule, RuleStage
 
@@ -50,6 +54,7 @@ RULES = (
     home_files.engine_files_unchanged,
     hosts.target_starts,
     next_start.node_can_start,
+    restart_rehearsal.node_restarts,
     discovery.node_finds_cluster,
     containers.compose_project_ready,
     containers.data_outlives_container,
@@ -135,6 +140,19 @@ BATCH_RULES = _select_rules(RuleStage.BATCHES)
 NODE_RULES = _select_rules(RuleStage.NODE)
 
 
+def require_known_rules(ids: Iterable[str]) -> None:
+    """Raise UsageError if a rule to ignore does not exist."""
+    known = [rule.id for rule in RULES]
+    if unknown := next((rule_id for rule_id in ids if rule_id not in known), None):
+        ignorable = ", ".join(sorted(rule.id for rule in RULES if rule.ignorable))
+        raise UsageError(
+            f"there is no rule {unknown!r} that could be ignored",
+            field="ignore_rules",
+            value=unknown,
+            remedy=f"{format_name_suggestion(unknown, known)}you can ignore findings of {ignorable}",
+        )
+
+
 def check_plan(rule_input: RuleInput) -> tuple[Finding, ...]:
     """Return all findings about the whole plan, in the order of the rules."""
     assert rule_input.node is None, "this check applies to the whole cluster"
@@ -183,7 +201,9 @@ def check_batches(rule_input: RuleInput, batches: Iterable[Iterable[Node]]) -> t
 
 def _run_rules(rules: tuple[Rule, ...], rule_input: RuleInput) -> tuple[Finding, ...]:
     return tuple(
-        replace(finding, rule=rule.id, subject=finding.subject or rule_input.cluster.name)
+        apply_ignored_rules(
+            replace(finding, rule=rule.id, subject=finding.subject or rule_input.cluster.name), rule_input
+        )
         for rule in rules
         if rule.is_applicable(rule_input)
         for finding in rule(rule_input)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
 
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import request
 from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind, Finding, ObservedIndex, Readiness
-from shardlift.model.finding import FindingTag
+from shardlift.model.finding import FindingTag, Prediction
 from shardlift.planning.advice.remedy_requests import format_index_deletion, format_index_update
 from shardlift.planning.paths.versions import find_index_incompatibility
 from shardlift.planning.reindex.plan import is_copied_on_rebuild
@@ -20,7 +21,7 @@ _ARCHIVED = "archived."
 _OPENSEARCH_2 = 2
 
 
-@rule(RuleStage.PLAN, kinds=UPGRADES, verified_if=has_readiness_data)
+@rule(RuleStage.PLAN, kinds=UPGRADES, verified_if=has_readiness_data, ignorable="a setting in a template")
 def no_removed_settings(rule_input: RuleInput) -> Iterator[Finding]:
     """The target version supports all settings in templates, indices, and files that Shardlift does not translate.
 
@@ -36,7 +37,7 @@ def no_removed_settings(rule_input: RuleInput) -> Iterator[Finding]:
         (template.path, _list_keys_and_pairs(template.settings)) for template in readiness.templates
     )
     for key, paths, removed in _iter_removed_settings(rule_input, templates):
-        report = warns if removed.usual else blocks
+        report = warns if removed.usual else partial(blocks, prediction=Prediction.FAILED_REQUESTS)
         yield report(
             reason=f"{rule_input.image.reference} cannot create indices from templates with an unsupported setting",
             evidence=f"{key} is in {format_names(paths)}",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 
 from shardlift.messages.quoting import request
 from shardlift.model import (
@@ -22,7 +23,7 @@ from shardlift.model import (
 )
 from shardlift.model.deprecation_log import DeprecationLog
 from shardlift.model.discovery import DiscoveryConfig
-from shardlift.model.finding import FindingTag
+from shardlift.model.finding import FindingTag, Prediction
 from shardlift.model.rule_options import RuleOptions
 from shardlift.planning.allocation import limits
 
@@ -194,14 +195,26 @@ def get_spare_prefix(cluster: Cluster) -> str:
 
 
 def blocks(
-    subject: str = "", *, reason: str, evidence: str, remedy: str, rule: str = "", tag: FindingTag | None = None
+    subject: str = "",
+    *,
+    reason: str,
+    evidence: str,
+    remedy: str,
+    rule: str = "",
+    tag: FindingTag | None = None,
+    prediction: Prediction | None = None,
 ) -> Finding:
     """Return a finding that blocks the plan or prevents a node from stopping.
 
     `subject` is the affected node or index, and defaults to the cluster. `rule` is the rule ID. Pass it only when
-    calling from outside a rule function, because it is otherwise filled in automatically.
+    calling from outside a rule function, because it is otherwise filled in automatically. Only a finding with a
+    `prediction` can be ignored, and its rule must describe it in `ignorable`.
     """
-    return Finding(rule, Severity.BLOCK, subject, reason, evidence, remedy, tag)
+    return Finding(rule, Severity.BLOCK, subject, reason, evidence, remedy, tag, prediction=prediction)
+
+
+predicts_failed_start = partial(blocks, prediction=Prediction.FAILED_START)
+"""Like `blocks`, for a prediction that a node will not start or rejoin."""
 
 
 def warns(

@@ -46,6 +46,7 @@ class Rule:
     kinds: Collection[TaskKind]
     only_if: Condition | None
     verified_if: Condition | None
+    ignorable: str
 
     def __call__(self, rule_input: RuleInput) -> Iterator[Finding]:
         """Run the check, regardless of its scope."""
@@ -74,14 +75,16 @@ def rule(
     kinds: Collection[TaskKind] = tuple(TaskKind),
     only_if: Condition | None = None,
     verified_if: Condition | None = None,
+    ignorable: str = "",
 ) -> Callable[[RuleFunction], Rule]:
     """Return a decorator that turns a function into a `Rule`.
 
     The rule runs at the given stages, for tasks that match the `mode`, `kinds` and `only_if` filters. If the
     `verified_if` predicate returns False, the rule still runs, but is not reported as passed. Use that for a rule that
-    can be disabled, or whose data can be missing.
+    can be disabled, or whose data can be missing. `ignorable` tells the manual which of the rule's blocks are
+    predictions.
     """
-    return lambda check: Rule(check, stages, mode, kinds, only_if, verified_if)
+    return lambda check: Rule(check, stages, mode, kinds, only_if, verified_if, ignorable)
 
 
 def has_readiness_data(rule_input: RuleInput) -> bool:
@@ -90,3 +93,7 @@ def has_readiness_data(rule_input: RuleInput) -> bool:
 
 def has_host_reports(rule_input: RuleInput) -> bool:
     return bool(rule_input.hosts)
+
+
+def has_rehearsal(rule_input: RuleInput) -> bool:
+    return any(report.rehearsal for report in rule_input.hosts.values())

@@ -20,7 +20,7 @@ from shardlift.server.native.check_summaries import attach_summary, summarize_re
 from shardlift.server.native.policies import apply_request_policy
 from shardlift.server.native.schemas.base import RequestBody
 from shardlift.server.native.schemas.checks import CheckAnswer
-from shardlift.server.native.schemas.requests import PolicyBody
+from shardlift.server.native.schemas.requests import IgnoredRules, PolicyBody
 from shardlift.server.native.schemas.tasks import TaskDocument
 from shardlift.service.service import Service
 from shardlift.summary import check_loader
@@ -77,6 +77,10 @@ class RestartBody(RequestBody):
         "state directory",
     )
     reboot: LenientBool = Field(default=False, description="Reboot each host while its node is stopped")
+    rehearse: LenientBool = Field(
+        default=False, description="First start a sandboxed copy of each node with its current files"
+    )
+    ignore_rules: IgnoredRules = ()
 
 
 @router.post("/migrate", summary="Starts a zone change", status_code=202, openapi_extra=build_body_spec(MigrateBody))
@@ -145,7 +149,10 @@ def _parse_replace_request(caller: ClusterCaller) -> ReplaceRequest:
 
 def _parse_restart_request(caller: ClusterCaller) -> RestartRequest:
     body = parse_native_body(RestartBody, caller.body)
-    request = RestartRequest(caller.cluster.id, body.by, body.value, Policy(script=body.script, reboot=body.reboot))
+    policy = Policy(script=body.script, reboot=body.reboot)
+    request = RestartRequest(
+        caller.cluster.id, body.by, body.value, policy, rehearse=body.rehearse, ignore_rules=body.ignore_rules
+    )
     return apply_request_policy(caller, request, body.policy)
 
 

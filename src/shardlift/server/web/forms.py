@@ -77,6 +77,10 @@ class Form:
         return [window.strip() for window in self["window"].split(";") if window.strip()]
 
     @property
+    def ignored_rules(self) -> tuple[str, ...]:
+        return tuple(self["ignore_rules"].replace(",", " ").split())
+
+    @property
     def gates(self) -> dict[str, str]:
         return {name: self[name] for name in LIMITS if self[name]}
 

@@ -34,6 +34,7 @@ from shardlift.planning.full_restart_options import validate_full_restart_option
 from shardlift.planning.paths.upgrade_path import choose_next_release
 from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.reindex.forecast import RebuildInput
+from shardlift.planning.rules.registry import require_known_rules
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.releases.references import add_known_releases, resolve_release_reference
 from shardlift.service.clusters.discovery import build_observed_cluster
@@ -82,6 +83,7 @@ async def check_cluster_by_url(
     from shardlift.engine.clients import connect_to_cluster  # noqa: PLC0415  (slow to import, and most commands do not need it)
 
     validate_full_restart_options(request.policy, request.strategy, request.batch_size)
+    require_known_rules(request.ignore_rules)
     engine, name = await connect_to_cluster(access, timeout_s=settings.engine_timeout_s)
     async with engine:
         observation = await observe_cluster_for_check(engine, SystemClock(), readiness=True)

@@ -223,7 +223,15 @@ def _build_restart_intent(cluster: Cluster, request: RestartRequest) -> Intent:
         )
         for error in errors
     )
-    return Intent(TaskKind.REBOOTING, Strategy.IN_PLACE, selected_nodes=names, skipped=skipped, policy=request.policy)
+    return Intent(
+        TaskKind.REBOOTING,
+        Strategy.IN_PLACE,
+        selected_nodes=names,
+        skipped=skipped,
+        policy=request.policy,
+        rehearse=request.rehearse,
+        ignore_rules=request.ignore_rules,
+    )
 
 
 def require_common_image(cluster: Cluster, chosen: Iterable[str]) -> str:

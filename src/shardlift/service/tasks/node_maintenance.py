@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 import structlog
 
 from shardlift.access.agencies import ACTION_BY_TASK_KIND
-from shardlift.access.audit import set_audit_action
+from shardlift.access.audit import audit_ignored_rules, set_audit_action
 from shardlift.admission.admission import Admission, RequestDeadline
 from shardlift.admission.checks.check import check_with_downtime_alternative
 from shardlift.admission.checks.reports import CheckReport
@@ -20,7 +20,7 @@ from shardlift.hosts.kinds import get_cluster_type
 from shardlift.hosts.protocol import Driver, MachineDriver, Provisioner
 from shardlift.hosts.ssh.scripts import load_script
 from shardlift.model import Cluster, Finding, Image, Task
-from shardlift.model.requests import Intent, MigrateRequest, Move
+from shardlift.model.requests import Intent, MigrateRequest, Move, RestartRequest
 from shardlift.service.clusters.node_versions import NodeVersionTracker
 from shardlift.service.clusters.spare_hosts import SpareHosts
 from shardlift.service.tasks import moves
@@ -46,6 +46,8 @@ class NodeMaintenance:
 
     async def start(self, cluster: Cluster, request: Move, deadline: RequestDeadline | None) -> Task:
         set_audit_action(moves.ACTIONS[type(request)], project_id=cluster.project_id, cluster_id=cluster.id)
+        if isinstance(request, RestartRequest):
+            audit_ignored_rules(request.ignore_rules)
         cluster = await self._node_versions.refresh_versions(cluster)
         if isinstance(request, MigrateRequest):
             for new in await self._check_zones(cluster, request):
@@ -71,9 +73,11 @@ class NodeMaintenance:
         intent = moves.build_move_intent(cluster, request, self._get_spare_hosts(cluster))
         await self._validate_host_options(cluster, intent)
         intent = await add_node_duration_estimate(self._store, cluster, intent)
-        report = await check_with_downtime_alternative(
-            self._backend, self._clock, cluster, self._get_current_image(cluster, intent), intent
-        )
+        image = self._get_current_image(cluster, intent)
+        if intent.rehearse and self._backend.get_cluster_driver(cluster).inspects:
+            report = await self._admission.check_with_rehearsal(cluster, image, intent)
+        else:
+            report = await check_with_downtime_alternative(self._backend, self._clock, cluster, image, intent)
         return replace(report, findings=(*new_zones, *intent.skipped, *report.findings))
 
     def _get_spare_hosts(self, cluster: Cluster) -> Mapping[str, str] | None:

@@ -72,9 +72,12 @@ class UpgradeChecker:
         return await self._add_later_hops(upgrade, await self._add_snapshot_findings(upgrade, check), rule_input)
 
     async def require_unblocked_path(
-        self, upgrade: ResolvedUpgrade, cluster: Cluster, intent: Intent
+        self, upgrade: ResolvedUpgrade, ignored: list[Finding], cluster: Cluster, intent: Intent
     ) -> tuple[CheckReport, RuleInput]:
-        """Check all hops for admission, and return the results of the first. Raises RefusedError if any is blocked."""
+        """Check all hops for admission, and return the results of the first. Raises RefusedError if any is blocked.
+
+        The ignored findings of the later hops are appended to `ignored`.
+        """
         admission = self._admission
         check, rule_input = await check_cluster_and_hosts(
             admission.backend, admission.clock, cluster, upgrade.hops[0], replace(intent, rehearse=False)
@@ -86,6 +89,7 @@ class UpgradeChecker:
                 blocking,
                 remedy="; ".join(dict.fromkeys(finding.remedy for finding in blocking)),
             )
+        ignored += (finding for hop in hops[1:] for finding in hop.check.findings if finding.ignored_as)
         return check, rule_input
 
     async def _add_later_hops(

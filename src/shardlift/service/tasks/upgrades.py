@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from shardlift.access.audit import ACCEPTED, AuditLog, get_audit_entry, set_audit_action
+from shardlift.access.audit import ACCEPTED, AuditLog, audit_ignored_rules, get_audit_entry, set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission, require_permission
 from shardlift.admission.admission import Admission, RequestDeadline
 from shardlift.admission.checks.check import require_idle_for_check
@@ -25,8 +25,9 @@ from shardlift.model.job import Job, JobKind
 from shardlift.model.requests import UpgradeKind, UpgradeRequest, build_upgrade_intent
 from shardlift.planning.advice.runbook import RunbookAction
 from shardlift.planning.full_restart_options import validate_full_restart_options
+from shardlift.planning.rules.ignoring import list_ignored_findings
 from shardlift.service.clusters.node_versions import NodeVersionTracker
-from shardlift.service.permissions import authorize_check, authorize_policy
+from shardlift.service.permissions import authorize_check, authorize_ignored_rules, authorize_policy
 from shardlift.service.tasks.groups import GroupMemberCheck, list_warnings, make_group_error
 from shardlift.service.tasks.target_state import TargetState, read_target_state
 from shardlift.service.tasks.upgrade_checks import UpgradeChecker
@@ -75,6 +76,7 @@ class Upgrades:
         refreshed versions are also saved.
         """
         authorize_policy(request.policy)
+        authorize_ignored_rules(request.ignore_rules)
         validate_full_restart_options(request.policy, request.strategy, request.batch_size)
         return resolve_images(
             self._admission.backend, await self._node_versions.refresh_versions(cluster, save=store), request
@@ -194,16 +196,23 @@ class Upgrades:
         else:
             job = self._make_job(upgrade)
             await require_idle_for_check(self._admission.create_claim(upgrade.cluster))
+            ignored_later = list[Finding]()
             task = await admit(
                 upgrade.hops[0],
-                initial_check=partial(self._checker.require_unblocked_path, upgrade),
-                save_task=partial(self._store_upgrade_path, job),
+                initial_check=partial(self._checker.require_unblocked_path, upgrade, ignored_later),
+                save_task=partial(self._store_upgrade_path, job, ignored_later),
             )
         set_audit_action(_get_audit_action(kind), task_id=task.id)
         return StartedUpgrade(task, checks=checks)
 
-    async def _store_upgrade_path(self, job: Job, first_task: Task) -> None:
-        await self._jobs.add(replace(job, task_ids=(first_task.id,)), first=first_task)
+    async def _store_upgrade_path(self, job: Job, ignored_later: Sequence[Finding], first_task: Task) -> None:
+        """Store the job with its first task, whose warnings then also show what the later hops will ignore."""
+        plan = first_task.plan
+        accepted = (*(plan.rule_options.accepted_findings or ()), *list_ignored_findings(ignored_later))
+        job = replace(job, request=replace(job.request, accepted_findings=accepted), task_ids=(first_task.id,))
+        await self._jobs.add(
+            job, first=replace(first_task, plan=replace(plan, findings=(*plan.findings, *ignored_later)))
+        )
 
     @needs_permission(Permission.RUN_TASKS)
     async def start_group(self, requests: Sequence[UpgradeRequest]) -> StartedUpgrade:
@@ -218,7 +227,16 @@ class Upgrades:
             _audit_start(blocked[0].cluster, UpgradeKind.GROUP)
             raise make_group_error(blocked, single_cluster=len(results) == 1)
         checks = {result.cluster.name: result.hops[0].check for result in results}
-        return StartedUpgrade(None, await self.enqueue(requests), list_warnings(results), checks)
+        accepted = [
+            replace(
+                request,
+                accepted_findings=list_ignored_findings(
+                    finding for hop in result.hops for finding in hop.check.findings
+                ),
+            )
+            for request, result in zip(requests, results, strict=True)
+        ]
+        return StartedUpgrade(None, await self.enqueue(accepted), list_warnings(results), checks)
 
     @needs_permission(Permission.RUN_TASKS)
     async def enqueue(self, requests: Sequence[UpgradeRequest], *, group_id: str | None = None) -> str:
@@ -266,9 +284,8 @@ class Upgrades:
         cluster = upgrade.cluster
         now = self._admission.clock.now()
         images = tuple(image.id for image in upgrade.require_upgrade_path())
-        return Job(
-            str(uuid.uuid4()), cluster.id, cluster.project_id, JobKind.UPGRADE, upgrade.request, now, images=images
-        )
+        request = replace(upgrade.request, accepted_findings=upgrade.request.accepted_findings or ())
+        return Job(str(uuid.uuid4()), cluster.id, cluster.project_id, JobKind.UPGRADE, request, now, images=images)
 
 
 def _get_audit_action(kind: UpgradeKind) -> str:
@@ -284,6 +301,7 @@ def _authorize_job(request: UpgradeRequest) -> None:
 
     The runner does not check permissions again when it runs the job.
     """
+    audit_ignored_rules(request.ignore_rules)
     authorize_policy(request.policy)
     if request.reindex:
         require_permission(Permission.REBUILD_INDICES)

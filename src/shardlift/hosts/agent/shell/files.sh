@@ -42,17 +42,20 @@ room() { # PATH BYTES PURPOSE
             "free $((($1 - $3) / 1048576 + 1)) MiB at $4"
 }
 
-plugins() { # one line each: plugin NAME VERSION extra|packaged
+plugins() { # one line each: plugin NAME VERSION extra|packaged. `descriptor NAME OTHER` follows if that has another name.
     set +f
     set -- "$home"/plugins/*/
     set -f
     for folder; do shift && set -- "$@" "${folder}plugin-descriptor.properties"; done
     extra=$(unpackaged "$@")
     for file; do
-        number=$(as_engine sed -n 's/^version=//p' "$file" 2>/dev/null) folder=${file%/*}
+        facts=$(as_engine cat "$file" 2>/dev/null) || test $? = 1 || fail "the user $user cannot run cat for $file" "try again"
+        number=$(printf '%s\n' "$facts" | tr -d '\r' | sed -n 's/^version=//p') folder=${file%/*}
         test -n "$number" || continue
         case $extra in *"$file"*) whose=extra ;; *) whose=packaged ;; esac
         put plugin "${folder##*/}" "$number" $whose
+        declared=$(printf '%s\n' "$facts" | read_plugin_name)
+        test "${declared:-${folder##*/}}" = "${folder##*/}" || put descriptor "${folder##*/}" "$declared"
     done
 }
 
@@ -96,7 +99,8 @@ need_backup() {
 
 read_file() {
     describe_folders
-    as_engine test -f "$conf/$name" || fail "$conf has no file $name" "list the directory: ls -l $conf" 3
+    as_engine sh -c 'test -f "$1/$2" || ! test -x "$1" || exit 3' sh "$conf" "$name"
+    test $? != 3 || fail "$conf has no file $name" "list the directory: ls -l $conf" 3
     as_engine head -c $PART_BYTES "$conf/$name" ||
         fail "the user $user cannot read $conf/$name" "make the file readable by this user"
 }

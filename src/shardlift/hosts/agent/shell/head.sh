@@ -16,6 +16,7 @@
 #     plugins UNIT                          plugins, and whether the package contains them
 #     stage PACKAGE VERSION                 download and verify a package, from the host's own source
 #     stage-trust-store UNIT                if the JDK's trust store was changed, stage the original, or name the package that has it
+#     stage-default UNIT NAME               the same for an edited configuration file, so that `packaged` can print the original
 #     staged PACKAGE VERSION                what is here of a release: deb, rpm or tar, and names of plugins
 #     staged-jar PACKAGE VERSION            the first 4 KiB of a staged release's engine JAR, which contain its build date
 #     receive PACKAGE VERSION FILE PART     store standard input as this part (16 MiB) of such a file; parts count from 0
@@ -24,7 +25,8 @@
 #     rehearse UNIT PACKAGE VERSION yes|no  start a copy of the node, in a sandbox without network, and say whether it starts;
 #                                           yes: with a copy of its metadata, no: with empty data folders;
 #                                           standard input is a tar archive of configuration files for the copy.
-#                                           Its file .shardlift-overrides has settings for the copy, as NAME=VALUE.
+#                                           Its file .shardlift-overrides has settings for the copy, as NAME=VALUE,
+#                                           and .shardlift-host-names has the names that the copy must be able to resolve.
 #                                           A start counts for a day, while nothing changes: /run has a digest for that
 #     sandbox-room UNIT                     memory, disk and repositories that the sandbox of a comparison would have
 #     sandbox-start KEY UNIT PACKAGE VERSION MIB SECONDS yes|no FREE

@@ -49,12 +49,9 @@ list_ignored_paths() { # print patterns for `find -path`
     top=$(real_home)
     printf './%s\n' config data logs .cache pid '*.pid' '*.log' '*.hprof' "$NEXT*" "$PREVIOUS*"
     echo ./securityadmin_demo.sh # from OpenSearch's earlier demo installer
-    {
-        as_engine ls "$home/plugins" | sed 's,^,./bin/,'
-        { echo "$conf" && likely_data_paths; paths logs; paths repo; setting "${prefix}_TMPDIR"; } | while IFS= read -r path; do
-            path=$(readlink -f -- "$path") && printf './%s\n' "${path#"$top"/}"
-        done
-    } 2>/dev/null | sed 's/[][*?\\]/\\&/g'
+    { echo "$conf" && likely_data_paths; paths logs; paths repo; setting "${prefix}_TMPDIR"; } 2>/dev/null | while IFS= read -r path; do
+        path=$(readlink -f -- "$path") && printf './%s\n' "${path#"$top"/}"
+    done | sed 's/[][*?\\]/\\&/g'
 }
 
 list_home() { # print `TYPE BYTES NAME` for each file, link and unreadable directory, and then `end`
@@ -73,14 +70,22 @@ digest_home() { # print `DIGEST  NAME` for the files in `manifest`
 }
 
 compare_home() { # print `RANK BYTES KIND NAME`. The lowest ranks get a copy first.
-    { printf '%s\n' "$manifest" | sed 's/^/was /' && digest_home | sed 's/  / /; s/^/is /' && list_home; } |
+    {
+        printf '%s\n' "$manifest" | sed 's/^/was /'
+        digest_home | sed 's/  / /; s/^/is /'
+        as_engine ls "$home/plugins" 2>/dev/null | sed 's/^/plugin - /'
+        list_edited_programs | tr '\n\0' '?\n' | sed 's/^/edited - /'
+        list_home
+    } |
         PLUGIN_PROGRAM=$PLUGIN_PROGRAM awk -v store="$TRUST_STORE" '
             { name = substr($0, length($1 $2) + 3) }
             $1 == "was" { listed[name]; if ($2 != "-") was[name] = $2 ""; next }
             $1 == "is" { is[name] = $2 ""; next }
+            $1 == "plugin" { if (!(("plugins/" name "/plugin-descriptor.properties") in was)) added[name]; next }
+            $1 == "edited" { edited[name]; next }
             $1 == "end" { complete = 1; next }
-            split(name, parts, "/") > 2 && parts[1] == "plugins" && !(("plugins/" parts[2] "/plugin-descriptor.properties") in was) {
-                if (name !~ ENVIRON["PLUGIN_PROGRAM"]) print 1, $2, "plugin", name
+            split(name, parts, "/") > 2 && (parts[1] == "plugins" || parts[1] == "bin") && parts[2] in added {
+                if (name in edited || parts[1] == "plugins" && name !~ ENVIRON["PLUGIN_PROGRAM"]) print 1, $2, "plugin", name
                 next
             }
             { leads_to_store = index(store "/", name "/") == 1 }
@@ -155,12 +160,20 @@ save_home_file() { # COPY_PATH NAME KIND
     fi || { ! beside "$2" test -e "$home/$2" && touch "$1.deleted"; } # a temporary file of the running node
 }
 
-save_home_files() { # [FUNCTION that replaces `save_added_certificates`]
-    local directory="$task/$unit/home" version manifest changes uncopied
+save_home_files() {
+    local version manifest changes
+    copy_home_files
+    save_added_certificates "$task/$unit/home" || fail "cannot list the certificates in $home/$TRUST_STORE" \
+        "check that $home/jdk/bin/keytool runs, and the disks at /tmp and $task, then try again"
+    find "$task/$unit/home" -exec sync {} + || fail "cannot save the changed files of $home" "check the disk at $task, then try again"
+}
+
+copy_home_files() { # set version, manifest and changes
+    local directory="$task/$unit/home" uncopied
     version=$(installed_version)
     manifest=$(read_manifest)
     if changes=$(list_changes); then
-        uncopied=$(printf '%s\n' "$changes" | grep -m 1 '^[a-z]* none plugins/')
+        uncopied=$(printf '%s\n' "$changes" | grep -m 1 -E '^plugin none |^[a-z]* none plugins/')
     else
         uncopied=unknown
         test "$(choose_copy "$TRUST_STORE")" = none || changes="changed kept $TRUST_STORE" # it may have been
@@ -170,13 +183,10 @@ save_home_files() { # [FUNCTION that replaces `save_added_certificates`]
             printf '%s\n' "$changes" | awk 'NF && $2 != "none"' >"$directory/changes" &&
             { test -z "$uncopied" || touch "$directory/uncopied-plugins"; } && each_saved_change save_home_file
     } || fail "cannot save the changed files of $home" "check the disk at $task, then try again"
-    "${1:-save_added_certificates}" "$directory" || fail "cannot list the certificates in $home/$TRUST_STORE" \
-        "check that $home/jdk/bin/keytool runs, and the disks at /tmp and $task, then try again"
-    find "$directory" -exec sync {} + || fail "cannot save the changed files of $home" "check the disk at $task, then try again"
 }
 
-set_aside_saved_file() { # COPY_PATH NAME KIND, if NAME starts with `scope`
-    case $3/$2 in deleted/*) return 0 ;; "$3/$scope"*) ;; *) return 0 ;; esac
+set_aside_saved_file() { # COPY_PATH NAME KIND, if it is in a plugin or NAME starts with `scope`
+    case $3/$2 in deleted/*) return 0 ;; plugin/* | "$3/$scope"*) ;; *) return 0 ;; esac
     if test -e "$1.link"; then set_aside "$home/$2.link" cat "$1.link"; else set_aside "$home/$2" cat "$1"; fi
 }
 
@@ -190,7 +200,7 @@ set_aside_home_files() { # [DIRECTORY/ in the home]. These copies outlive the ta
 
 set_aside_later_changes() { # those since the backup. A recovery does not depend on it.
     local task="$task/later"
-    mkdir -p "$task/$unit" && (save_home_files true && set_aside_home_files)
+    mkdir -p "$task/$unit" && (copy_home_files && set_aside_home_files)
     rm -rf "$task"
 }
 

@@ -1,8 +1,8 @@
 # --- the systemd job that installs a release or restores the saved one. It survives a lost connection.
 
 job_state() { # none, running, interrupted, failed, or `done VERSION`
-    case $(systemctl show -p ActiveState -- "shardlift-install-$key.service") in
-    *=active | *=activating | *=deactivating) echo running ;;
+    case $(systemctl show -p ActiveState -- "shardlift-install-$key.service" || echo ActiveState=unknown) in
+    *=unknown | *=active | *=activating | *=deactivating) echo running ;;
     *) cat "$task/ended" 2>/dev/null || { test -e "$task/output" && echo interrupted || echo none; } ;;
     esac
 }
@@ -29,7 +29,7 @@ start_installation() {
     done
     if ! is_saved_version; then
         need_staged
-        for plugin in $(extra_plugins); do require_plugin "$plugin"; done
+        for plugin in $(extra_plugins); do require_plugin "$(find_saved_plugin_name "$plugin")"; done
     fi
     systemctl reset-failed "shardlift-install-$key.service" 2>/dev/null
     rm -f "$task/ended"

@@ -34,8 +34,22 @@ detect_installation() { # PATH of a program: print the type, and the package tha
     elif name=$(rpm_owner "$file"); then
         printf 'rpm %s' "$name"
     else
+        require_package_databases "$file"
         printf 'archive '
     fi
+}
+
+require_package_databases() { # FILE. If they were unreadable, a package would be taken for an archive, and overwritten.
+    local problem
+    problem=$({ dpkg-query -S "$1"; rpm -qf "$1"; } 2>&1 | grep -m 1 -E '^dpkg-query: error|^error: cannot open Packages database in /(var|usr)/') || return 0
+    fail "cannot tell whether a package owns $1: $problem" "repair the package database, then try again"
+}
+
+require_engine_commands() { # or every file would seem absent. Shardlift itself reports a missing setpriv.
+    local problem
+    command -v setpriv >/dev/null || return 0
+    problem=$(as_engine true 2>&1) ||
+        fail "the host agent cannot run commands as the user $user: $problem" "check that user and its group $group, then try again"
 }
 
 require_supported_setpriv() { # with an older one, every command of the engine's user fails, and every file seems absent

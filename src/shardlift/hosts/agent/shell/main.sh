@@ -42,7 +42,7 @@ main() {
     survey) count $# 2 && valid_address "$1" && valid_folder "$2" ;;
     enabled) count $# 3 && valid_key "$1" && valid_unit "$2" && valid_choice "$3" ;;
     settle | preflight | install | install-now) count $# 4 && valid_key "$1" && valid_unit "$2" && valid_package "$3" "$4" ;;
-    read) count $# 2 && valid_unit "$1" && valid_name "$2" ;;
+    read | stage-default) count $# 2 && valid_unit "$1" && valid_name "$2" ;;
     saved) count $# 3 && valid_key "$1" && valid_unit "$2" && valid_name "$3" ;;
     write) count $# 4 && valid_key "$1" && valid_unit "$2" && valid_name "$3" && valid_digest "$4" ;;
     *) wrong VERB "$verb" "use a command from the header of this program" ;;
@@ -59,9 +59,10 @@ main() {
     engine-units) list_engine_units ;;
     index-states) describe && read_data_evidence indices "$2" ;;
     plugins) describe && plugins ;;
-    stop) stop && while_true 2 is_alive "$(show MainPID)" ;;
+    stop) stop_and_wait ;;
     changed-files) report_changed_files ;;
     stage-trust-store) stage_original_store ;;
+    stage-default) stage_default_file ;;
     kill) kill_engine ;;
     backup) backup && store_open_data_paths ;;
     data-paths) confirm_data_paths ;;

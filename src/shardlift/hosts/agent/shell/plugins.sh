@@ -4,7 +4,18 @@
 PLUGIN_PROGRAM='[.](jar|so|so[.][0-9.]+)$|^plugins/[^/]*/(tools/[^/]*[.](sh|bat|md)|(LICENSE|NOTICE|README)[^/]*)$'
 PLUGIN_PROGRAM=$PLUGIN_PROGRAM'|/((stable-)?plugin-descriptor[.]properties|plugin-security[.]policy|entitlement-policy[.]yaml|named_components[.]json)$'
 
-list_plugin_files() { within "$home" find plugins/ ! -type d -print0 2>/dev/null | grep -zvE "$PLUGIN_PROGRAM"; }
+# An installation writes all files of a plugin together. So a program that is newer than the descriptor is the operator's.
+FIND_EDITED_PROGRAMS='for descriptor in plugins/*/plugin-descriptor.properties; do
+    times=$(stat -c "%Y %Z" -- "$descriptor") || continue
+    plugin=${descriptor%/*}
+    find "$plugin" "bin/${plugin#*/}" ! -type d "(" -newermt "@$((${times% *} + 60))" -o -newerct "@$((${times#* } + 60))" ")" -print0
+done'
+
+list_edited_programs() { within "$home" sh -c "$FIND_EDITED_PROGRAMS" 2>/dev/null; }
+
+list_plugin_files() {
+    { within "$home" find plugins/ ! -type d -print0 2>/dev/null | grep -zvE "$PLUGIN_PROGRAM"; list_edited_programs; } | sort -zu
+}
 
 pack_plugin_files() { list_plugin_files | within "$home" tar --ignore-failed-read --null -T - -cf -; }
 
@@ -16,10 +27,17 @@ set_aside_plugin_files() { # without a size limit, because the next step deletes
 
 extra_plugins() { awk -F '\t' '$4 == "extra" { print $2 }' "$task/$unit/plugins"; }
 
+find_saved_plugin_name() { # DIRECTORY in plugins: print the name under which its new version is staged and installed
+    awk -F '\t' -v name="$1" '$1 == "descriptor" && $2 == name { declared = $3 } END { print declared ? declared : name }' \
+        "$task/$unit/plugins"
+}
+
+find_plugin_name() { as_engine cat "$home/plugins/$1/plugin-descriptor.properties" 2>/dev/null | read_plugin_name || echo "$1"; }
+
 removed_plugins() { # each new package would install them again
     local plugin
     installation list_files | sed -n "s,^$home/plugins/\([^/]*\)/plugin-descriptor.properties$,\1,p" | while read -r plugin; do
-        as_engine test -e "$home/plugins/$plugin" || echo "$plugin"
+        ! as_engine test -x "$home" -a ! -e "$home/plugins/$plugin" || echo "$plugin"
     done
 }
 
@@ -52,15 +70,17 @@ add_plugin() { # HOME CONFIGURATION NAME: unpack a staged plugin into these dire
 }
 
 complete_release() { # HOME CONFIGURATION: give an unpacked release the node's set of plugins
-    local plugin packaged
+    local plugin packaged declared
     test ! -e "$home/modules/x-pack-security" || test -e "$1/modules/x-pack-security" ||
         fail "the archive of $package $version does not include x-pack-security, which this node has" \
             "add the vendor's complete archive: shardlift image add FILE"
     for plugin in $(removed_plugins); do remove_plugin "$1" "$plugin"; done
     packaged=$(installation list_files)
     for plugin in $(as_engine ls "$home/plugins"); do
-        test -e "$1/plugins/$plugin" || is_listed "$home/plugins/$plugin/plugin-descriptor.properties" "$packaged" ||
-            add_plugin "$1" "$2" "$plugin"
+        test ! -e "$1/plugins/$plugin" || continue
+        ! is_listed "$home/plugins/$plugin/plugin-descriptor.properties" "$packaged" || continue
+        declared=$(find_plugin_name "$plugin")
+        test -e "$1/plugins/$declared" || add_plugin "$1" "$2" "$declared"
     done
 }
 
@@ -117,7 +137,7 @@ replace_plugins() { # HOME: after a package has been installed there. A plugin m
     for plugin in $removed; do remove_plugin "$1" "$plugin"; done
     for plugin in $(extra_plugins); do
         remove_plugin "$1" "$plugin"
-        if is_saved_version; then restore_plugin "$1" "$plugin"; else add_plugin "$1" "$conf" "$plugin"; fi
+        if is_saved_version; then restore_plugin "$1" "$plugin"; else add_plugin "$1" "$conf" "$(find_saved_plugin_name "$plugin")"; fi
     done
 }
 

@@ -60,7 +60,7 @@ start_rehearsal() { # yes|no FUNCTION that lays out the copy
     bind_temporary_directories
     test "$1" = no || fill_data_copies
     heap_mib=$(copied_heap_mib)
-    bind_environment_files || rehearsed unknown "the agent cannot write to $REHEARSAL"
+    bind_environment_files && bind_hosts_file || rehearsed unknown "the agent cannot write to $REHEARSAL"
     readlink /proc/self/ns/net >"$REHEARSAL/outside"
     ip -o address show scope global >"$REHEARSAL/addresses"
     inputs=$(rehearsal_inputs 2>&1 | sha256sum)
@@ -79,6 +79,7 @@ lay_out_copy() { # its release, its configuration with the files on standard inp
     binds="$REHEARSAL/config:$conf"
     if test "$(installed_version)" != "$version" || has_outdated_plugins; then
         installation unpack "$REHEARSAL/new"
+        copy_added_files || rehearsed unknown "the agent cannot copy the files that were added to $home"
         copy_compatible_plugins "$REHEARSAL/new$home" || rehearsed unknown "the user $user cannot copy the plugins"
         mkdir "$REHEARSAL/plugin-config"
         problem=$(complete_release "$REHEARSAL/new$home" "$REHEARSAL/plugin-config" 2>&1) ||
@@ -134,7 +135,7 @@ rehearsal_inputs() { # print what decides whether the copy starts; a file's time
         $(setting "${prefix}_JAVA_HOME") $(setting JAVA_HOME) -printf '%p %C@\n' | sort
     systemctl show-environment
     awk '{ print $2, $4 }' "$REHEARSAL/addresses"
-    cat /proc/sys/vm/max_map_count "$REHEARSAL/readonly"
+    cat /proc/sys/vm/max_map_count "$REHEARSAL/readonly" "$REHEARSAL/added" "$REHEARSAL/hosts"
 }
 
 copy_configuration() { # as the service user, like dpkg: files that nobody has edited come from the new package
@@ -378,16 +379,6 @@ refused_index() { # print the exception that names an index, with its causes: th
         END { print said }' "$REHEARSAL/errors"
 }
 
-hidden_file() { # print a path in the errors that the operator has added to the engine's directory
-    test -d "$REHEARSAL/new" || return 0
-    grep -aoE "$home/[A-Za-z0-9/_.@-]*[A-Za-z0-9_]" "$REHEARSAL/errors" | while IFS= read -r each; do
-        top=${each#"$home"/}
-        test ! -e "$REHEARSAL/new$home/${top%%/*}" && test ! -L "$REHEARSAL/new$home/${top%%/*}" || continue
-        ! printf '%s\n' "$PROGRAMS" | grep -qwF -e "${top%%/*}" || continue
-        ! as_engine test -e "$each" </dev/null || is_hidden_for_real "$each" || echo "$each"
-    done | head -n 1
-}
-
 report_exit() { # GUESS of the cause, for earlier releases of Shardlift. It now finds the cause in the output itself.
     (rehearsed no "$1")
     put status "$(sed -n 's/^node ended with //p' "$REHEARSAL/out" | tail -n 1)"
@@ -404,8 +395,10 @@ explain_rehearsal() { # the copy did not open its ports: find the cause in what 
     test "$seconds" -lt $REHEARSAL_SECONDS || rehearsed unknown "the copy of the node did not start within $seconds s"
     cause=$(grep -am1 'Read-only file system' "$REHEARSAL/errors")
     test -z "$cause" || rehearsed unknown "the sandbox does not let the copy of the node write to the host: $cause"
-    cause=$(hidden_file)
+    cause=$(find_hidden_file)
     test -z "$cause" || rehearsed unknown "the sandbox hides $cause from the copy of the node; the upgrade keeps it"
+    cause=$(find_network_error)
+    test -z "$cause" || rehearsed unknown "the copy of the node needs the network, which the sandbox withholds: $cause"
     ! grep -aq CertificateExpiredException "$REHEARSAL/errors" || put tls failed
     cause=$(refused_index)
     test -z "$cause" || rehearsed no "$cause"

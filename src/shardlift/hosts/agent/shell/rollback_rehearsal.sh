@@ -12,6 +12,8 @@ lay_out_rollback() { # like `lay_out_copy`
     local saved="$REHEARSAL/saved" step
     mkdir "$REHEARSAL/config" && cat >"$REHEARSAL/replacements.tar"
     installation unpack "$REHEARSAL/new"
+    { copy_added_files && { ! has_files_of_version || each_saved_change apply_saved_change; }; } ||
+        rehearsed unknown "the agent cannot copy the files that were changed in $home"
     copy_configuration || rehearsed unknown "the user $user cannot copy $conf"
     unpack_saved_configuration "$saved"
     plan_configuration_restore "$saved" | while IFS= read -r step; do

@@ -14,6 +14,25 @@ stop() { # nothing else starts the engine again before Shardlift has replaced it
     systemctl stop --no-block -- "$unit"
 }
 
+# With KillMode=process, systemd stops only the main process. If a start script has forked the JVM, that keeps running.
+list_leftover_engines() {
+    test -n "$(show ControlGroup)" || return 0
+    engines_with -E 'D(es|opensearch)\.path\.home=' | grep -xF -- "$(list_unit_processes)"
+}
+
+stop_and_wait() {
+    stop || return
+    while_true 2 is_alive "$(show MainPID)"
+    ! is_alive "$(show MainPID)" || return 0
+    list_leftover_engines | xargs -r kill 2>/dev/null
+    return 0
+}
+
+require_unlocked_data() { # DIRECTORY
+    local data="$1"
+    need_unlocked
+}
+
 kill_engine() { # the stop comes first, or Restart= would start the engine again
     stop
     systemctl kill -s KILL -- "$unit" 2>/dev/null
@@ -24,6 +43,7 @@ start() {
     describe_folders
     test "$load" != masked || fail "$unit is masked" "run: systemctl unmask $unit && systemctl unmask --runtime $unit"
     need_complete
+    case $(show ActiveState) in inactive | failed) for_each_path "$(proven_data_paths)" require_unlocked_data ;; esac
     find "$KEPT" -maxdepth 2 -name "$unit.down" -delete 2>/dev/null
     guard_off
     resume_analyzer
@@ -77,7 +97,7 @@ reboot() {
 
 need_stopped() {
     look
-    case $(show ActiveState) in inactive | failed) return ;; esac
+    case $(show ActiveState) in inactive | failed) test -n "$(list_leftover_engines)" || return 0 ;; esac
     fail "$unit is still running, or another program has restarted it" \
         "stop Puppet, Chef or Ansible on this host during the upgrade, then try again"
 }

@@ -4,7 +4,7 @@ PROPERTIES=ActiveState,ControlGroup,DropInPaths,Environment,EnvironmentFiles,Exe
 PROPERTIES=$PROPERTIES,LoadState,MainPID,NeedDaemonReload,Result,TimeoutStartUSec,UnitFileState,User
 PROPERTIES=$PROPERTIES,ExecMainCode,ExecMainStatus,InactiveExitTimestamp,NRestarts
 
-look() { seen=$(systemctl show -p $PROPERTIES -- "$unit"); }
+look() { seen=$(systemctl show -p $PROPERTIES -- "$unit") || fail "systemd does not report the state of $unit" "run: systemctl status $unit"; }
 
 show() ( # one of PROPERTIES, as `look` has seen it; it starts no program, because a stopped node waits for many of these
     set -f
@@ -67,7 +67,9 @@ describe_folders() { # set load, user, group, home, product, prefix and conf of 
 
 describe() { # also set kind and format; for that, dpkg reads the lists of all files of the host
     describe_folders
-    kind=$(detect_installation "$home/bin/$product") format=${kind%% *}
+    require_engine_commands
+    kind=$(detect_installation "$home/bin/$product") || exit
+    format=${kind%% *}
 }
 
 is_edited() { # FILE DIGEST: whether someone has edited or deleted this file of the package
@@ -99,7 +101,7 @@ find_engine() {
     home=${jar%/lib/*}
     test $product = opensearch && prefix=OPENSEARCH || prefix=ES
     conf=$(tr '\0' '\n' <"/proc/$pid/environ" | sed -n "s/^${prefix}_PATH_CONF=//p" | head -n 1)
-    kind=$(detect_installation "$jar")
+    kind=$(detect_installation "$jar") || exit
     ! grep -qE 'docker|libpod|containerd|kubepods|/lxc' "/proc/$pid/cgroup" || kind='container '
     put kind "${kind%% *}"
     put package "${kind#* }"
@@ -123,6 +125,7 @@ process() {
     *-0) state=stopped ;;
     *) state=starting ;;
     esac
+    case $state in stopped | failed) test -z "$(list_leftover_engines)" || state=stopping ;; esac
     put state $state
     put pid "$(show MainPID)"
     started=$(show ExecMainStartTimestamp)

@@ -7,6 +7,7 @@ from typing import Literal, Self
 
 from pydantic import BaseModel, Field
 
+from shardlift.hosts.kinds import get_cluster_type
 from shardlift.model import Cluster, Node
 from shardlift.model.requests import NodeState
 from shardlift.server.native.schemas.base import Document, Text, Timestamp, make_nested_field
@@ -75,6 +76,7 @@ class ClusterDocument(Document):
     version: Text = Field(description="Engine version that the cluster should run")
     image_id: str = Field(description="Image that it should run")
     driver: str = Field(description="Where its nodes run")
+    can_rehearse: bool = Field(default=False, description="Whether `rehearse` has an effect, also in a restart")
     strategy: str = Field(description="The strategy for requests without one")
     busy_with: str | None = Field(description="Kind of the running task; null when idle")
     failed_reason: str | None = Field(description="Why it is not available")
@@ -108,6 +110,7 @@ class ClusterDocument(Document):
         Without `states`, each node's `version`, `pid` and `answers` are null. `spares` is also null unless given.
         """
         document = cls.model_validate(cluster)
+        document.can_rehearse = get_cluster_type(cluster.driver).has_host_access
         document.nodes = [NodeDocument.from_node(node, states) for node in cluster.nodes]
         document.spares = None if spares is None else [NodeDocument.from_node(node, states) for node in spares]
         return document

@@ -127,6 +127,12 @@ Via = Annotated[
 ]
 
 
+IgnoredRules = Annotated[
+    tuple[Annotated[str, Field(min_length=1, max_length=64)], ...],
+    Field(max_length=100, description="IDs of rules whose predictions only warn; only for administrators"),
+]
+
+
 class RuleOptionsBody(BaseModel):
     """The request fields for `RuleOptions`, shared by all check and upgrade requests."""
 
@@ -137,6 +143,7 @@ class RuleOptionsBody(BaseModel):
     batch_size: int = Field(
         default=1, ge=1, le=1000, strict=True, description="Nodes that Shardlift upgrades at the same time"
     )
+    ignore_rules: IgnoredRules = ()
 
     def build_request(self, cluster_id: str) -> UpgradeRequest:
         """Build an `UpgradeRequest` from the fields with matching names, except the policy."""

@@ -35,7 +35,7 @@ from shardlift.summary import check_loader, check_summary, state_loader
 
 router = APIRouter()
 
-_FIELDS = ("node", "zone", "target", "host", "dead", "reboot", "window", "downtime")
+_FIELDS = ("node", "zone", "target", "host", "dead", "reboot", "window", "downtime", "unrehearsed", "ignore_rules")
 _FIELD_ALIASES = {"value": "node", "source_az": "zone", "target_az": "target"}
 
 
@@ -51,7 +51,13 @@ def _build_request(visit: Visitor, cluster: Cluster, kind: NodeOperation, form: 
     )
     if kind is NodeOperation.RESTART:
         policy = replace(policy, reboot=form["reboot"] == "yes", downtime=form["downtime"] == "yes")
-        return RestartRequest(cluster.id, "node" if form["node"] else "role", form["node"] or "all", policy)
+        return RestartRequest(
+            cluster.id,
+            "node" if form["node"] else "role",
+            form["node"] or "all",
+            policy,
+            ignore_rules=form.ignored_rules,
+        )
     if kind is NodeOperation.MOVE:
         return MigrateRequest(cluster.id, form["zone"], form["target"], policy=policy)
     return ReplaceRequest(cluster.id, form["node"], form["dead"] != "yes", host=form["host"], policy=policy)
@@ -100,6 +106,8 @@ async def _render_form(
         form=form,
         planned=_serialize_form_values(form),
         can_reboot=isinstance(hosts, MachineDriver) or not isinstance(hosts, Driver),
+        can_rehearse=hosts.inspects,
+        may_ignore=visit.has_permission(Permission.IGNORE_RULES),
         has_hosts=not isinstance(hosts, Provisioner),
         project=await visit.load_project_name(cluster),
     )
@@ -149,6 +157,8 @@ async def begin_work(visit: VisitorDep, name: str, kind: NodeOperation) -> Respo
         authorize_request_values(visit.service.spare_hosts, cluster, request)  # the task may start after the response
         if form.values.get("planned") != _serialize_form_values(form):
             raise UsageError("your choices no longer match the plan", remedy="review the new plan, then start")
+        if isinstance(request, RestartRequest):  # only now, because a plan changes nothing on the hosts
+            request = replace(request, rehearse=form["unrehearsed"] != "yes")
         back_url = f"/clusters/{cluster.id}/nodes/{kind}"
         return await start_task(
             visit, cluster, back_url, lambda: visit.service.start_move(request, visit.user.project_id)

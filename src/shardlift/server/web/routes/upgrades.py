@@ -46,6 +46,7 @@ _FLAGS = (*RULE_FLAGS, "snapshot", "reindex", "system_indices")  # checkboxes na
 # `chosen` marks a submitted form, in which a missing checkbox means no.
 FIELDS = (
     "image", "chosen", "canary", "window", *LIMITS, "strategy", "batch_size", *_FLAGS, "unrehearsed", "downtime",
+    "ignore_rules",
 )  # fmt: skip
 _BATCH_MAX = 1000
 
@@ -87,6 +88,7 @@ def parse_upgrade_form(service: Service, cluster: Cluster, form: Form) -> Upgrad
         None if downtime and strategy is cluster.strategy else strategy,  # the form always sends a strategy
         **flags,
         batch_size=int(batch),
+        ignore_rules=form.ignored_rules,
         policy=replace(form.parse_policy(), by_hand=by_hand, downtime=downtime),
         rehearse=False if form["unrehearsed"] == "yes" else None,
     )
@@ -124,6 +126,7 @@ async def _build_check_context(visit: Visitor, state: ClusterState, form: Form) 
         "hops": hops,
         "may_act": visit.can_run_tasks,
         "may_rebuild": visit.has_permission(Permission.REBUILD_INDICES),
+        "may_ignore": visit.has_permission(Permission.IGNORE_RULES),
         "may_compare": visit.has_permission(Permission.COMPARE),
         "gate_labels": LIMITS,
         "project": await visit.load_project_name(cluster),
@@ -224,6 +227,8 @@ async def begin_upgrade(visit: VisitorDep, name: str) -> Response:
                 field="other",
                 remedy="review the new plan, then start",
             )
+        if visit.form.get("planned_ignore_rules", "") != form["ignore_rules"]:
+            raise UsageError("the plan ignored other rules", field="other", remedy="review the new plan, then start")
         if request.snapshot:  # no host is prepared before the snapshot, so the response is quick
             await service.upgrades.start(request, visit.user.project_id)
             return redirect_after_change(visit, f"/clusters/{cluster.id}")

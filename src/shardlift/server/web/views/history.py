@@ -139,6 +139,8 @@ def _describe_plan(plan: Plan) -> Iterator[tuple[str, str]]:
     yield "Order", "All nodes together (full-cluster restart)" if plan.downtime else rolling
     emptied = plan.strategy.keeps_data and any(node.fresh_data for node in plan.nodes)
     yield "Node data", "Rebuilt from the other copies" if emptied else STRATEGIES[plan.strategy][0]
+    if plan.rule_options.ignore_rules:
+        yield "Ignored rules", ", ".join(plan.rule_options.ignore_rules)
     if zones := sorted({node.to_zone for node in plan.nodes if node.to_zone}):
         yield "New zone" if len(zones) == 1 else "New zones", ", ".join(zones)
 
