@@ -219,3 +219,11 @@ def test_plugin_is_identified_by_its_descriptor(host: AgentShell) -> None:
         host.run(f"{SETUP} {stubs}; plugins >$task/$unit/plugins; replace_plugins .") == "remove ik\nadd analysis-ik\n"
     )
     assert "add analysis-ik\n" in host.run(f"{SETUP} {stubs}; complete_release $HOST/new .")
+
+
+def test_original_of_edited_configuration_file_is_staged(host: AgentShell) -> None:
+    host.write("engine/settings/log4j2.properties", "mine\n")
+    package = """name=log4j2.properties; describe_folders() { :; }; find_original_package() { echo package; }
+    archive_list_configuration() { echo $conf/$name $(echo original | md5sum | cut -c 1-32); }
+    archive_read_file() { echo original; }"""
+    assert host.run(f"{SETUP} {package}; stage_default_file; packaged_file") == "original\n"

@@ -113,6 +113,12 @@ _ROUTES = {
         POST A/clusters/{cluster}/replace {"node": "none", "host": "host.invalid"}
         POST /clusters/{name}/nodes/replace {"node": "none", "host": "host.invalid"}
         POST /clusters/{name}/nodes/replace/checks {"node": "none", "host": "host.invalid"}""",
+    "ignore a rule": """
+        POST A/clusters/{cluster}/upgrade {"image": "opensearch:3.4.0", "ignore_rules": ["known_faults"]}
+        POST A/clusters/{cluster}/checks {"image": "opensearch:3.4.0", "ignore_rules": ["known_faults"]}
+        POST A/clusters/{cluster}/route {"image": "opensearch:3.4.0", "ignore_rules": ["known_faults"]}
+        POST A/clusters/{cluster}/restart {"ignore_rules": ["known_faults"]}
+        POST A/clusters/{cluster}/restart/checks {"ignore_rules": ["known_faults"]}""",
     "compare responses, and view their values": """
         POST A/clusters/{cluster}/comparisons; GET /clusters/{name}/compare; POST /clusters/{name}/compare
         POST /clusters/{name}/comparisons/{comparison}/abort""",

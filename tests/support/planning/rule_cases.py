@@ -82,7 +82,13 @@ BLOCKS: dict[str, RuleInput] = {
     ),
     "node_restarts": replace(
         make_rule_input(
-            hosts={NAMES[0]: replace(HOST, rehearsal=Rehearsal(starts=False), files_changed_since_start=("a.yml",))}
+            hosts={
+                NAMES[0]: replace(
+                    HOST,
+                    rehearsal=Rehearsal(starts=False, cause="unknown setting"),
+                    files_changed_since_start=("a.yml",),
+                )
+            }
         ),
         kind=TaskKind.REBOOTING,
     ),

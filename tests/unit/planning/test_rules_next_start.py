@@ -94,7 +94,7 @@ def test_missing_keystore_password_blocks_upgrade() -> None:
     assert (finding.rule, finding.severity) == ("node_can_start", BLOCK)
 
 
-def test_expired_certificate_is_reported_with_its_age(wording) -> None:
+def test_expired_certificate_is_reported_with_its_date(wording) -> None:
     expired_at = make_rule_input().observation.at - timedelta(days=3)
     (finding,) = get_startup_findings({"certificates": (("node.pem", expired_at.timestamp()),)})
     assert finding.evidence == wording

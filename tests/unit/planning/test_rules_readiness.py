@@ -71,7 +71,8 @@ def test_deprecation_level_determines_finding_severity(wording) -> None:
     )
     inputs = make_elasticsearch_9_input(*deprecations, settings=ClusterSettings(transient={"b.c": "1"}))
     index, (severity, remedy), cluster = summarize_findings(check_plan(inputs))
-    assert index == ("block", 'PUT books,films/_settings {"index.a": null}')
+    assert index[0] == "block"
+    assert index[1].startswith('send `PUT books,films/_settings {"index.a": null}`; ')
     assert (severity, "https://why" in remedy) == ("warn", True)
     assert remedy == wording
     assert cluster == ("warn", 'PUT _cluster/settings {"transient": {"b.c": null}}')

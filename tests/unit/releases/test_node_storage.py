@@ -6,6 +6,7 @@ import pytest
 
 from shardlift.engine.readiness import HOSTS, fetch_readiness
 from shardlift.errors import EngineError
+from shardlift.hosts.agent.archives import SandboxSettings
 from shardlift.hosts.ssh.rehearsal import UnitRehearser
 from tests.support.clusters.observations import NAMES, make_rule_input
 from tests.support.fake_hosts.fake_agent import FakeAgent
@@ -31,7 +32,7 @@ async def test_rehearsal_limits_searchable_snapshot_cache(settings: str, overrid
     await UnitRehearser(agent, "elasticsearch.yml", ("data_frozen",)).rehearse_start(
         "unit", "elasticsearch", "9.2.4", {}
     )
-    assert agent.options[-1]["overrides"] == overrides
+    assert agent.options[-1]["settings"] == (None if overrides is None else SandboxSettings(overrides))
 
 
 async def test_hidden_and_unreported_settings_are_unknown() -> None:

@@ -33,18 +33,20 @@ def apply_ignored_rules(finding: Finding, rule_input: RuleInput) -> Finding:
     if finding.rule not in rule_input.ignore_rules:
         if obstacle or rule_input.kind not in _TASKS_WITH_OPTION:
             return finding
-        remedy = advise("{}; or, if this finding is wrong, use `--ignore-rule {}`", finding.remedy, finding.rule)
-        return replace(finding, remedy=remedy)
+        return _extend_remedy(finding, f"or, if this finding is wrong, use `--ignore-rule {finding.rule}`")
     if obstacle:
-        return replace(
-            finding, remedy=advise("{}; `--ignore-rule` does not apply, because {}", finding.remedy, obstacle)
-        )
+        return _extend_remedy(finding, f"`--ignore-rule` does not apply, because {obstacle}")
     return replace(finding, severity=Severity.WARN, reason=f"{finding.reason} (ignored)", tag=None, ignored_as=key)
 
 
 def list_ignored_findings(findings: Iterable[Finding]) -> tuple[str, ...]:
     """Return the keys of the ignored findings, for `RuleOptions.accepted_findings`."""
     return tuple(sorted({finding.ignored_as for finding in findings if finding.ignored_as}))
+
+
+def _extend_remedy(finding: Finding, addition: str) -> Finding:
+    is_request = finding.commands == (finding.remedy,)
+    return replace(finding, remedy=advise("send `{}`; {}" if is_request else "{}; {}", finding.remedy, addition))
 
 
 def _find_obstacle(finding: Finding, key: str, rule_input: RuleInput) -> str:

@@ -64,15 +64,15 @@ packaged_file() { # The staged file shows the type, which spares a stopped node 
 staged_default() { staged_file "default-$(printf %s "$name" | tr / -)"; }
 
 stage_default_file() { # of the installed package, if the operator has edited the file
-    local digest file part
+    local original file part
     describe
     package=$(installed_package) version=$(installed_version)
-    digest=$(installation list_configuration | awk -v file="$conf/$name" '$1 == file { print $2 }')
-    test -n "$digest" && is_edited "$conf/$name" "$digest" && test ! -e "$(staged_default)" || return 0
+    original=$(installation list_configuration | awk -v file="$conf/$name" '$1 == file { print $2 }')
+    test -n "$original" && is_edited "$conf/$name" "$original" && test ! -e "$(staged_default)" || return 0
     file=$(find_original_package) || { put lacks "$format" "$package" "$version" && return; }
     part=$(staged_default).part
     { mkdir -p "$PACKAGES" && installation read_file "$file" "$conf/$name" >"$part" && sync "$part"; } ||
         fail "cannot read the original $name from $file" "check that file and the disk at $STATE, then try again"
-    ! has_digest "$digest" <"$part" || mv "$part" "$(staged_default)"
+    ! has_digest "$original" <"$part" || mv "$part" "$(staged_default)"
     rm -f "$part" "$(staged_file "$format")" # see `save_package`
 }
