@@ -31,6 +31,7 @@ from tests.support.terminal import TerminalSession, run_in_terminal
 COLUMNS, ROWS = 100, 60
 EXAMPLE_URL, EXAMPLE_CA = "https://node-1:9200", "root-ca.pem"
 DATA = "/var/lib/opensearch"
+_WARNING_STARTS = ("!", "Before the upgrade", "Afterward", "For information")
 REHEARSAL_TIMEOUT_S = 1800  # a rehearsal prints nothing, and gets only idle CPU time
 
 
@@ -53,7 +54,7 @@ def record_tutorial(state_dir: Path) -> None:
     capture_screen(state_dir, "cluster create books --driver sim --image opensearch:2.19.4 --nodes 3 --zones a,b,c")
     write_sample("tutorial.md", "check", capture_screen(state_dir, "check books --to 3.8 --canary"))
     capture_screen(state_dir, "snapshot create books")
-    capture_screen(state_dir, "upgrade books --to 3.8 --backup-check --watch")
+    capture_screen(state_dir, "upgrade books --to 3.8 --backup-check --yes --watch")
     write_sample("tutorial.md", "status", capture_screen(state_dir, "status books"))
 
 
@@ -96,11 +97,13 @@ def record_cluster(state_dir: Path) -> None:
             for command in list_printed_commands(DOCS.parent / "README.md")
         )
         paragraphs = capture_screen(state_dir, check).split("\n\n")
-        write_sample("upgrade.md", "check", "\n\n".join(text for text in paragraphs if not text.startswith("!")))
+        write_sample(
+            "upgrade.md", "check", "\n\n".join(text for text in paragraphs if not text.startswith(_WARNING_STARTS))
+        )
         write_sample("upgrade.md", "adopt", capture_screen(state_dir, adopt))
         with run_in_terminal(upgrade.split(), state_dir, columns=COLUMNS, rows=ROWS) as session:
             while b"press y" not in session.received and session.read(REHEARSAL_TIMEOUT_S):
-                pass
+                pass  # this also waits out the hold for the warnings
             prompt = session.wait_for_screen("press y")
             print(prompt, flush=True)
             session.send_keys("y")
@@ -113,7 +116,7 @@ def record_recovery(state_dir: Path) -> None:
     """Record a rolling upgrade, in which a typo in the settings makes the second node fail."""
     with run_cluster(len(HOSTS)) as cluster:
         adopt_cluster(state_dir, "prod", cluster)
-        capture_screen(state_dir, "upgrade prod --to 3.4 --snapshot --no-rehearse --watch --until approval")
+        capture_screen(state_dir, "upgrade prod --to 3.4 --snapshot --no-rehearse --yes --watch --until approval")
         for host in HOSTS:
             cluster.rack.run(host, "echo 'http.compresion: true' | sudo tee -a /etc/opensearch/opensearch.yml")
         screen = capture_screen(state_dir, "task approve prod --watch", code=1)
@@ -124,7 +127,7 @@ def record_single_node(state_dir: Path) -> None:
     with run_cluster(1) as cluster:
         adopt_cluster(state_dir, "shop", cluster)
         capture_screen(state_dir, "snapshot create shop")
-        capture_screen(state_dir, "upgrade shop --to 3.4 --downtime --no-rehearse --watch")
+        capture_screen(state_dir, "upgrade shop --to 3.4 --downtime --no-rehearse --yes --watch")
         write_sample("single-node.md", "status", capture_screen(state_dir, "status shop"))
 
 

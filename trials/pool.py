@@ -20,6 +20,7 @@ from trials.recovery.scenario import generate_recovery_scenario, is_recovery_see
 from trials.recovery.trial import RecoveryTrial
 from trials.reverts import FIRST_REVERT_SEED, RevertTrial
 from trials.scenario import generate_scenario, has_only_returning_node
+from trials.summaries.trial import FIRST_SUMMARY_SEED, create_summary_trial
 from trials.trial import Trial, TrialResult, create_template_database
 from trials.virtual_time import DeadlockError, run_in_virtual_time
 
@@ -41,6 +42,8 @@ def run_trial(seed: int, home: Path, template: Path) -> TrialResult:
     random.seed(seed)  # the runner's jitter uses the global generator
 
     async def select_and_run() -> TrialResult:
+        if seed >= FIRST_SUMMARY_SEED:
+            return await create_summary_trial(seed, home, template).run()
         if seed >= FIRST_REVERT_SEED:
             return await RevertTrial(seed, home, template).run()
         if is_recovery_seed(seed) and not has_only_returning_node(seed):

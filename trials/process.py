@@ -31,8 +31,8 @@ class SimulatedProcess:
     """A simulated `shardlift serve` process: a service and a runner on the shared database file.
 
     `points` counts the crash points: after each commit, and before and after each change to a cluster or host. The
-    process dies at point number `kill_at`. `on_point` is called at each point, and `on_write` before each write
-    transaction.
+    process dies at point number `kill_at`. `on_point` is called at each point, `on_write` before each write
+    transaction, and `on_commit` after it.
     """
 
     def __init__(
@@ -54,6 +54,7 @@ class SimulatedProcess:
         self.last_point = ""
         self.on_point: Callable[[str], None] = lambda _what: None
         self.on_write: Callable[[], None] = lambda: None
+        self.on_commit: Callable[[], None] = lambda: None
         self.thawed: asyncio.Future[None] | None = None  # None unless the process is frozen
         self._tasks: set[asyncio.Task[Any]] = set()
         self._connections: list[SynchronousConnection] = []
@@ -149,6 +150,7 @@ class SimulatedProcess:
 
     def after_commit(self) -> None:
         self.record_crash_point("commit")
+        self.on_commit()
 
     def _open_connection(self) -> SynchronousConnection:
         connection = SynchronousConnection(self._path, self)

@@ -10,9 +10,10 @@ from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 from sqlalchemy import select
+from sqlalchemy.util import await_only
 
 from shardlift.config.settings import Settings
 from shardlift.errors import BusyError, RefusedError, ShardliftError
@@ -60,6 +61,24 @@ class TrialResult:
     transcript: tuple[str, ...]
 
 
+class Watcher(Protocol):
+    """An observer that runs during a trial, and checks the state after each commit."""
+
+    async def run(self) -> None: ...
+
+    async def wait_for_check(self) -> None: ...
+
+
+class _OperatorHooks(NullConnectionHooks):
+    """The hooks of the simulated operator's database connection."""
+
+    def __init__(self, trial: Trial) -> None:
+        self._trial = trial
+
+    def after_commit(self) -> None:
+        self._trial.wait_for_watcher()
+
+
 class Trial:
     """One run of a scenario.
 
@@ -97,6 +116,8 @@ class Trial:
         self.restart_delay_s = 0.0  # extra delay before the next control plane process starts
         self.retries = 0
         self._background: list[asyncio.Task[None]] = []
+        self.watcher: Watcher | None = None
+        self._is_watched = False
         self._ailments: asyncio.Task[None] | None = None
         self._delays: DelayInjector | None = None
         self.time_factor = _SLOW_TIME_FACTOR if has_delays(scenario.seed) else 1
@@ -124,10 +145,16 @@ class Trial:
     def _build_backend(self, process: SimulatedProcess) -> SimBackend:
         interceptor = self.interceptor_type(process, self.invariants, self.rng, self.scenario.rest)
         self.interceptors.append(interceptor)
+        process.on_commit = self.wait_for_watcher
         return SimBackend(self.world, self.images, interceptor, self._build_driver(interceptor))
 
     def _build_driver(self, interceptor: TrialInterceptor) -> SimDriver:
         return SimDriver(self.world, interceptor)
+
+    def wait_for_watcher(self) -> None:
+        """Suspend the caller until the watcher has seen its commit. Only a database hook can call this."""
+        if self.watcher is not None and self._is_watched:
+            await_only(self.watcher.wait_for_check())
 
     async def supervise_processes(self) -> None:
         """Restart the control plane after each crash, like a service manager."""
@@ -144,7 +171,7 @@ class Trial:
 
     async def run(self) -> TrialResult:
         asyncio.get_running_loop().set_task_factory(create_process_task)
-        database = connect(self.path, lambda: SynchronousConnection(self.path, NullConnectionHooks()))
+        database = connect(self.path, lambda: SynchronousConnection(self.path, _OperatorHooks(self)))
         service = Service(database, SimBackend(self.world, self.images), self.settings, self.clock, "person")
         await service.store.add_project(PROJECT, "trial", self.clock.now())
         await service.store.add_cluster(self.cluster)
@@ -157,6 +184,9 @@ class Trial:
             self._run_in_background(self._delays.run(after_s=_REQUEST_S if has_ailments(seed) else 0))
         snapshot_offers = SnapshotOfferChecker(self.world)
         snapshot_offers.start()
+        if self.watcher is not None:
+            self._run_in_background(self.watcher.run())
+            self._is_watched = True
         try:
             outcome = await self._run_scenario(service)
             if not self.invariants.violations:
@@ -167,6 +197,7 @@ class Trial:
             self.invariants.report_violation(f"{type(error).__name__}: {error}")
             return self._build_result("broken")
         finally:
+            self._is_watched = False
             for task in self._background:
                 task.cancel()
             await asyncio.gather(*self._background, return_exceptions=True)
@@ -222,9 +253,12 @@ class Trial:
                 image=TARGET.id,
                 strategy=scenario.strategy,
                 batch_size=scenario.batch_size,
-                policy=Policy(canary=scenario.canary),
+                policy=self._build_policy(),
             )
         )
+
+    def _build_policy(self) -> Policy:
+        return Policy(canary=self.scenario.canary)
 
     async def _monitor_task(self, service: Service, task: Task) -> Task:
         latest = ""
@@ -248,14 +282,17 @@ class Trial:
             elif task.status is not TaskStatus.RUNNING:
                 break
             elif task.paused:
-                await self.clock.sleep(self.rng.uniform(5, 60))
-                with suppress(RefusedError):  # the task has already finished its last node
-                    await service.resume(task.id)
-                    self.invariants.log_event("a person resumes the task")
+                await self._resume_task(service, task)
             else:
                 await self._approve_canary(service, task)
                 await self._sleep(_POLL_INTERVAL_S)
         return task
+
+    async def _resume_task(self, service: Service, task: Task) -> None:
+        await self.clock.sleep(self.rng.uniform(5, 60))
+        with suppress(RefusedError):  # the task has already finished its last node
+            await service.resume(task.id)
+            self.invariants.log_event("a person resumes the task")
 
     async def _approve_canary(self, service: Service, task: Task) -> None:
         if task.waits and task.waits.kind is WaitKind.APPROVAL:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import uuid
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext, suppress
 from dataclasses import dataclass, replace
 
@@ -34,13 +34,16 @@ from shardlift.execution.preparation import describe_preparation_wait, prepare_h
 from shardlift.hosts.activity import Activities
 from shardlift.messages.formatting import collapse_findings
 from shardlift.model import Cluster, Finding, Image, Plan, Task, TaskKind, TaskStatus
+from shardlift.model.plan import PriorSnapshots
 from shardlift.model.requests import Intent, extract_options
 from shardlift.model.rule_options import RuleOptions
 from shardlift.model.task import Preparation
+from shardlift.model.wait import CHECK_STAGE
 from shardlift.planning.plan.batches import explain_single_node_batches
 from shardlift.planning.rules.archived_settings import list_removable_settings
 from shardlift.planning.rules.ignoring import list_ignored_findings
 from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.planning.snapshots import summarize_snapshot_coverage
 from shardlift.snapshots.repository_verification import RepositoryVerifier
 from shardlift.store.cluster_status import require_idle, require_not_busy
 from shardlift.store.leases import Lease, Leases, retry_on_late_renewal
@@ -105,6 +108,7 @@ class Admission:
         deadline: RequestDeadline | None = None,
         initial_check: InitialCheck | None = None,
         on_check: Callable[[CheckReport], None] = lambda _report: None,
+        stages: Sequence[str] = (),
     ) -> Task:
         """Check a request, then store and return a RUNNING task. Raises RefusedError or BusyError.
 
@@ -112,6 +116,7 @@ class Admission:
         `lease`: the cluster lease, if the caller already holds it.
         `initial_check`: a wider check to run before the preparation, in place of `check_cluster_only`.
         `on_check`: receives the complete check on which the task is based.
+        `stages`: the lines for the stages that the caller has finished.
         """
         require_not_busy(cluster)
         if intent.kind is not TaskKind.REBOOTING:
@@ -123,7 +128,8 @@ class Admission:
         can_compare = intent.kind is TaskKind.UPGRADING and hosts.inspects
         warnings = await find_comparison_warnings(self.store, cluster, image) if can_compare else ()
         draft = None
-        with self.activities.record(cluster.id):
+        with self.activities.record(cluster.id) as progress:
+            progress.stages += dict.fromkeys(stages)
             checked = await initial_check(cluster, intent) if initial_check else None
             if not intent.policy.is_operator_managed and (
                 hosts.inspects or (intent.installs_image and not hosts.prepares_at_once)
@@ -133,6 +139,8 @@ class Admission:
                 )
                 await claim.require_unclaimed()  # another task explains what the rules have found
                 draft = self._build_task(cluster, intent, report, rule_input)
+                progress.findings = (*warnings, *draft.plan.findings)
+                progress.stages.append(CHECK_STAGE)
                 intent = replace(intent, down_nodes=frozenset(node.name for node in rule_input.missing_nodes))
 
             async def try_admit_task() -> Task:
@@ -143,7 +151,10 @@ class Admission:
                     task, check = await self._prepare_and_check(
                         cluster, image, intent, draft=draft, lease=held_lease, deadline=deadline
                     )
-                    task = replace(task, plan=replace(task.plan, findings=(*warnings, *task.plan.findings)))
+                    finished = tuple(dict.fromkeys((*progress.stages, CHECK_STAGE)))
+                    task = replace(
+                        task, plan=replace(task.plan, findings=(*warnings, *task.plan.findings), stages=finished)
+                    )
                     if draft is None:  # only now, so that a refused request writes nothing
                         await claims.enter_async_context(claiming)
                     if check is not None:
@@ -282,6 +293,7 @@ class Admission:
                 plan,
                 balancing_max_s=self.settings.rejoin_timeout_s,
                 findings=_collapse_warnings(report.findings),
+                backup=_describe_backup(rule_input) if intent.kind is TaskKind.UPGRADING else None,
                 removable_settings=list_removable_settings(rule_input) if intent.kind is TaskKind.UPGRADING else (),
                 rule_options=replace(
                     RuleOptions(**extract_options(intent, RuleOptions)),
@@ -297,6 +309,12 @@ class Admission:
             policy=intent.policy,
             at_rest=True,
         )
+
+
+def _describe_backup(rule_input: RuleInput) -> PriorSnapshots | None:
+    """Return the snapshots that can restore the old version, or None if there is nothing to restore."""
+    coverage = summarize_snapshot_coverage(rule_input.observation, for_rollback=True)
+    return PriorSnapshots(coverage.names, coverage.oldest_at, len(coverage.missing or ())) if coverage.indices else None
 
 
 def _collapse_warnings(warnings: Iterable[Finding]) -> tuple[Finding, ...]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import AbstractAsyncContextManager
 from functools import cached_property
 from typing import TYPE_CHECKING
@@ -9,18 +10,20 @@ from typing import TYPE_CHECKING
 from shardlift.config.settings import Settings
 from shardlift.config.state_dir import load_state_dir_id
 from shardlift.engine.protocol import Engine
-from shardlift.errors import DriverError
+from shardlift.errors import DriverError, NotFoundError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.hosts.protocol import Hosts, Provisioner
 from shardlift.images.catalog import ImageCatalog
-from shardlift.model import Cluster, Image, NewHost, Simulation
+from shardlift.model import Cluster, EngineKind, Image, NewHost, Simulation
 from shardlift.service.service import Service
 from shardlift.service.startup import open_service
 from shardlift.timing.clock import Clock
 
 if TYPE_CHECKING:
     from shardlift.simulator.clusters import SimulatedClusters
+
+_FIRST_ELASTICSEARCH_MAJOR = 5
 
 
 class CompositeBackend(ClusterBackend):
@@ -57,7 +60,13 @@ class CompositeBackend(ClusterBackend):
         return self._get_cluster_backend(cluster).get_cluster_driver(cluster)
 
     def get_target_image(self, cluster: Cluster, ref: str) -> Image:
-        return self._get_cluster_backend(cluster).get_target_image(cluster, ref)
+        try:
+            return self._get_cluster_backend(cluster).get_target_image(cluster, ref)
+        except NotFoundError as error:
+            if _is_downgrade(cluster, ref):
+                error.message = f"{ref} would be a downgrade, because {cluster.name} runs {cluster.version}"
+                error.remedy = "choose a newer version; only a rollback or a snapshot restores an older one"
+            raise
 
     def register_cluster(self, cluster: Cluster, simulation: Simulation | None) -> None:
         self._get_cluster_backend(cluster).register_cluster(cluster, simulation)
@@ -111,3 +120,14 @@ def open_backend(settings: Settings, *, in_memory: bool = False) -> CompositeBac
 def open_home_service(settings: Settings, *, role: str = "cli") -> AbstractAsyncContextManager[Service]:
     """Open the service on the configured state directory, with both real and simulated clusters."""
     return open_service(settings, backend=open_backend(settings), role=role)
+
+
+def _is_downgrade(cluster: Cluster, ref: str) -> bool:
+    """Return whether the reference is an older version of the cluster's engine, such as 2.11 for 2.19.4."""
+    if not (match := re.fullmatch(rf"(?:{cluster.engine}:)?(\d{{1,4}}(?:\.\d{{1,4}}){{0,2}})", ref)):
+        return False
+    numbers = tuple(map(int, match[1].split(".")))
+    running = (cluster.version.major, cluster.version.minor, cluster.version.patch)
+    # Without an engine, a small number on Elasticsearch means OpenSearch.
+    is_same_engine = ":" in ref or cluster.engine is EngineKind.OPENSEARCH or numbers[0] >= _FIRST_ELASTICSEARCH_MAJOR
+    return is_same_engine and numbers < running[: len(numbers)]

@@ -71,10 +71,8 @@ def iter_task_events(task: Task, now: datetime, *, returned: bool = False) -> It
             yield "waits", f"waits-canary-{min(int(str(incidents)), _CANARY_NOTICES_MAX)}-{task.execute_times}"
         elif phase in _OPERATOR_WAITS:
             yield "waits", f"waits-{_OPERATOR_WAITS[phase]}-{len(task.completed)}-{task.execute_times}"
-        elif (
-            phase in _ACTIVE_PHASES and _is_progress_expected(task) and now - task.last_progress_at >= _STALL_THRESHOLD
-        ):
-            yield "stalled", f"stalled-{task.last_progress_at.timestamp():.0f}"
+        elif phase in _ACTIVE_PHASES and _is_progress_expected(task) and now - task.stall_begins_at >= _STALL_THRESHOLD:
+            yield "stalled", f"stalled-{task.stall_begins_at.timestamp():.0f}"
     elif phase is Phase.FAILED or returned:
         yield "failed", f"failed-{task.execute_times}"
     else:

@@ -12,8 +12,8 @@ from shardlift.model.comparison import CopiedIndex, DataCoverage, sum_total_docu
 
 _RECENT_FRACTION = 0.95  # no snapshot has every document of an index that receives writes
 _UNCOUNTED = (
-    "Shardlift could not count the cluster's documents, so the snapshot may be outdated. "
-    "For the required role, see `shardlift docs compare#test-data`"
+    "Shardlift could not count the cluster's documents, so it cannot confirm that a snapshot is complete. "
+    "First grant the account the role from `shardlift docs compare#test-data`"
 )
 
 
@@ -54,6 +54,8 @@ class ComparisonScope:
         needs_all = not self.patterns and restorable != wanted and self._select_after_snapshot(("*",)) == wanted
         restorable = wanted if needs_all else restorable
         obstacles = [snapshot_problem, *sorted({failures[name] for name in missing & failures.keys()})]
+        if coverage.total_documents is None:  # otherwise, only the next run would report it
+            obstacles.append(_UNCOUNTED)
         if restorable != wanted:
             obstacles.append(self._explain_unrestorable_indices(wanted))
         # Without a snapshot, more indices still get a sample each.

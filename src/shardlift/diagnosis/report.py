@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 
 from shardlift.diagnosis.causes import CauseKind, StartProblem, find_causes
 from shardlift.diagnosis.compatibility import list_compatible_releases
@@ -53,9 +53,15 @@ class NodeDiagnosis:
 
 @dataclass(frozen=True, slots=True)
 class Diagnosis:
+    """The result for all nodes. `names` maps a host and service to the node's name, in an adopted cluster."""
+
     nodes: tuple[NodeDiagnosis, ...]
     steps: tuple[DiagnosisStep, ...]
     notes: tuple[str, ...]
+    names: Mapping[tuple[str, str], str] = field(default_factory=dict)
+
+    def get_name(self, result: NodeDiagnosis) -> str:
+        return self.names.get((result.node.host, result.node.service), "")
 
     @property
     def is_healthy(self) -> bool:

@@ -18,6 +18,8 @@ from shardlift.messages.destructive_advice import add_warnings, strip_warnings
 from shardlift.messages.quoting import to_printable
 
 _LENGTH_MAX = 400
+_END_LENGTH = 150
+_GAP = " [...] "
 _LINE_MAX = 2000
 _PLAIN_LINES = 3
 _SHELL_SIGNAL = 128  # shells, launchers and Docker report a signal as 128 plus its number
@@ -113,12 +115,15 @@ def find_cause(log: Sequence[str], *, has_exited: bool = True) -> str:
 def sanitize_log_text(cause: str) -> str:
     """Reduce log text to one short, printable line with passwords masked, and warn about destructive advice."""
     line = " ".join(mask_passwords(strip_warnings(cause)[:_LINE_MAX]).split())
-    return add_warnings(to_printable(_BOOTSTRAP_PREAMBLE.sub("", line))[:_LENGTH_MAX], full_text=cause)
+    line = to_printable(_BOOTSTRAP_PREAMBLE.sub("", line))
+    if len(line) > _LENGTH_MAX:  # engines often end a message with its remedy
+        line = line[: _LENGTH_MAX - _END_LENGTH - len(_GAP)] + _GAP + line[-_END_LENGTH:]
+    return add_warnings(line, full_text=cause)
 
 
 def extract_logged_prefix(cause: str) -> str:
     """Return the start of a cause as it appears in a single log line. The rest can be abridged, or span lines."""
-    return strip_warnings(cause).partition("; ")[0].partition(" (")[0].partition(", ...]")[0]
+    return strip_warnings(cause).partition("; ")[0].partition(" (")[0].partition(", ...]")[0].partition(_GAP)[0]
 
 
 def find_rejected_jvm_option(line: str) -> str:

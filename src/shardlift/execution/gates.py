@@ -40,6 +40,7 @@ class NextNodeGate:
     task: Task
     access_wait: AccessWait
     reported: Wait | None = None
+    _gates: Gates | None = None
 
     async def wait_until_allowed(self, node: str) -> None:
         """Wait until work on the node is allowed to start.
@@ -72,6 +73,11 @@ class NextNodeGate:
             raise AbortedError("an operator aborted the task")
         if control.paused:
             raise SuspendedError(make_pause_wait(self.task.id))
+        if self._gates != control.policy.gates and self.reported is not None:
+            await self._report_wait(
+                None
+            )  # as the policy change did, so that a gate that stays closed is reported again
+        self._gates = control.policy.gates
         windows = control.policy.windows
         now = self.context.clock.now()
         if not is_window_open(windows, now):

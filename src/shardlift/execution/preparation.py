@@ -7,7 +7,8 @@ day.
 
 from __future__ import annotations
 
-from collections.abc import Coroutine, Iterable, Mapping
+import time
+from collections.abc import Coroutine, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import Any, TypeVar
@@ -15,15 +16,16 @@ from typing import Any, TypeVar
 from shardlift.errors import DriverError
 from shardlift.execution.context import AbortedError, ClusterContext, StepFailedError
 from shardlift.execution.supervision import run_supervised
-from shardlift.hosts.activity import Activities, Activity
+from shardlift.hosts.activity import Activities, RequestProgress, record_stage
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.protocol import Hosts, Provisioner
-from shardlift.messages.formatting import format_names
+from shardlift.messages.formatting import format_duration, format_names, format_release, pluralize
 from shardlift.messages.remedy import advise, join_remedies
-from shardlift.model import Cluster, HostReport, Image, Node, Severity, Task, TaskKind, Wait, WaitKind
+from shardlift.model import Cluster, HostReport, Image, Node, Rehearsal, Severity, Task, TaskKind, Wait, WaitKind
 from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.requests import Intent
 from shardlift.model.task import Preparation
+from shardlift.model.wait import STAGES
 from shardlift.planning.rules.registry import check_hosts
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.releases.dates import needs_build_date
@@ -33,9 +35,27 @@ T = TypeVar("T")
 
 async def prepare_hosts(hosts: Hosts, cluster: Cluster, image: Image, intent: Intent) -> Mapping[str, HostReport]:
     """Stage the image on the hosts, and return their inspection reports."""
+    start_s = time.monotonic()
     if intent.installs_image:
         await hosts.prepare_image(image)
-    return await fetch_host_reports(hosts, cluster, image, intent)
+        if hosts.inspects or not hosts.prepares_at_once:
+            took = format_duration(time.monotonic() - start_s)
+            record_stage(f"Download: {format_release(image.reference)} is on all hosts, after {took}")
+    start_s = time.monotonic()
+    reports = await fetch_host_reports(hosts, cluster, image, intent)
+    if rehearsals := [report.rehearsal for report in reports.values() if report.rehearsal]:
+        record_stage(
+            f"Rehearsal: {_describe_rehearsals(rehearsals)}, after {format_duration(time.monotonic() - start_s)}"
+        )
+    return reports
+
+
+def _describe_rehearsals(rehearsals: Sequence[Rehearsal]) -> str:
+    passed = sum(rehearsal.starts is True for rehearsal in rehearsals)
+    nodes = pluralize(len(rehearsals), "node")
+    if passed < len(rehearsals):
+        return f"passed on only {passed} of {nodes}" if passed else "did not pass"
+    return f"passed on {nodes}{' earlier' if all(rehearsal.is_cached for rehearsal in rehearsals) else ''}"
 
 
 async def fetch_host_reports(hosts: Hosts, cluster: Cluster, image: Image, intent: Intent) -> Mapping[str, HostReport]:
@@ -132,7 +152,7 @@ async def run_with_host_progress(context: ClusterContext, task: Task, work: Coro
         nonlocal reported
         if (await journal.load_control_state(task.id)).aborting:
             raise AbortedError("an operator aborted the task while its hosts were being prepared")
-        if (wait := describe_preparation_wait(activities.list_for_cluster(task.cluster_id))) != reported:
+        if (wait := describe_preparation_wait(activities.get_progress(task.cluster_id))) != reported:
             await journal.record_wait(task.id, wait)
             reported = wait
 
@@ -143,9 +163,11 @@ async def run_with_host_progress(context: ClusterContext, task: Task, work: Coro
     return result
 
 
-def describe_preparation_wait(activities: Iterable[Activity] = ()) -> Wait:
+def describe_preparation_wait(progress: RequestProgress | None = None) -> Wait:
     """Build the wait status of a task whose hosts are being prepared, listing their current activities."""
-    current = {activity.node: activity.what for activity in activities if not activity.ended}
+    progress = progress or RequestProgress()
+    current = {activity.node: activity.what for activity in progress.activities if not activity.ended}
     by_work = {activity: [name for name in current if current[name] == activity] for activity in current.values()}
     listed = "; ".join(f"{format_names(names)}: {activity}" for activity, names in by_work.items())
-    return Wait(WaitKind.PREPARE, f"its hosts to be prepared{f' ({listed})' if listed else ''}", {"hosts": current})
+    evidence = {"hosts": current} | ({STAGES: [*progress.stages]} if progress.stages else {})
+    return Wait(WaitKind.PREPARE, f"its hosts to be prepared{f' ({listed})' if listed else ''}", evidence)

@@ -8,6 +8,8 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 
+from shardlift.model import Finding
+
 
 @dataclass(slots=True)
 class Activity:
@@ -27,32 +29,44 @@ class Activity:
         return round((time.monotonic() if self.ended_s is None else self.ended_s) - self.started_s, 1)
 
 
-_recorded: ContextVar[list[Activity] | None] = ContextVar("activities", default=None)
+@dataclass(slots=True)
+class RequestProgress:
+    """What a request has done so far. `stages` has one line for each finished stage, and `findings` its warnings."""
+
+    activities: list[Activity] = field(default_factory=list)
+    stages: list[str] = field(default_factory=list)
+    findings: tuple[Finding, ...] = ()
+
+
+_recorded: ContextVar[RequestProgress | None] = ContextVar("activities", default=None)
 
 
 class Activities:
     """The host activities of the requests that this process is handling, by cluster."""
 
     def __init__(self) -> None:
-        self._by_cluster: dict[str, list[Activity]] = {}
+        self._by_cluster: dict[str, RequestProgress] = {}
 
     def list_for_cluster(self, cluster_id: str) -> tuple[Activity, ...]:
-        return tuple(self._by_cluster.get(cluster_id, ()))
+        return tuple(self.get_progress(cluster_id).activities)
+
+    def get_progress(self, cluster_id: str) -> RequestProgress:
+        return self._by_cluster.get(cluster_id) or RequestProgress()
 
     @contextmanager
-    def record(self, cluster_id: str) -> Iterator[None]:
+    def record(self, cluster_id: str) -> Iterator[RequestProgress]:
         """Collect the activities reported through `track_activity` inside the `with` block.
 
         The activities are discarded when the block exits.
         """
-        activities: list[Activity] = []
-        self._by_cluster.setdefault(cluster_id, activities)
-        token = _recorded.set(activities)
+        progress = RequestProgress()
+        self._by_cluster.setdefault(cluster_id, progress)
+        token = _recorded.set(progress)
         try:
-            yield
+            yield progress
         finally:
             _recorded.reset(token)
-            if self._by_cluster.get(cluster_id) is activities:
+            if self._by_cluster.get(cluster_id) is progress:
                 del self._by_cluster[cluster_id]
 
 
@@ -64,8 +78,14 @@ def track_activity(node: str, description: str) -> Iterator[Activity]:
     """
     activity = Activity(node, description)
     if (recorded := _recorded.get()) is not None:
-        recorded.append(activity)
+        recorded.activities.append(activity)
     try:
         yield activity
     finally:
         activity.ended_s = time.monotonic()
+
+
+def record_stage(line: str) -> None:
+    """Report that a stage has finished on all hosts, if the current request is recording activities."""
+    if (recorded := _recorded.get()) is not None:
+        recorded.stages.append(line)

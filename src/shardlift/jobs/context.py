@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 
 from shardlift.admission.admission import Admission
@@ -12,6 +12,7 @@ from shardlift.execution.context import AbortedError
 from shardlift.messages.remedy import get_commands
 from shardlift.model import Cluster, Image, Wait, WaitKind
 from shardlift.model.job import Job
+from shardlift.model.wait import STAGES
 from shardlift.snapshots.service import SnapshotService
 from shardlift.store.jobs import JobJournal, JobStore
 
@@ -23,7 +24,10 @@ LONG_RETRY_DELAY_S = 3600.0
 
 @dataclass(frozen=True, slots=True)
 class JobContext:
-    """Everything that a job needs to operate on a cluster while it holds the cluster lease."""
+    """Everything that a job needs to operate on a cluster while it holds the cluster lease.
+
+    `stages`: one line for each stage that this attempt has found to be finished.
+    """
 
     cluster: Cluster
     journal: JobJournal
@@ -31,6 +35,7 @@ class JobContext:
     admission: Admission
     snapshots: SnapshotService
     sensitive_values: SensitiveValueCache
+    stages: list[str] = field(default_factory=list)
 
     def get_time_from_now(self, seconds: float) -> datetime:
         return self.admission.clock.now() + timedelta(seconds=seconds)
@@ -45,6 +50,9 @@ class JobContext:
         names = {"cluster": self.cluster.name, "image": image.reference}
         evidence |= {"commands": list(commands)} if (commands := get_commands(reason)) else {}
         return Wait(WaitKind.HOP_BLOCKED, reason, names | evidence, self.get_time_from_now(retry_s))
+
+    def add_stages(self, wait: Wait) -> Wait:
+        return replace(wait, evidence={**wait.evidence, STAGES: [*self.stages]}) if self.stages else wait
 
     async def raise_if_aborted(self, job: Job) -> None:
         """Raise AbortedError if the job was aborted after the runner loaded it."""

@@ -68,7 +68,7 @@ async def wait_for_previous_hop(ctx: JobContext, job: Job) -> Wait | None:
     return (
         None
         if hop.status is TaskStatus.SUCCESS
-        else Wait(WaitKind.OTHER, "its last hop", until=ctx.get_time_from_now(RETRY_DELAY_S))
+        else Wait(WaitKind.OTHER, "its current task", until=ctx.get_time_from_now(RETRY_DELAY_S))
     )
 
 
@@ -90,15 +90,17 @@ async def start_next_hop(ctx: JobContext, job: Job) -> Wait | None:
     async def update_progress() -> None:
         nonlocal reported
         await ctx.raise_if_aborted(job)
-        activities = ctx.admission.activities.list_for_cluster(job.cluster_id)
-        if activities and (waits := describe_preparation_wait(activities)) != reported:
+        progress = ctx.admission.activities.get_progress(job.cluster_id)
+        if progress.activities and (waits := describe_preparation_wait(progress)) != reported:
             await ctx.journal.record_job_wait(job.id, waits)
             reported = waits
 
     intent = build_upgrade_intent(ctx.cluster, job.request)
     save_task = partial(_store_hop, ctx, job, await choose_fresh_snapshot_name(ctx, job))
     try:
-        admitting = ctx.admission.admit_task(ctx.cluster, image, intent, save_task=save_task, lease=ctx.journal.lease)
+        admitting = ctx.admission.admit_task(
+            ctx.cluster, image, intent, save_task=save_task, lease=ctx.journal.lease, stages=ctx.stages
+        )
         task = await run_supervised(admitting, update_progress)
     except _OutdatedSnapshotError as outdated:
         await ctx.admission.clean_up_hosts(ctx.cluster, ctx.journal.lease)
@@ -121,7 +123,7 @@ async def _store_hop(ctx: JobContext, job: Job, fresh_snapshot: str | None, task
 def _handle_refused_hop(ctx: JobContext, job: Job, image: Image, error: ShardliftError) -> Wait:
     findings = error.findings if isinstance(error, RefusedError) else ()
     blocking = [finding for finding in findings if finding.severity is Severity.BLOCK]
-    hop = f"hop {len(job.task_ids) + 1} to {image.reference}"
+    hop = f"{job.describe_hop(len(job.task_ids) + 1)} to {image.reference}"
     reason = f"{hop} cannot start: " + format_error_with_remedy(error)
     if blocking:
         reason = f"{hop}, which cannot start. " + _describe_findings(blocking)

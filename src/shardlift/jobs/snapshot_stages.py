@@ -146,6 +146,7 @@ async def _ensure_snapshot(ctx: JobContext, name: str, image: Image) -> Wait | N
         )
     discounted = snapshot.observed.verification is VerificationStatus.FAILED
     if snapshot.observed.state is SnapshotState.SUCCESS and not discounted:
+        ctx.stages.append(f"Snapshot: {name} is complete")
         return None
     reason = advise(
         "its snapshot {} is {}; remedy: fix the cause, then run `shardlift snapshot delete {} {}` to take a new one",

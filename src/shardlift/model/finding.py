@@ -38,6 +38,14 @@ class Prediction(StrEnum):
     FAILED_REQUESTS = "failed_requests"
 
 
+class Timing(StrEnum):
+    """When an operator should act on a finding, in the order in which views list them."""
+
+    BEFORE = "before"
+    AFTERWARD = "afterward"
+    INFORMATION = "information"
+
+
 @dataclass(frozen=True, slots=True)
 class Finding:
     """A result that a rule reports, with a reason, evidence and a remedy.
@@ -48,6 +56,8 @@ class Finding:
     `details`: a list that belongs to the evidence, such as log messages. Views show each item on its own line.
     `prediction`: set if `--ignore-rule` can turn this block into a warning. Like `tag`, it is internal.
     `ignored_as`: if that has happened, the finding's key in `RuleOptions.accepted_findings`. It is also internal.
+    `timing`: when the remedy is first due.
+    `afterward`: what remains to be done after the task, in words that stand alone. Its commands are in `commands`.
     """
 
     rule: str
@@ -61,6 +71,8 @@ class Finding:
     details: tuple[str, ...] = ()
     prediction: Prediction | None = field(default=None, compare=False)
     ignored_as: str = field(default="", compare=False)
+    timing: Timing = field(default=Timing.BEFORE, compare=False)
+    afterward: str = field(default="", compare=False)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "commands", get_commands(self.remedy) or self.commands)
@@ -71,7 +83,9 @@ class Finding:
         remedy = Remedy(data["remedy"], data.get("commands", ()))
         severity = Severity(data["severity"])
         details = tuple(data.get("details", ()))
-        return cls(data["rule"], severity, data["subject"], data["reason"], data["evidence"], remedy, details=details)
+        texts = data["subject"], data["reason"], data["evidence"], remedy
+        timing = Timing(data.get("timing", Timing.BEFORE))
+        return cls(data["rule"], severity, *texts, details=details, timing=timing, afterward=data.get("afterward", ""))
 
     def as_dict(self, *, commands: bool = True) -> dict[str, Any]:
         """Serialize the finding. Without `commands`, it has only the fields that all clients accept in an error."""
@@ -82,7 +96,8 @@ class Finding:
             "reason": self.reason,
             "evidence": self.evidence,
             "remedy": self.remedy,
-            **({"commands": list(self.commands)} if commands else {}),
+            **({"commands": list(self.commands), "timing": str(self.timing)} if commands else {}),
+            **({"afterward": self.afterward} if commands and self.afterward else {}),
             **({"details": list(self.details)} if commands and self.details else {}),
         }
 

@@ -178,3 +178,9 @@ class HostReport:
     publishes_port: bool = False
     home_changes: HomeChanges | None = None
     setting_files: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def installable_versions(self) -> frozenset[str]:
+        """The versions that the host's repositories offer, or whose package Shardlift can upload."""
+        uploadable = (number for number, kind in self.uploadable_files if kind == self.installed.kind)
+        return frozenset((*self.offered, *uploadable))

@@ -96,6 +96,16 @@ class Job:
         """The ID of the most recent task, or None if none has started."""
         return self.task_ids[-1] if self.task_ids else None
 
+    @property
+    def has_finished_all_hops(self) -> bool:
+        """Whether its last hop has succeeded. The job itself stays RUNNING until a runner notices that."""
+        hop = self.last_hop
+        return len(self.task_ids) == len(self.images) and hop is not None and hop.status is TaskStatus.SUCCESS
+
+    def describe_hop(self, number: int) -> str:
+        """Return the name of a hop in messages. A single hop is just the upgrade."""
+        return f"hop {number}" if len(self.images) > 1 else "the upgrade"
+
     def as_path(self) -> UpgradePath:
         """Convert an UPGRADE job to the upgrade path that is shown to clients."""
         status = UpgradePathStatus.ABORTED if self.aborting else UpgradePathStatus(self.status)
@@ -123,5 +133,7 @@ class Job:
             return self.waits
         if hop.status is TaskStatus.RUNNING or hop.aborting:
             return None
-        reason = f"hop {len(self.task_ids)} failed: {hop.fail_message}; remedy: fix the cause, then try again"
+        reason = (
+            f"{self.describe_hop(len(self.task_ids))} failed: {hop.fail_message}; remedy: fix the cause, then try again"
+        )
         return Wait(WaitKind.HOP_FAILED, reason, {"task_id": self.task_id})

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
+from datetime import datetime
 from itertools import chain
 
 from shardlift.model.cluster import Strategy
@@ -216,6 +217,18 @@ class ForcedZones:
 
 
 @dataclass(frozen=True, slots=True)
+class PriorSnapshots:
+    """The latest snapshots of all indices when an upgrade started.
+
+    `snapshots`: their names, newest first. `ended_at`: when the oldest ended. `missing`: how many indices had none.
+    """
+
+    snapshots: tuple[str, ...]
+    ended_at: datetime | None = None
+    missing: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class Plan:
     """The ordered node batches of a task. The nodes in a batch are in the same zone and stop together.
 
@@ -236,6 +249,8 @@ class Plan:
     `automatic`: whether this is a rollback that no operator confirmed. Such a rollback must not lose any writes.
     `warnings`: sentences that describe risks to the operator.
     `findings`: the warnings from the admission check.
+    `stages`: one line for each stage before the task, such as the rehearsal.
+    `backup`: the snapshots from before an upgrade. It is None without indices, and in plans stored by older releases.
     `removable_settings`: the cluster settings that an upgrade removes if the target version archives them.
     `rule_options`: the options for the rules that the task runs. Rollbacks and rejections use the defaults.
     """
@@ -258,6 +273,8 @@ class Plan:
     automatic: bool = False
     warnings: tuple[str, ...] = ()
     findings: tuple[Finding, ...] = ()
+    stages: tuple[str, ...] = ()
+    backup: PriorSnapshots | None = None
     removable_settings: tuple[str, ...] = ()
     rule_options: RuleOptions = field(default_factory=RuleOptions)
 

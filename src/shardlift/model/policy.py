@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from datetime import UTC, datetime, time, timedelta, tzinfo
 
 from shardlift.model.values import Choice, InvalidValueError
@@ -44,6 +44,11 @@ class Gates:
         """The configured limits, by name."""
         names = ("search_latency_ms", "write_latency_ms", "rejections", "heap_percent", "disk_percent")
         return {name: limit for name in names if (limit := getattr(self, name)) is not None}
+
+    def as_options(self) -> dict[str, object]:
+        """Return the values that differ from the defaults, by their `--gate` names."""
+        defaults = asdict(Gates())
+        return {name: value for name, value in asdict(self).items() if value != defaults[name]}
 
 
 @dataclass(frozen=True, slots=True)

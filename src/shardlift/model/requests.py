@@ -208,7 +208,7 @@ class Intent(TaskOptions):
     `discards_data`: nodes rejoin with an empty disk, without being evacuated first.
     `zones`: the requested zone change.
     `hosts`: the new host of each node that moves.
-    `snapshot_first`: the check assumes that Shardlift takes a snapshot first.
+    `snapshot_first`, `rebuilds_first`: the check assumes that a snapshot, or a rebuild of old indices, comes first.
     `node_downtime_s`: how long a node was down in the cluster's previous task, or None if unknown.
     `skipped`: warnings about requested names that match no node.
     `down_nodes`: the nodes that the task repairs, if they are known. A restart does not wait for their rehearsal.
@@ -222,6 +222,7 @@ class Intent(TaskOptions):
     zones: ZoneChange | None = None
     hosts: Mapping[str, str] = field(default_factory=dict)
     snapshot_first: bool = False
+    rebuilds_first: bool = False
     node_downtime_s: float | None = None
     skipped: tuple[Finding, ...] = ()
     down_nodes: frozenset[str] = frozenset()

@@ -173,6 +173,7 @@ class Task:
     `between_nodes`: the condition that delays the next node. It is also set while the cluster is unreachable.
     `approved`: whether the canary may receive shards.
     `rejected`: whether an operator has requested that the canary be reverted to its old version.
+    `resumed_at`: when its latest wait ended, for example through an approval or a retry.
     `to_prepare`: the pending host preparation, or None once the hosts are prepared. Until then, `at_rest` is true.
     `queue_position`: the position in the queue, where 1 is next, or None if the task is not queued. It is computed when
     the task is read.
@@ -203,6 +204,7 @@ class Task:
     between_nodes: Wait | None = None
     queue_position: int | None = None
     bytes_moved_at: datetime | None = None
+    resumed_at: datetime | None = None
     to_prepare: Preparation | None = None
     steps: tuple[StepRow, ...] = ()
 
@@ -252,8 +254,9 @@ class Task:
             return self.between_nodes or make_pause_wait(self.id)
         running = (row for row in self.steps if row.status is _RUNNING)
         wait = self.between_nodes or next((wait for row in running if (wait := row.waits)), None)
-        # The sub-step only notices an approval or rejection at its next poll.
-        return None if wait and wait.kind is WaitKind.APPROVAL and (self.approved or self.rejected) else wait
+        # The runner only notices a decision or a new policy at its next poll.
+        is_over = {WaitKind.APPROVAL: self.approved or self.rejected, WaitKind.GATES: self.policy.gates is None}
+        return None if wait and is_over.get(wait.kind) else wait
 
     @property
     def warnings(self) -> tuple[str, ...]:
@@ -314,6 +317,11 @@ class Task:
         """The last time that a sub-step started or ended, or shard data was transferred."""
         times = (self.created_at, self.bytes_moved_at, *(at for row in self.steps for at in (row.begin, row.end)))
         return max(at for at in times if at is not None)
+
+    @property
+    def stall_begins_at(self) -> datetime:
+        """The time from which a stall is measured. A wait that has ended does not count."""
+        return max(self.last_progress_at, self.resumed_at or self.created_at)
 
     @property
     def blocked_by(self) -> str | None:

@@ -46,6 +46,9 @@ CONNECTION_PROBLEM = "connection_problem"
 """The evidence key of a wait for new credentials."""
 ABSENT_NODES = "absent_nodes"
 """The evidence key of a wait for nodes that have left the cluster, which holds their names."""
+STAGES = "stages"
+"""The evidence key of a wait before the first node, which holds one line for each finished stage."""
+CHECK_STAGE = "Check: the cluster is ready"
 SINGLE_COPIES = "single_copies"
 """The evidence key of an approval wait that names the replicated indices which are down to one copy."""
 IS_REPLICATED = "is_replicated"
@@ -58,6 +61,8 @@ CANARY_CHANGED_AT = "canary_changed_at"
 """The evidence key of an approval wait for the time at which the canary joined, or its problem last changed."""
 CANARY_INCIDENTS = "canary_incidents"
 """The evidence key of an approval wait that counts how often the canary has left the cluster or restarted."""
+DO_NOT_APPROVE = "Do not approve the canary now."
+"""The start of a summary's detail while the canary is unavailable."""
 
 
 class CanaryProblem(StrEnum):

@@ -14,6 +14,7 @@ class SnapshotCoverage:
 
     `missing`: the indices without a complete snapshot, or None if unknown.
     `oldest`, `oldest_at`: the least recently backed up index and the end time of its snapshot, or None if unknown.
+    `names`: the latest snapshots of the indices, newest first.
     `unsafe`: whether a repository needs rotation after a rollback.
     `failed`: the repositories that failed their latest verification.
     `unverified`: the repositories with unverified backups.
@@ -34,6 +35,7 @@ class SnapshotCoverage:
     too_new: tuple[str, ...] = ()
     for_rollback: bool = False
     is_estimated: bool = False
+    names: tuple[str, ...] = ()
 
 
 def summarize_snapshot_coverage(observation: Observation, *, for_rollback: bool = False) -> SnapshotCoverage:
@@ -65,6 +67,7 @@ def summarize_snapshot_coverage(observation: Observation, *, for_rollback: bool 
         old_version=old_version,
         too_new=list_indices_with_too_new_backup(observation),
         for_rollback=for_rollback and rollback is not None,
+        names=tuple(dict.fromkeys(backups[name].snapshot for _, name in sorted(ended, reverse=True))),
         is_estimated=rollback is not None and rollback.is_estimated,
     )
 

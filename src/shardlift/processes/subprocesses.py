@@ -32,15 +32,20 @@ DEFAULT_UMASK = 0o022
 
 @dataclass(frozen=True, slots=True)
 class ProgramResult:
-    """The result of running a program. `code` is None after a timeout, and `output` holds its sanitized last lines."""
+    """The result of running a program.
+
+    `code` is None after a timeout. `output` holds its sanitized last lines as one line, and `lines` may list them.
+    """
 
     code: int | None
     output: str
     took_s: float
+    lines: tuple[str, ...] = ()
 
     @property
     def evidence(self) -> dict[str, object]:
-        return {"exit_code": self.code, "took_s": round(self.took_s, 3), "output": self.output}
+        evidence = {"exit_code": self.code, "took_s": round(self.took_s, 3), "output": self.output}
+        return {**evidence, **({"output_lines": list(self.lines)} if self.lines else {})}
 
 
 def format_output_suffix(output: str) -> str:

@@ -16,6 +16,7 @@ from shardlift.errors import BusyError, EngineError, FencedError, RefusedError, 
 from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.context import AbortedError
 from shardlift.jobs.context import LONG_RETRY_DELAY_S, RETRY_DELAY_S, JobContext, format_error_with_remedy
+from shardlift.messages.formatting import format_names
 from shardlift.messages.remedy import Remedy, advise
 from shardlift.model import Cluster, EngineKind, Image, ReindexPlan, Wait, WaitKind
 from shardlift.model.index_roles import IndexRoles
@@ -137,11 +138,12 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
 
     async def report_progress(progress: Mapping[str, object]) -> None:
         reason = f"indices to be rebuilt, because {image.reference} cannot open the old ones: {progress['stage']}"
-        await ctx.journal.record_job_wait(job.id, Wait(WaitKind.OTHER, reason))
+        await ctx.journal.record_job_wait(job.id, ctx.add_stages(Wait(WaitKind.OTHER, reason)))
 
     wait = None
     try:
         await run_rebuilds(ctx, job, rebuilds, report_progress)
+        ctx.stages.append(f"Rebuild: finished for {format_names([rebuild.index for rebuild in rebuilds])}")
     except (FencedError, StoreError, AbortedError):
         raise
     except ShardliftError as error:

@@ -129,6 +129,6 @@ async def _end_job(ctx: JobContext, job: Job, status: JobStatus) -> None:
 
 
 async def _record_wait(ctx: JobContext, job: Job, wait: Wait) -> None:
-    await ctx.journal.record_job_wait(job.id, wait)
+    await ctx.journal.record_job_wait(job.id, ctx.add_stages(wait))
     if job.waits is None or job.waits.reason != wait.reason:
         _log.warning("upgrade path waits", upgrade_path=job.id, reason=str(wait))

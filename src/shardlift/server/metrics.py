@@ -14,6 +14,7 @@ from starlette.responses import Response
 from shardlift import __version__
 from shardlift.access.permissions import AccessLevel, Permission, authorize_as
 from shardlift.model import Cluster, StepStatus, Task, TaskStatus, is_window_open
+from shardlift.model.claim import CLAIM_PREFIX
 from shardlift.planning.estimates.eta import compute_eta
 from shardlift.server.auth.callers import authenticate, authorize_route
 from shardlift.service.service import Service
@@ -106,7 +107,7 @@ def _build_task_metrics(watched: list[tuple[tuple[str, str], Task]], now: dateti
             nodes.add_metric([*labels, state], count)
         if task.status is not TaskStatus.RUNNING:
             continue
-        changed.add_metric(labels, task.last_progress_at.timestamp())
+        changed.add_metric(labels, task.stall_begins_at.timestamp())
         if (estimate := compute_eta(task, now)) is not None:
             remaining.add_metric(labels, estimate.left_s)
         if task.policy.windows and is_window_open(task.policy.windows, now):
@@ -149,7 +150,7 @@ def _build_unrestored_settings_metric(
 ) -> Metric:
     """Build the metric for cluster settings that Shardlift has changed and not restored.
 
-    Settings that a running task still needs are excluded.
+    Settings that a running task still needs are excluded. So is the claim, which does not affect the cluster.
     """
     family = _create_gauge(
         "shardlift_setting_held",
@@ -159,6 +160,6 @@ def _build_unrestored_settings_metric(
     for cluster_id, task_id, setting in sorted(set(held)):
         task = tasks.get(cluster_id)
         running = task is not None and task_id in {task.id, task.plan.undoes} and task.status is TaskStatus.RUNNING
-        if cluster_id in names and not running:
+        if cluster_id in names and not running and not setting.startswith(CLAIM_PREFIX):
             family.add_metric([*names[cluster_id], setting], 1)
     return family

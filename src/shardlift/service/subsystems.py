@@ -208,7 +208,7 @@ class Subsystems:
     def _rejections(self) -> RejectionService:
         from shardlift.service.tasks.rejection import RejectionService
 
-        return RejectionService(self.store, self.backend)
+        return RejectionService(self.store, self.backend, self.clock)
 
     @cached_property
     def rollbacks(self) -> RollbackService:

@@ -103,10 +103,10 @@ async def require_idle_in_transaction(connection: AsyncConnection, target: Clust
     kinds = set(await connection.scalars(select(job.c.kind).where(job.c.cluster_id == target.id, ACTIVE_JOB)))
     if JobKind.UPGRADE in kinds:
         raise BusyError(
-            f"cluster {target.name} is busy: an upgrade path is running",
+            f"cluster {target.name} is busy: an upgrade is pending",
             field="cluster",
             value=target.name,
-            remedy=advise("wait for it to finish, or run `shardlift route abort {}`", target.name),
+            remedy=advise("wait for it to finish, or run `shardlift task abort {}`", target.name),
         )
 
 

@@ -109,6 +109,13 @@ class JobStore:
         async with self._database.write() as connection:
             await abort_job(connection, job_id, at)
 
+    async def end_finished_upgrade(self, cluster_id: str, at: datetime) -> None:
+        """End the cluster's upgrade path if its last hop has succeeded, and no runner has noticed that yet."""
+        for active in await self.list_active(JobKind.UPGRADE, cluster_id):
+            if active.has_finished_all_hops:
+                ended = update(job).where(job.c.id == active.id, ACTIVE_JOB)
+                await write_rows(self._database, ended.values(status=JobStatus.SUCCESS, ended_at=at, **_NO_WAIT))
+
     async def import_legacy_routes(self) -> None:
         """Convert any upgrade paths that an older server has stored to jobs."""
         if await fetch_value(self._database, select(route.c.id).limit(1)) is not None:
@@ -201,10 +208,10 @@ def make_job_conflict_error(kind: JobKind, cluster_id: str, name: str) -> BusyEr
             remedy="wait for it to finish; if no server is running, repeat the original command to resume it",
         )
     return BusyError(
-        f"a multi-hop upgrade of cluster {name} is already in progress",
+        f"an upgrade of cluster {name} is already in progress",
         field="cluster",
         value=cluster_id,
-        remedy=advise("wait for it to finish, or abort it; `shardlift route show {}` shows it", name),
+        remedy=advise("wait for it to finish, or abort it; `shardlift status {}` shows it", name),
     )
 
 

@@ -8,7 +8,20 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Executable, Insert, Text, Update, bindparam, case, delete, func, insert, select, update
+from sqlalchemy import (
+    Executable,
+    Insert,
+    Text,
+    Update,
+    bindparam,
+    case,
+    delete,
+    func,
+    insert,
+    literal,
+    select,
+    update,
+)
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import FencedError
@@ -285,6 +298,10 @@ class Journal:
 
     async def _update_wait_state(self, task_id: str, wait: Wait | None, **values: object) -> None:
         values |= {"waiting_for": encode_wait(wait), "revision": task.c.revision + 1}
+        if wait is None:
+            has_waited = task.c.at_rest | task.c.waiting_for.is_not(None)
+            now = literal(self.lease.clock.now(), task.c.resumed_at.type)
+            values["resumed_at"] = case((has_waited, now), else_=task.c.resumed_at)
         async with self._open_fenced_transaction() as connection:
             await connection.execute(update(task).where(task.c.id == task_id).values(values))
             await record_wait_interruption(connection, task_id, wait, self.lease.clock.now())

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import datetime
+
 from sqlalchemy import ColumnElement, select, update
 
 from shardlift.model import StepStatus, SubStep, Task, TaskStatus
@@ -15,12 +17,12 @@ def _build_running_task_filter(task_id: str) -> tuple[ColumnElement[bool], ...]:
     return task.c.id == task_id, task.c.status == str(TaskStatus.RUNNING), ~task.c.aborting
 
 
-async def request_rejection(database: Database, task_id: str) -> bool:
+async def request_rejection(database: Database, task_id: str, at: datetime | None = None) -> bool:
     """Mark the canary as rejected. Return False if the task was already approved, was aborted or has failed.
 
     A paused task is resumed, and bypasses the queue.
     """
-    resumed = {"paused": False, "at_rest": False, "hold_until": None, "waiting_for": None}
+    resumed = {"paused": False, "at_rest": False, "hold_until": None, "waiting_for": None, "resumed_at": at}
     is_running = select(step.c.node).where(step.c.task_id == task_id, step.c.status == str(StepStatus.RUNNING)).exists()
     rejected = update(task).where(*_build_running_task_filter(task_id), ~task.c.approved, is_running)
     rejected = rejected.values(rejected=True, revision=task.c.revision + 1, **resumed)

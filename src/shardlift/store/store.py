@@ -305,7 +305,7 @@ class Store:
             remedy=advise("`shardlift task list CLUSTER` lists a cluster's tasks"),
         )
 
-    async def request_retry(self, task_id: str) -> bool:
+    async def request_retry(self, task_id: str, at: datetime | None = None) -> bool:
         """Set a FAILED task back to RUNNING at its failed sub-step. Return False if it is no longer FAILED.
 
         Raises RefusedError if a newer task has changed the cluster, because the retry could reinstall an old version.
@@ -330,6 +330,7 @@ class Store:
                         at_rest=task.c.to_prepare.is_not(None),
                         hold_until=None,
                         waiting_for=None,
+                        resumed_at=at,
                         execute_times=task.c.execute_times + 1,
                         revision=task.c.revision + 1,
                     )
@@ -359,12 +360,21 @@ class Store:
         except IntegrityError:
             raise make_task_conflict_error((await self.load_task(task_id)).cluster_id) from None
 
-    async def set_task_flags(self, task_id: str, *, paused: bool | None = None, approved: bool | None = None) -> None:
+    async def set_task_flags(
+        self,
+        task_id: str,
+        *,
+        paused: bool | None = None,
+        approved: bool | None = None,
+        resumed_at: datetime | None = None,
+    ) -> None:
         """Pause or resume a RUNNING task, or approve its canary.
 
         This does nothing if the task has ended. A rejected canary cannot be approved.
         """
         values: dict[str, object] = {} if approved is None else {"approved": approved}
+        if resumed_at is not None:
+            values["resumed_at"] = resumed_at
         if paused is not None:
             # Clear the stale wait reason. The executor checks the policy again when the task continues.
             values |= {"paused": paused, "hold_until": None, "waiting_for": None}
@@ -482,7 +492,9 @@ async def _require_no_pending_system_index_rebuild(connection: AsyncConnection, 
         )
 
 
-async def set_policy(database: Database, task_id: str, change: Callable[[Policy], Policy], *, approved: bool) -> bool:
+async def set_policy(
+    database: Database, task_id: str, change: Callable[[Policy], Policy], *, approved: bool, at: datetime | None = None
+) -> bool:
     """Apply `change` to a task's policy atomically.
 
     If `approved` is set, the task's canary is also approved. Returns False if the task is neither RUNNING nor FAILED,
@@ -500,7 +512,7 @@ async def set_policy(database: Database, task_id: str, change: Callable[[Policy]
         ).one_or_none()
         if row is None:
             return False
-        values: dict[str, object] = {"policy": encode_policy(change(decode_policy(row.policy)))}
+        values: dict[str, object] = {"policy": encode_policy(change(decode_policy(row.policy))), "resumed_at": at}
         if approved:
             values["approved"] = True
         if not row.paused:

@@ -299,6 +299,7 @@ task = Table(
     Column("revision", Integer, nullable=False),
     Column("bytes_moved", Bytes, nullable=False),
     Column("bytes_moved_at", UtcTime),
+    Column("resumed_at", UtcTime),
     Column("aborting", Boolean, nullable=False),
     Column("fail_message", Text),
     Column("policy", JSON, nullable=False, server_default="{}"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from shardlift.model.wait import DO_NOT_APPROVE
 from shardlift.planning.advice.diagnose_commands import build_diagnose_command
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import ActionKind, Step, Summary
@@ -29,5 +30,5 @@ def describe_canary_problem(summary: Summary, cluster_state: ClusterState) -> Su
         Step("Find the cause in its log", command=build_diagnose_command(cluster_state.cluster, [name])),
         Step(f"Then bring it back, or {'reject it' if can_reject else 'abort the task'}", actions=actions),
     )
-    detail = "Do not approve the canary now. It receives no shards, and no other node stops."
+    detail = f"{DO_NOT_APPROVE} It receives no shards, and no other node stops."
     return replace(summary, sentence=headline, detail=detail, actions=(), steps=steps)

@@ -37,9 +37,9 @@ from shardlift.summary.data import SummaryState
 from shardlift.summary.failure import find_first_failure
 from shardlift.summary.phase import Absence, Phase, get_absent_nodes, get_task_phase
 
-_ELECTION_GRACE = timedelta(seconds=30)  # a cluster may briefly have no master while a node is stopped
+_ELECTION_GRACE = timedelta(seconds=30)  # a cluster briefly has no master when its master steps down or stops
 _RECENT_PERIOD = timedelta(days=1)
-_MEMBERSHIP_STEPS = (SubStep.NODE_SHUTDOWN, SubStep.CLUSTER_REJOIN)
+_MEMBERSHIP_STEPS = (SubStep.MASTER_HANDOVER, SubStep.NODE_SHUTDOWN, SubStep.CLUSTER_REJOIN)
 
 
 class ClusterProblem(Enum):
@@ -132,11 +132,7 @@ class ClusterState:
         ):
             return None
         if reading.health is None:
-            is_recent = reading.since and self.now - reading.since < _ELECTION_GRACE
-            may_be_election = (
-                self.expected_down_nodes and is_recent and reading.connection_problem not in ACCESS_PROBLEMS
-            )
-            return None if may_be_election else ClusterProblem.SILENT
+            return None if self.is_electing else ClusterProblem.SILENT
         if reading.health.status is Health.RED and reading.has_unavailable_shards:
             return ClusterProblem.RED
         if self.down_nodes or self.unresponsive_nodes:
@@ -145,6 +141,18 @@ class ClusterState:
             _STATES.get(self.phase) is SummaryState.NEEDS_OPERATOR
         )  # the wait takes priority; the facts report the disk
         return ClusterProblem.FLOODED if reading.flood_stage_nodes and not needs_operator else None
+
+    @cached_property
+    def is_electing(self) -> bool:
+        """Whether the cluster has just stopped responding, and the task's work on a node can explain that."""
+        task, reading = self.task, self.reading
+        if task is None or reading.since is None or reading.connection_problem in ACCESS_PROBLEMS:
+            return False
+        hands_over = task.status is TaskStatus.RUNNING and any(
+            row.order == SubStep.MASTER_HANDOVER and row.begin is not None and (row.end or self.now) >= reading.at
+            for row in task.steps
+        )
+        return (hands_over or bool(self.expected_down_nodes)) and self.now - reading.since < _ELECTION_GRACE
 
     @cached_property
     def state(self) -> SummaryState:
@@ -345,7 +353,7 @@ class ClusterState:
 
 
 def get_last_membership_change(task: Task) -> datetime:
-    """Return the last time at which the task made a node leave or join the cluster.
+    """Return the last time at which the task made a node leave, join or step down as the master.
 
     A cluster reading from before that time is stale.
     """

@@ -390,7 +390,7 @@ def summarize_upgrade_path(
         cluster_state, may_act=may_act, answer="Yes", reason="The upgrade can wait indefinitely"
     )
     facts = (required_action, describe_client_impact(cluster_state), version)
-    resume = command("shardlift route resume {}", cluster.name)
+    resume = command("shardlift route resume {}" if len(path.hops) > 1 else "shardlift task retry {}", cluster.name)
     retry = SummaryAction(ActionKind.RESUME_PATH, "Try again", resume, main=True, cluster_id=cluster.id)
     summary = Summary(SummaryState.NEEDS_OPERATOR, "", actions=(retry,), facts=facts)
     assert wait is not None, "a blocked path has a wait reason"

@@ -99,6 +99,8 @@ class Summary:
     `log`: the engine log lines around the `cause` of a failure.
     `error`: the full error text of a failure, for a bug report.
     `way_back`: the optional steps to finalize or roll back, offered while the hosts have rollback data.
+    `last_resort`: the snapshots that can restore the version from before a successful upgrade.
+    `afterward`: what the warnings of an upgrade leave to be done once all nodes are upgraded.
     """
 
     state: SummaryState
@@ -113,6 +115,8 @@ class Summary:
     error: str = ""
     way_back: tuple[Step, ...] = ()
     detail_commands: tuple[str, ...] = ()
+    last_resort: Step | None = None
+    afterward: tuple[Step, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

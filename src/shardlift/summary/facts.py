@@ -55,7 +55,7 @@ def build_action_required_fact(
     if (
         cluster_state.reading.health is None
         and answer == "No"
-        and not (cluster_state.expected_down_nodes or cluster_state.is_in_downtime)
+        and not (cluster_state.expected_down_nodes or cluster_state.is_in_downtime or cluster_state.is_electing)
     ):
         return Fact(label, "Unknown", "Querying the cluster")
     return Fact(label, answer, reason)
@@ -99,7 +99,8 @@ def _describe_unreachable_impact(cluster_state: ClusterState) -> tuple[str, str]
     if cluster_state.task is not None and has_left_cluster_down(cluster_state.task) and not cluster_state.superseded:
         return "Yes", "They get no response"
     if cluster_state.reading.connection_problem is ConnectionProblem.NO_MASTER:
-        return "Yes", "Writes fail without a master"
+        electing = "Possibly", "Writes wait until the new master is elected"
+        return electing if cluster_state.is_electing else ("Yes", "Writes fail without a master")
     if cluster_state.reading.connection_problem in ACCESS_PROBLEMS:
         return "Unknown", "The nodes are running, but Shardlift has no access"
     return "Unknown", "Shardlift cannot reach the cluster, so clients may not be able to either"

@@ -88,7 +88,10 @@ def build_interruption_segments(
                     (interruption.begun_at or interruption.at).timestamp(),
                     node_segments[-1].end if node_segments else 0,
                 )
-                node_segments += [TimelineSegment("fail", min(begin, at), at), TimelineSegment("hold", at, until)]
+                is_down = SubStep.NODE_SHUTDOWN < (interruption.order or 0) < SubStep.CLUSTER_REJOIN
+                is_down &= not _was_started_again(task, interruption)
+                wait = TimelineSegment("away" if is_down else "hold", at, until)
+                node_segments += [TimelineSegment("fail", min(begin, at), at), wait]
         elif any(begin < interruption.at for begin, _ in begins):
             remaining = (name for name in task.total if name not in task.completed)
             later_begins = (pair for pair in begins if pair[0] >= interruption.at)
@@ -98,6 +101,12 @@ def build_interruption_segments(
                     TimelineSegment("hold" if interruption.kind == WaitKind.PAUSE else "held", at, until)
                 )
     return parts
+
+
+def _was_started_again(task: Task, failure: Interruption) -> bool:
+    """Return whether the retry had to stop the node again, for example because it had been reverted."""
+    rows = task.get_node_steps(failure.node or "")
+    return any(row.order == SubStep.NODE_SHUTDOWN and (row.begin is None or row.begin > failure.at) for row in rows)
 
 
 def overlay_segments(parts: Sequence[TimelineSegment], over: Sequence[TimelineSegment]) -> tuple[TimelineSegment, ...]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
+from shardlift.errors import ConnectionProblem
 from shardlift.model import Health, Task, TaskStatus
 from shardlift.model.downtime import measure_downtime_s
 from shardlift.model.task import IMAGE_CHANGING_KINDS, describe_failure
@@ -62,6 +63,8 @@ def _describe_health(cluster_state: ClusterState) -> str:
         return "a node is running without its data" if cluster_state.is_serving_without_data else down
     if health is None:
         problem = CONNECTION_LABELS.get(cluster_state.reading.connection_problem, "not responding")
+        if cluster_state.is_electing and cluster_state.reading.connection_problem is ConnectionProblem.NO_MASTER:
+            problem = "electing a new master, as planned"
         return "" if cluster_state.reading.since is None else problem.lower()
     if missing := (*cluster_state.stranded_nodes, *cluster_state.down_nodes):
         return f"{health.status}; {format_node_list(missing)} {'is' if len(missing) == 1 else 'are'} down"

@@ -124,15 +124,19 @@ def describe_insufficient_snapshots(snapshots: SnapshotCoverage | None) -> str:
 
 
 def describe_point_of_no_return(snapshots: SnapshotCoverage | None, now: datetime) -> str:
-    """Warn that approving a canary is irreversible, and give the age of the last usable snapshot."""
+    """Warn that approving a canary is irreversible, and give the name and age of the last usable snapshot."""
     final = "Approval cannot be undone: afterwards, only a snapshot restores the old version."
     if gap := describe_insufficient_snapshots(snapshots):
-        return text("{} {}.", final, gap)
+        others = f" The others are in {format_names(snapshots.names)}." if snapshots and snapshots.names else ""
+        return text("{} {}.{}", final, gap, others)
     assert snapshots is not None, "missing snapshot coverage is handled above"
     if snapshots.oldest_at is None:
         return text("{} {}.", final, "Every index is in a snapshot" if snapshots.indices else "There are no indices")
     age = format_rounded_duration((now - snapshots.oldest_at).total_seconds())
-    return text("{} The last usable snapshot is {} old{}.", final, age, format_unverified_note(snapshots))
+    template = "{} The last usable snapshot, {}, is {} old{}."
+    if len(snapshots.names) > 1:
+        template = "{} The last usable snapshots, {}, are up to {} old{}."
+    return text(template, final, format_names(snapshots.names), age, format_unverified_note(snapshots))
 
 
 def list_snapshot_warnings(checks: Mapping[str, CheckReport], *, snapshot: bool) -> list[str]:

@@ -18,7 +18,6 @@ from shardlift.summary.task_phases.active import describe_node_activity
 from shardlift.summary.wording import (
     NOUNS,
     format_byte_progress,
-    format_bytes,
     format_count,
     format_time_phrase,
     join_text,
@@ -56,7 +55,8 @@ def iter_status_facts(cluster_state: ClusterState, records: Sequence[AuditRecord
             (health.relocating, "relocating"),
         )
         copies = [f"{number:,} {label}" for number, label in numbers if number]
-        used = sum(node.disk_used_bytes or 0 for node in reading.nodes if node.is_data_node)
+        disks = [node for node in reading.nodes if node.is_data_node and node.disk_total_bytes]
+        used = max(((node.disk_used_bytes or 0) / (node.disk_total_bytes or 1) for node in disks), default=0)
         parts = (
             format_count(len(reading.nodes) + len(reading.unresponsive), "node"),
             format_count(health.active_shards, "shard copy", "shard copies"),
@@ -70,7 +70,7 @@ def iter_status_facts(cluster_state: ClusterState, records: Sequence[AuditRecord
         yield Fact(
             "health",
             f"{health.status}{' as expected' if expected else ''}",
-            join_text((*parts, used and text("{} used on the data disks", format_bytes(used))), ", "),
+            join_text((*parts, f"data disks up to {used:.0%} full" if disks else ""), ", "),
         )
         clients = describe_client_impact(cluster_state)
         is_healthy = health.status is Health.GREEN and not reading.flood_stage_nodes and cluster_state.is_idle

@@ -9,6 +9,8 @@ from shardlift.access.audit import ACCEPTED, format_actor
 from shardlift.model import Cluster, ReindexPlan, Task, TaskKind
 from shardlift.monitoring.monitor import STALE_S, ClusterReading
 from shardlift.service.service import Service
+from shardlift.store.audit import AuditRow
+from shardlift.summary.aftermath import add_aftermath
 from shardlift.summary.canary_summary import describe_canary_problem
 from shardlift.summary.cluster_state import ClusterProblem, ClusterState
 from shardlift.summary.cluster_summary import (
@@ -66,6 +68,7 @@ async def summarize_task_or_upgrade_path(
     """
     summary = await _select_summary(service, cluster_state, records, may_act=may_act, may_rebuild=may_rebuild)
     summary = describe_canary_problem(add_kibana_reminder(summary, cluster_state), cluster_state)
+    summary = add_aftermath(summary, cluster_state)
     if cluster_state.is_interrupted:
         summary = _add_connection_steps(summarize_unattended_task(cluster_state, summary.actions), cluster_state)
     elif cluster_state.unattended:
@@ -146,7 +149,13 @@ async def summarize_task_offline(service: Service, cluster: Cluster, task: Task)
 async def load_task_audit_records(service: Service, task: Task) -> list[AuditRecord]:
     """Return a task's audit records, newest first."""
     rows = (await service.audit.list(task.project_id, limit=_RECORDS_MAX, task_id=task.id)).items
-    return [AuditRecord(row.at, format_actor(row), row.action, row.outcome == ACCEPTED) for row in rows]
+    return [AuditRecord(row.at, _describe_actor(row), row.action, row.outcome == ACCEPTED) for row in rows]
+
+
+def _describe_actor(row: AuditRow) -> str:
+    """Return a user's name. Access keys have no names, so the text says what the ID is."""
+    name = format_actor(row)
+    return f"access key {name}" if name == row.actor and name.isalnum() and name.isupper() else name
 
 
 async def plan_old_index_rebuild(service: Service, cluster_state: ClusterState) -> ReindexPlan | None:

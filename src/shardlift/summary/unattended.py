@@ -55,8 +55,10 @@ def summarize_unattended_task(cluster_state: ClusterState, actions: Iterable[Sum
     trouble = "" if cluster_state.problem is None else _TROUBLES.get(cluster_state.problem, "")
     if cluster_state.problem is not None and (label := CONNECTION_LABELS.get(cluster_state.reading.connection_problem)):
         trouble = f"{label}."
-    if task is None or (path is not None and (len(path.hops) > 1 or not path.begun)):
+    if path is not None and len(path.hops) > 1:
         watch = command("shardlift route watch {}", name)
+    elif task is None or (path is not None and not path.begun):
+        watch = command("shardlift task watch {}", name)
     else:
         watch = command("shardlift task watch {}", task.id)
     facts = (

@@ -15,17 +15,12 @@ from shardlift.model.claim import CLAIM_PREFIX
 from shardlift.model.requests import RestartRequest
 from shardlift.simulator.builder import make_sim_image
 from shardlift.store.copying import pause_restored_tasks
+from tests.support.clusters.state_file import backdate_indices_on_disk
 from tests.support.clusters.worlds import Crash, SimulationLab, make_cluster
 
 VIRTUAL_TIME = True
 
 ES_7, ES_8, ES_9 = (make_sim_image(version, EngineKind.ELASTICSEARCH) for version in ("7.17.28", "8.19.21", "9.2.4"))
-
-
-def backdate_indices_on_disk(state_dir: Path) -> None:
-    """Edit the simulated cluster's state file so that its indices are too old for OpenSearch 3."""
-    (file,) = (file for file in state_dir.rglob("*.json") if '"created_on"' in file.read_text())
-    file.write_text(file.read_text().replace('"created_on":"2.19.4"', '"created_on":"1.3.20"'))
 
 
 @pytest.mark.slow
@@ -34,7 +29,7 @@ def test_reindex_shows_plan_and_rebuilds_after_confirmation(books, fast_home: Pa
     assert books("reindex", "books", *target)[2] == wording(name="nothing_to_rebuild")
     backdate_indices_on_disk(fast_home)
     code, out, err = books("check", "books", "--to", "opensearch:3.4.0")
-    assert (code, " shardlift reindex books --for opensearch:3.4.0\n" in out) == (3, True), err
+    assert (code, " shardlift upgrade books --to opensearch:3.4.0 --reindex --watch\n" in out) == (3, True), err
     code, out, err = books("reindex", "books", *target)
     assert (code, "rebuilt-2-index-1" in out) == (2, True), err
     assert " ".join(err.split()) == wording(name="unconfirmed")

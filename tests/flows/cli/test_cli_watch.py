@@ -182,7 +182,9 @@ def test_failed_upgrade_suggests_retry_until_aborted(books: Call, monkeypatch: p
 
 def test_keypress_approves_canary(books: Call, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # must not expire on a busy machine
-    with run_in_terminal(["upgrade", "books", *TO, "--canary", "--watch"], fast_home, env={"NO_COLOR": "1"}) as session:
+    with run_in_terminal(
+        ["upgrade", "books", *TO, "--canary", "--yes", "--watch"], fast_home, env={"NO_COLOR": "1"}
+    ) as session:
         session.send_keys("y\ny")
         assert "\n  shardlift task approve books\n" in session.wait_for_screen("press y")
         assert (fetch_latest_task(books)["approved"], session.is_in_cooked_mode) == (False, False)
@@ -199,7 +201,9 @@ def test_keypress_approves_canary(books: Call, fast_home: Path, monkeypatch: pyt
 def test_keypress_rejects_canary(books: Call, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The command also watches the rejection task, and its exit code reports the upgrade as failed."""
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")
-    with run_in_terminal(["upgrade", "books", *TO, "--canary", "--watch"], fast_home, env={"NO_COLOR": "1"}) as session:
+    with run_in_terminal(
+        ["upgrade", "books", *TO, "--canary", "--yes", "--watch"], fast_home, env={"NO_COLOR": "1"}
+    ) as session:
         assert "\n  shardlift task reject books\n" in session.wait_for_screen("r to reject it")
         session.send_keys("r")
         assert (session.wait_for_exit(), session.is_in_cooked_mode) == (1, True)

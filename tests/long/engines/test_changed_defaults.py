@@ -165,7 +165,7 @@ def test_printed_advice_keeps_old_behavior(source: str, target: str) -> None:
         other = make_hop_input(source, target)
         conditional = advise_keeping_defaults(
             [entry for entry in entries if entry.only_if], other.observation, other.image
-        )
+        ).remedy
         stages = [remedy.partition(_AFTERWARDS) for remedy in (finding["remedy"], conditional)]
 
         for before, _, _ in stages:

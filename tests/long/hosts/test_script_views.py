@@ -27,7 +27,7 @@ def test_views_show_same_script_which_upgrades_node(rack, tmp_path, fast_home, m
     )
     expected = list_script_words(run_cli_command(fast_home, *UPGRADE, "--commands"))
 
-    with run_in_terminal((*UPGRADE, "--by-hand", "--watch"), fast_home) as session:  # ends with SIGKILL
+    with run_in_terminal((*UPGRADE, "--by-hand", "--yes", "--watch"), fast_home) as session:  # ends with SIGKILL
         screen = session.wait_for_screen(SCRIPT + r".*run this command on h\d")
         assert list_script_words(screen) == expected
         for view in (("status", "books"), ("task", "show", "books", "--verbose")):

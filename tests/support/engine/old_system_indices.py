@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import shutil
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -40,8 +41,8 @@ _DOCUMENTS = {
 _GENERATED_SETTINGS = ("index.uuid", "index.creation_date", "index.version.", "index.history.", "index.replication.")
 
 
-async def create_old_data(destination: Path, security_index: str = SECURITY) -> None:
-    """Create the data directory of one OpenSearch 1 node."""
+async def create_old_data(destination: Path, security_index: str = SECURITY, own: Sequence[str] = ()) -> None:
+    """Create the data directory of one OpenSearch 1 node. Each index in `own` has one document and no replica."""
     async with (
         run_real_cluster("opensearch:1.3.20", count=1) as old,
         httpx.AsyncClient(base_url=old.nodes[0].url, timeout=120) as client,
@@ -52,6 +53,9 @@ async def create_old_data(destination: Path, security_index: str = SECURITY) -> 
             body = "".join(f"{json.dumps({'index': key})}\n{json.dumps(source)}\n" for key, source in documents)
             response = await client.post(f"/{index}/_bulk", content=body, headers={"Content-Type": "application/json"})
             assert not response.json()["errors"]
+        for index in own:
+            (await client.put(f"/{index}", json={"settings": {"number_of_replicas": 0}})).raise_for_status()
+            (await client.put(f"/{index}/_doc/1", json={"title": index})).raise_for_status()
         await old.stop_node(old.nodes[0])
         shutil.copytree(old.get_config_path(old.nodes[0]).parents[1] / "data", destination)
 

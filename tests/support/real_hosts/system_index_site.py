@@ -111,7 +111,7 @@ class SystemIndexSite:
         self.run("snapshot", "create", "books")
 
     def assert_logins(self) -> None:
-        for host in HOSTS:
+        for host in self.books.hosts:
             account = self.books.request("GET", "/_plugins/_security/authinfo", login=old.ANALYST, host=host).json()
             assert ("sales" in account["roles"], account["tenants"]["sales"]) == (True, True)
             assert self.books.request("GET", "/", login=_DEFAULT_USER, host=host).status_code == 401
@@ -164,20 +164,23 @@ class SystemIndexSite:
 
 
 @contextmanager
-def run_site(directory: Path) -> Iterator[SystemIndexSite]:
+def run_site(
+    directory: Path, hosts: tuple[str, ...] = HOSTS, own_indices: tuple[str, ...] = ()
+) -> Iterator[SystemIndexSite]:
     """Create and adopt the cluster. Its nodes still have `allow_default_init_securityindex`."""
-    asyncio.run(old.create_old_data(directory / "data"))
+    asyncio.run(old.create_old_data(directory / "data", own=own_indices))
     data = subprocess.run(["tar", "c", "-C", directory / "data", "."], stdout=subprocess.PIPE, check=True).stdout
 
     def install(rack: Rack, host: str, certs: Path, java: str) -> None:
-        install_opensearch_node(rack, host, certs, java, more=_SETTINGS, script=INSTALL.replace(" --now", ""))
+        more = _SETTINGS | {"discovery.seed_hosts": [get_host_address(name) for name in hosts]}
+        install_opensearch_node(rack, host, certs, java, more=more, script=INSTALL.replace(" --now", ""))
         if host == HOSTS[0]:
             rack.run(host, _UNPACK_DATA, data)
         rack.run(host, "sudo systemctl start --no-block opensearch")
 
     with run_test_hosts(full=False) as rack, pytest.MonkeyPatch.context() as environment:
         environment.setenv("SHARDLIFT_SSH_CONFIG", str(rack.home / "ssh_config"))
-        books = BooksCluster(rack, directory)
+        books = BooksCluster(rack, directory, hosts=hosts)
         books.boot(saved=False)
         provision_cluster(books, install)
         certificate = directory / "admin.pem"

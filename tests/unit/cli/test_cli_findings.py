@@ -6,9 +6,11 @@ import json
 
 import pytest
 
+from shardlift.cli.connection.session import Session
+from shardlift.cli.display.announcements import announce_warnings
 from shardlift.cli.display.findings import add_findings
 from shardlift.cli.display.layout import OutputBuffer
-from shardlift.cli.display.output import make_stdout_console, print_warnings
+from shardlift.cli.display.output import make_stdout_console
 from shardlift.model import Finding
 from shardlift.server.web.rendering import get_template_environment
 from shardlift.summary.check_summary import build_check_verdict, list_other_warnings
@@ -115,6 +117,7 @@ def test_web_ui_lists_details_as_text() -> None:
 
 def test_merged_warnings_are_counted_once(capsys) -> None:
     findings = [make_finding("target_starts", node) | {"severity": "warn", "evidence": node} for node in ("n1", "n2")]
-    print_warnings({"findings": findings}, "books")
+    announce_warnings(session := Session(), findings, "books")
+    announce_warnings(session, findings, "books")
     output = capsys.readouterr().err
-    assert (output.splitlines()[0], output.count("[target_starts]")) == ("Starting with 1 warning:", 1)
+    assert (output.splitlines()[0], output.count("[target_starts]")) == ("1 warning:", 1)

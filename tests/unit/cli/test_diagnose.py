@@ -2,6 +2,7 @@
 
 import pytest
 
+from shardlift.cli.display.diagnosis import print_diagnosis
 from tests.support.clusters.adopted_nodes import start
 
 __all__ = ["start"]
@@ -53,3 +54,12 @@ def test_adopting_cluster_again_reports_missing_node_as_down(shardlift, start):
     missing = cluster.members.pop()
     result = shardlift(*adopt)[1]
     assert (result["down"], result["diagnose_command"]) == ([missing], HERE)
+
+
+def test_node_that_is_starting_is_named_and_needs_no_way_out(capsys):
+    unknown = dict.fromkeys(("installed", "written_by", "target"))
+    empty = {name: [] for name in ("causes", "data_paths", "compatible", "gaps")} | {"old_indices": {}, "log_cause": ""}
+    node = {"node": "es-1", "host": "10.0.0.1", "service": "opensearch", "state": "starting", "restarts": 0}
+    node |= {"way_out": "unknown", "reason": "It is still starting.", **unknown, **empty}
+    print_diagnosis({"nodes": [node], "notes": [], "steps": [], "ok": False})
+    assert capsys.readouterr().out.splitlines()[0].endswith(" es-1 (opensearch on 10.0.0.1) is starting.")

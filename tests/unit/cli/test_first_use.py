@@ -31,3 +31,17 @@ def test_strategy_name_is_accepted_without_separator(books):
     code, report, _ = books("check", "books", "--to", "3.4", "--strategy", "inplace", "--json")
     assert (code, report["plan"]["strategy"]) == (0, "in_place")
     assert books("check", "books", "--strategy", "inplac")[0] == 2
+
+
+@pytest.mark.parametrize(
+    ("words", "hint"),
+    [
+        ("cluster adopt https://node-1:9200", "the name is missing"),
+        ("upgrade books --version 3.4", "--to"),
+        ("task retry", "shardlift task retry CLUSTER"),
+        ("upgrade books --to 2.11", "would be a downgrade"),
+    ],
+)
+def test_common_mistake_gets_a_specific_hint(books, words: str, hint: str):
+    code, _, err = books(*words.split())
+    assert (code != 0, hint in " ".join(err.split())) == (True, True), err

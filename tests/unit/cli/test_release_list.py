@@ -73,4 +73,4 @@ def test_check_by_url_uses_build_date_of_unknown_release(shardlift, monkeypatch,
         (finding,) = (finding for finding in report["findings"] if finding["rule"] == "version_hop_allowed")
         assert (code, finding["severity"], "2040-03-10" in finding["evidence"]) == (3, "block", True)
         code, out, _ = shardlift("check", url, "--to", "9.99.0")
-    assert (code, out.split("\n\n")[1]) == (0, wording)
+    assert (code, out.split("\n\n")[2]) == (0, wording)

@@ -83,7 +83,9 @@ def test_status_shows_that_cluster_is_waiting_for_canary_approval(narrow, capsys
             (make_node_with_load(ONE, 9, "3.4.0"), make_node_with_load(TWO, 61), make_node_with_load(THREE, 58)),
         ),
     )
-    state = replace(state, snapshots=SnapshotCoverage(4, (), "books", state.now - timedelta(hours=5)))
+    state = replace(
+        state, snapshots=SnapshotCoverage(4, (), "books", state.now - timedelta(hours=5), names=("nightly",))
+    )
     print_cluster_status(build_status(state, THREE), everything=False)
     assert _STYLE.sub("", capsys.readouterr().out) == snapshot
 

@@ -113,6 +113,11 @@ def test_prompt_requires_confirmation_if_approval_is_not_offered() -> None:
     assert view.confirmation_reason
 
 
+def test_canary_that_is_down_is_not_offered_for_approval() -> None:
+    view = TaskView(make_tracked_task(11, APPROVAL | {"canary_problem": "down", "can_return": True}), is_prompting=True)
+    assert (list(view.key_bindings), render_view(view)[-1]) == (["r"], "Or press r to reject it.")
+
+
 def test_view_keeps_commands_intact_and_clears_before_messages(capsys, monkeypatch) -> None:
     for name, value in {"FORCE_COLOR": "1", "COLUMNS": "80", "LINES": "5", "TERM": "xterm"}.items():
         monkeypatch.setenv(name, value)

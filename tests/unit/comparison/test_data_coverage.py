@@ -52,7 +52,7 @@ def measure(sizes_gib: dict[str, int], copied: CopiedIndex, failures=None, probl
     [
         pytest.param(({"a": 1}, SAMPLE), SNAPSHOT, False, id="sample"),
         pytest.param(({"a": 1}, replace(SAMPLE, snapshot="s")), SNAPSHOT, False, id="old snapshot"),
-        pytest.param(({"a": 1}, replace(SAMPLE, total_documents=None)), SNAPSHOT, False, id="unknown total"),
+        pytest.param(({"a": 1}, replace(SAMPLE, total_documents=None)), SNAPSHOT, True, id="unknown total"),
         pytest.param(({"a": 1}, CopiedIndex("a", 9, "s")), "", True, id="snapshot with unknown total"),
         pytest.param(({"a": 9}, SAMPLE), f"{SNAPSHOT} --indices '*'", False, id="above the default limit"),
         pytest.param(({"a": 1, "b": 1}, SAMPLE), f"{SNAPSHOT} --indices '*'", False, id="same shape"),

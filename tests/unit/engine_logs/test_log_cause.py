@@ -119,6 +119,11 @@ def test_passwords_are_hidden(line: str) -> None:
     assert "hunter2" not in mask_passwords(line) + find_cause([line])
 
 
+def test_long_cause_keeps_its_end_because_the_remedy_is_often_there() -> None:
+    remedy = "SSL resources should be placed in the [/etc/elasticsearch] directory"
+    assert find_cause([f"a.SslException: {'cannot read the file; ' * 30}{remedy}"]).endswith(remedy)
+
+
 def test_cause_is_one_short_printable_line() -> None:
     cause = find_cause(["a.B: \x1b]0;title\x07\u202e" + "x" * 100_000, "{" * 100_000, '{"message": {"a": 1'])
     assert cause.isprintable()

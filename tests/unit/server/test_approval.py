@@ -52,7 +52,7 @@ async def test_approval_with_snapshot_needs_no_confirmation(world: ApiProject) -
     task_id, warnings = await run_until_canary(world)
     browser, url = await sign_in_with_token(world.api, world.credentials.token), f"/tasks/{task_id}"
     page = (await browser.get(url)).text
-    assert (warnings, f'action="{url}/do/approve"' in page, "The last usable snapshot is" in page) == ([], True, True)
+    assert (warnings, f'action="{url}/do/approve"' in page, "usable snapshot, before, is" in page) == ([], True, True)
     assert (await browser.submit_form(f"{url}/do/approve")).status_code == 303
     assert (await world.service.load_task(task_id)).approved is True
 
@@ -74,7 +74,7 @@ async def test_task_response_is_consistent_during_concurrent_update(
 
 
 async def test_missing_or_incomplete_snapshot_causes_warning(wording) -> None:
-    complete = SnapshotCoverage(2, (), "books", START - timedelta(days=3))
+    complete = SnapshotCoverage(2, (), "books", START - timedelta(days=3), names=("nightly",))
     unusable = (None, SnapshotCoverage(2, None), replace(complete, missing=("logs",)), SnapshotCoverage(1, ("books",)))
     assert [bool(describe_insufficient_snapshots(coverage)) for coverage in (complete, *unusable)] == [
         False,

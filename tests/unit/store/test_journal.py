@@ -173,9 +173,9 @@ async def test_operator_requests_are_visible_to_running_task(lab: SimulationLab)
     waiting = await lab.reload_task(task)
     assert (waiting.at_rest, waiting.hold_until) == (True, opens)
     await journal.mark_active(task.id)
-    await journal.record_wait(task.id, Wait(WaitKind.GATES, "an open gate"))
+    await journal.record_wait(task.id, Wait(WaitKind.OTHER, "a response"))
     now = await lab.reload_task(task)
-    assert (now.at_rest, now.hold_until, now.waits.reason) == (False, None, "an open gate")
+    assert (now.at_rest, now.hold_until, now.waits.reason) == (False, None, "a response")
 
     assert await lab.service.store.request_abort(task.id, TaskStatus.FAILED, "0 of 3")
     assert not await lab.service.store.request_abort(task.id, TaskStatus.FAILED, "0 of 3"), "it is being aborted"

@@ -237,6 +237,7 @@ async def build_rule_input(
         reboots=intent.policy.reboot,
         downtime=intent.policy.downtime,
         snapshot_first=intent.snapshot_first,
+        rebuilds_first=intent.rebuilds_first,
         node_downtime_s=intent.node_downtime_s,
     )
 

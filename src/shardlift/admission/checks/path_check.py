@@ -84,7 +84,7 @@ async def check_hops(
     before = await run_in_thread_if_large(
         rule_input.observation, predict_rebuild_findings, rule_input.observation, planned[0], rebuilds
     )
-    checks = [replace(first, findings=(*first.findings, *before))]
+    checks = [first if rule_input.rebuilds_first else replace(first, findings=(*first.findings, *before))]
     rule_input = await add_deprecation_logs(hosts, rule_input, images[-1])
     for at, image in enumerate(images[1:], 1):
         later = predict_rule_input(rule_input, planned[: at + 1], images[at - 1])

@@ -68,6 +68,9 @@ def adopt(
     as_json: AsJson = False,
 ) -> None:
     """Register an existing cluster with Shardlift, without changing it. Repeat this after adding or removing nodes."""
+    if not url and compose is None and "://" in name:  # do not echo the URL, which may contain a password
+        remedy = advise("choose a name, and put it before the URL: `shardlift cluster adopt NAME URL`")
+        raise UsageError("the name is missing", field="NAME", remedy=remedy)
     if not url and compose is None:
         raise UsageError("the URL is missing", field="URL", remedy="specify the cluster's URL, or --compose DIRECTORY")
     hosts = build_host_access(ssh, sudo_password_file, here=here, compose=compose)

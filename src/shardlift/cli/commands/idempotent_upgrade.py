@@ -14,12 +14,11 @@ from shardlift.cli.connection.session import Session, format_watch_hint
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.outcome import CommandResult
 from shardlift.cli.display.output import make_stdout_console, print_notice
-from shardlift.cli.display.upgrade_path import print_upgrade_path
+from shardlift.cli.display.upgrade_path import format_path_watch_command, print_upgrade_path
 from shardlift.cli.display.watch import follow_task
 from shardlift.cli.display.watch_cluster import follow_upgrade_path_in_group
 from shardlift.errors import BusyError, RefusedError
 from shardlift.messages.formatting import format_names, format_release
-from shardlift.messages.quoting import command
 from shardlift.messages.remedy import read_remedy
 from shardlift.model import TaskStatus
 from shardlift.model.values.releases import normalize_release
@@ -111,5 +110,5 @@ def _show_running_upgrade(session: Session, state: Document, *, as_json: bool) -
     path = client.get("clusters", state["ref"], "route")
     if not as_json:
         print_upgrade_path(client, path, as_json=False)
-    print_notice(format_watch_hint(session, command("shardlift route watch {}", state["ref"])))
+    print_notice(format_watch_hint(session, format_path_watch_command(path, state["ref"]), path["cluster_id"]))
     return CommandResult(0, path)

@@ -10,9 +10,10 @@ from typing import Annotated
 import typer
 
 from shardlift.cli.commands.tasks import show_or_watch_task
-from shardlift.cli.connection.client import NativeApiClient
+from shardlift.cli.connection.client import Document, NativeApiClient
 from shardlift.cli.connection.session import get_api_client, get_cli_session
 from shardlift.cli.display.activities import post_and_show_progress
+from shardlift.cli.display.announcements import announce_stages
 from shardlift.cli.display.check import render_check_report
 from shardlift.cli.display.output import AsJson, print_json, print_notice
 from shardlift.cli.options.common import (
@@ -208,7 +209,13 @@ def _check_or_start_task(
         if as_json:
             print_json(report)
         else:
-            render_check_report(report, client.get("clusters", ref, states=False)["name"]).print()
+            render_check_report(report, client.get("clusters", ref, states=False)["name"], is_upgrade=False).print()
         raise typer.Exit(RefusedError.exit_code if report["plan"] is None else 0)
-    task = post_and_show_progress(client, ref, move, body=body)
+    session = get_cli_session(context)
+
+    def announce(progress: Document) -> None:
+        announce_stages(session, progress.get("stages", ()))
+
+    task = post_and_show_progress(client, ref, move, body=body, announce=announce)
+    announce(task)
     raise typer.Exit(show_or_watch_task(get_cli_session(context), task, watch=watch, as_json=as_json))

@@ -37,6 +37,8 @@ def status(
     elif cluster is None:
         print_status_overview(response)
         for entry in (candidate for candidate in response["clusters"] if candidate["now"].get("interrupted")):
-            print_notice(format_watch_hint(session, command("shardlift task watch {}", entry["name"])))
+            print_notice(
+                format_watch_hint(session, command("shardlift task watch {}", entry["name"]), entry["cluster_id"])
+            )
     else:
         print_cluster_status(response, everything=everything)

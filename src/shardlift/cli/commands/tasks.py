@@ -11,15 +11,17 @@ import typer
 from shardlift.cli.commands.reports import save_task_report
 from shardlift.cli.commands.rollback import confirm_and_start_rollback, finalize_upgrade
 from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.lookups import find_pending_upgrade, find_upgrade_path
 from shardlift.cli.connection.session import Session, format_watch_hint, get_api_client, get_cli_session
 from shardlift.cli.display.layout import OutputBuffer
-from shardlift.cli.display.outcome import CommandResult
+from shardlift.cli.display.outcome import CommandResult, add_task_fields
 from shardlift.cli.display.output import AsJson, make_stdout_console, print_json, print_notice
-from shardlift.cli.display.status import warn_if_no_server
+from shardlift.cli.display.status import print_cluster_status, warn_if_no_server
 from shardlift.cli.display.summary import add_next_steps, convert_facts_to_fields
 from shardlift.cli.display.task import add_task_summary, describe_task_policy, print_task, print_tasks
 from shardlift.cli.display.task_references import shorten_task_reference
-from shardlift.cli.display.watch import find_upgrade_path, follow_task
+from shardlift.cli.display.upgrade_path import format_path_watch_command, print_upgrade_path
+from shardlift.cli.display.watch import follow_task
 from shardlift.cli.display.watch_cluster import (
     describe_pending_upgrade,
     follow_current_task,
@@ -32,6 +34,7 @@ from shardlift.cli.options.watch_options import Timeout, Until, Watch
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
 from shardlift.messages.quoting import command
 from shardlift.model import TaskStatus, UpgradePathStatus
+from shardlift.summary.phase import Phase
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -64,7 +67,7 @@ def list_(
     with suppress(NotFoundError):
         route = client.get("clusters", cluster, "route")
         if route["status"] == UpgradePathStatus.RUNNING and route["waiting_for"]:
-            print_notice(f"the upgrade path is waiting for {route['waiting_for']}")
+            print_notice(f"the upgrade is waiting for {route['waiting_for']}")
 
 
 @app.command("show")
@@ -80,9 +83,13 @@ def show(
     try:
         task_info = client.get("tasks", task, summary=as_json)
     except NotFoundError as error:
-        if path is not None and is_path_newer_than_task(path, None):
-            error.remedy = describe_pending_upgrade(path, task)
-        raise
+        if path is None or not is_path_newer_than_task(path, None):
+            raise
+        error.remedy = describe_pending_upgrade(path, task)
+        if as_json:
+            raise
+        print_cluster_status(client.get("clusters", task, "status"), everything=verbose)
+        raise typer.Exit(error.exit_code) from None  # a script can still tell that there is no task
     later = path if path is not None and is_path_newer_than_task(path, task_info) else None
     status = task_info if as_json else _fetch_task_status(client, task_info)
     if as_json:
@@ -146,9 +153,9 @@ def report(
 @app.command("pause")
 def pause(context: typer.Context, task: TaskId, as_json: AsJson = False) -> None:
     """Pause a task before its next node. The current node is finished first."""
-    _print_action_result(
-        get_cli_session(context), get_api_client(context).post("tasks", task, "pause"), as_json=as_json, hint=False
-    )
+    paused = get_api_client(context).post("tasks", task, "pause")
+    first = "Paused. Approval will not continue it until you resume it." * (paused.get("phase") == Phase.APPROVAL)
+    _print_action_result(get_cli_session(context), paused, as_json=as_json, first=first, hint=False)
 
 
 @app.command("resume")
@@ -259,7 +266,11 @@ def retry(
     _: Verbose = False,
     as_json: AsJson = False,
 ) -> None:
-    """Retry a failed task, starting at the failed sub-step."""
+    """Retry a failed task, starting at the failed sub-step. An upgrade that could not start is checked again."""
+    if find_pending_upgrade(get_api_client(context), task):
+        raise typer.Exit(
+            _control_pending_upgrade(get_cli_session(context), task, "resume", watch=watch, as_json=as_json)
+        )
     started = get_api_client(context).post("tasks", task, "retry")
     raise typer.Exit(
         show_or_watch_task(get_cli_session(context), started, watch=watch, as_json=as_json, first="Retried.")
@@ -277,9 +288,11 @@ def abort(
     _: Verbose = False,
     as_json: AsJson = False,
 ) -> None:
-    """Abort a task at the next safe point, and restore all settings."""
+    """Abort a task at the next safe point, and restore all settings. This also aborts a pending upgrade."""
     session = get_cli_session(context)
     client = get_api_client(context)
+    if find_pending_upgrade(client, task):
+        raise typer.Exit(_control_pending_upgrade(session, task, "abort", watch=watch, as_json=as_json))
     ending = client.post("tasks", task, "abort")
     task = ending["task_id"]
     if watch:
@@ -319,6 +332,25 @@ def finalize(context: typer.Context, task: TaskId, as_json: AsJson = False) -> N
     finalize_upgrade(get_cli_session(context), task, as_json=as_json)
 
 
+def _control_pending_upgrade(session: Session, ref: str, action: str, *, watch: bool, as_json: bool) -> int:
+    """Abort or resume an upgrade that has no task yet, and return the exit code."""
+    client = session.get_client()
+    path = client.post("clusters", ref, "route", action)
+    if action == "abort" and path["reindex"] and not path["hop"]:
+        with session.run_cluster_tasks(path["cluster_id"]):  # without a server, nothing else would allow writes again
+            print_notice("stopping any rebuild, and allowing writes again ...")
+    # The task may have started just before the abort.
+    is_running = path["status"] == UpgradePathStatus.RUNNING or path["hops"][0]["status"] == TaskStatus.RUNNING
+    if watch and is_running:
+        outcome = follow_current_task(session, ref, can_prompt=not as_json)
+        code = outcome.report(as_json=as_json)
+        return 0 if action == "abort" and not outcome.left_early else code
+    print_upgrade_path(client, add_task_fields(path, None), as_json=as_json)
+    if is_running:
+        print_notice(format_watch_hint(session, format_path_watch_command(path, ref), path["cluster_id"]))
+    return 0
+
+
 def show_or_watch_task(session: Session, task: Document, *, watch: bool, as_json: bool, first: str = "") -> int:
     """Report that the task has started, or watch it until it ends. Return the exit code.
 
@@ -341,7 +373,9 @@ def show_started_task(
     session: Session, task: Document, *, as_json: bool, first: str = "", new: bool = False, hint: bool = True
 ) -> CommandResult:
     """Print a task's current status and next steps. For a `new` task, also print its description and ID."""
-    status = task if as_json else _fetch_task_status(session.get_client(), task)
+    status = task if as_json and session.has_server() else _fetch_task_status(session.get_client(), task)
+    if as_json and status.get("interrupted"):  # the response to a request does not know that nothing runs the task
+        task = task | {"interrupted": True, "summary": status["summary"]}
     if not as_json:
         if not first and (status.get("summary") or {}).get("state") == "trouble":
             first = "Accepted."  # the summary describes the problem and does not acknowledge the request
@@ -357,7 +391,11 @@ def show_started_task(
     if hint and task["status"] == TaskStatus.RUNNING:
         print_notice(
             format_watch_hint(
-                session, shorten_task_reference(command("shardlift task watch {}", task["task_id"]), status)
+                session,
+                shorten_task_reference(
+                    command("shardlift task watch {}", task["task_id"]), task if as_json else status
+                ),
+                task["cluster_id"],
             )
         )
     return CommandResult(0, task)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Annotated
 
 import typer
@@ -12,29 +12,32 @@ import typer
 from shardlift.cli.connection.client import Document, NativeApiClient
 from shardlift.cli.connection.session import Session, format_watch_hint, get_api_client, get_cli_session
 from shardlift.cli.display.activities import post_and_show_progress
+from shardlift.cli.display.announcements import announce_progress, announce_snapshot_warnings, select_new_warnings
 from shardlift.cli.display.check import render_check_report
 from shardlift.cli.display.operations import pull_upgrade_image
 from shardlift.cli.display.outcome import CommandResult
-from shardlift.cli.display.output import AsJson, print_json, print_notice, print_snapshot_warnings
+from shardlift.cli.display.output import AsJson, print_json, print_notice
 from shardlift.cli.display.prompts import is_interactive
-from shardlift.cli.display.upgrade_path import print_upgrade_path
+from shardlift.cli.display.upgrade_path import format_path_watch_command, print_upgrade_path
 from shardlift.cli.display.watch_cluster import follow_upgrade_path_in_group
 from shardlift.cli.display.watch_path import follow_upgrade_path, print_upgrade_path_after_watch
 from shardlift.cli.options.common import ClusterRef, Verbose
 from shardlift.errors import RefusedError
-from shardlift.messages.quoting import command
 from shardlift.messages.remedy import advise, list_findings
 from shardlift.model import Finding, TaskStatus
-from shardlift.model.requests import RULE_FLAGS, UpgradeKind
+from shardlift.model.requests import UpgradeKind
+from shardlift.model.upgrade_command import format_upgrade_command
 
 app = typer.Typer(no_args_is_help=True)
 
 Via = Annotated[
     list[str] | None, typer.Option("--via", help="Image that the upgrade path must include. Repeatable, in order.")
 ]
-Yes = Annotated[bool, typer.Option("--yes", help="Run an upgrade path without prompting for confirmation.")]
+Yes = Annotated[
+    bool, typer.Option("--yes", help="Start without a prompt for several hops or a rebuild, and without holding.")
+]
 Reindex = Annotated[
-    bool, typer.Option("--reindex", help="Between hops, rebuild the indices that the next version cannot open.")
+    bool, typer.Option("--reindex", help="Before each hop, rebuild the indices that its version cannot open.")
 ]
 
 
@@ -70,12 +73,15 @@ def abort(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) 
     path = get_api_client(context).post("clusters", cluster, "route", "abort")
     print_upgrade_path(get_api_client(context), path, as_json=as_json)
     if any(hop["status"] == TaskStatus.RUNNING for hop in path["hops"]):
-        print_notice(format_watch_hint(get_cli_session(context), command("shardlift route watch {}", cluster)))
+        print_notice(
+            format_watch_hint(get_cli_session(context), format_path_watch_command(path, cluster), path["cluster_id"])
+        )
 
 
 def resolve_upgrade_kind(client: NativeApiClient, refs: Sequence[str], body: Document) -> UpgradeKind:
     """Query the server for the kind of an upgrade, because each kind has its own endpoint and response format."""
     options = {"has_via": bool(body["via"]), "snapshot": body["snapshot"]}
+    options |= {"reindex": True} if body.get("reindex") else {}
     cluster = client.get("clusters", refs[0], states=False, to=body["image"], **options)
     if len(refs) > 1:  # no other endpoint accepts several clusters
         return UpgradeKind.GROUP
@@ -109,6 +115,7 @@ def start_upgrade_path(
     if not as_json:
         name = client.get("clusters", ref, states=False)["name"]
         render_check_report(report, name, reindex=body["reindex"]).print()
+        select_new_warnings(session, (finding for hop in report["hops"] for finding in hop["findings"]))
     hops = report["hops"]
     if not report["ok"]:
         findings = [finding for hop in hops for finding in list_findings(hop) if finding["severity"] == "block"]
@@ -120,8 +127,8 @@ def start_upgrade_path(
     if not yes and not _confirm_upgrade_path(report, as_json=as_json):
         raise typer.Exit(_report_missing_confirmation(ref, body, report, as_json=as_json))
     pull_upgrade_image(client, ref, hops[0]["image_id"])
-    started = post_and_show_progress(client, ref, "route", body=body)
-    print_snapshot_warnings(started)
+    started = post_and_show_progress(client, ref, "route", body=body, announce=partial(announce_progress, session, ref))
+    announce_snapshot_warnings(session, started)
     if watch:
         outcome = follow_upgrade_path(session, ref, can_prompt=not as_json, is_new=True)
         if not as_json:
@@ -129,7 +136,7 @@ def start_upgrade_path(
         return outcome
     if not as_json:
         print_upgrade_path(client, started, as_json=False)
-    print_notice(format_watch_hint(session, command("shardlift route watch {}", ref)))
+    print_notice(format_watch_hint(session, format_path_watch_command(started, ref), started["cluster_id"]))
     return CommandResult(0, started)
 
 
@@ -152,37 +159,10 @@ def _report_missing_confirmation(ref: str, body: Document, report: Document, *, 
     return RefusedError.exit_code
 
 
-def format_upgrade_command(ref: str, body: Document, extra_flag: str) -> str:
-    """Return the `shardlift upgrade` command that matches a request body, with one extra flag appended."""
-    policy = body["policy"]
-    valued = [
-        *(("--via", via) for via in body["via"]),
-        ("--strategy", body["strategy"]),
-        ("--batch-size", body["batch_size"] > 1 and body["batch_size"]),
-        *(("--gate", f"{name}={value}") for name, value in (policy.get("gates") or {}).items()),
-        *(("--window", window) for window in policy.get("windows", ())),
-        *(("--ignore-rule", rule) for rule in body.get("ignore_rules", ())),
-        ("--host-command", shlex.join(policy.get("host_command", ()))),
-    ]
-    flags = {
-        "--downtime": policy.get("downtime"),
-        "--canary": policy["canary"],
-        "--no-canary": policy["canary"] is False,
-        "--no-rehearse": body["rehearse"] is False,
-        "--by-hand": policy.get("by_hand"),
-        **{f"--{name.replace('_', '-')}": body.get(name) for name in (*RULE_FLAGS, "snapshot", "reindex")},
-        "--system-indices": body.get("system_indices"),
-    }
-    given = [(option, value) for option, value in valued if value]
-    arguments = (*(f"{option} {{}}" for option, _ in given), *(flag for flag, on in flags.items() if on), extra_flag)
-    return command(
-        "shardlift upgrade {} --to {} " + " ".join(arguments), ref, body["image"], *(value for _, value in given)
-    )
-
-
 def describe_upgrade_path(document: Document) -> str:
     """Describe an upgrade path in one line, such as "hop 2 of 3 to opensearch:3.4.0, RUNNING: waiting for ..."."""
     hops = document["hops"]
     last = hops[-1]["to"] or hops[-1]["image_id"]
     wait_text = f": waiting for {document['waiting_for']}" if document["waiting_for"] else ""
-    return f"hop {document['hop']} of {document['hops_total']} to {last}, {document['status']}{wait_text}"
+    position = f"hop {document['hop']} of {document['hops_total']} " if len(hops) > 1 else ""
+    return f"{position}to {last}, {document['status']}{wait_text}"

@@ -20,7 +20,6 @@ from shardlift.cli.commands.upgrade_paths import (
     Via,
     Yes,
     check_upgrade_path,
-    format_upgrade_command,
     resolve_upgrade_kind,
     start_upgrade_path,
 )
@@ -28,10 +27,18 @@ from shardlift.cli.commands.url_check import check_url
 from shardlift.cli.connection.client import Document, NativeApiClient
 from shardlift.cli.connection.session import Session, get_api_client, get_cli_session, make_preparation_timeout_error
 from shardlift.cli.display.activities import post_and_show_progress
+from shardlift.cli.display.announcements import (
+    announce_progress,
+    announce_snapshot_warnings,
+    announce_task,
+    announce_warnings,
+    can_hold,
+    hold_for_warnings,
+)
 from shardlift.cli.display.check import render_check_report
 from shardlift.cli.display.operations import pull_upgrade_image
 from shardlift.cli.display.outcome import CommandResult, add_task_fields
-from shardlift.cli.display.output import AsJson, print_json, print_notice, print_snapshot_warnings, print_warnings
+from shardlift.cli.display.output import AsJson, print_json, print_notice
 from shardlift.cli.display.runbook import print_runbook
 from shardlift.cli.display.watch import follow_task
 from shardlift.cli.options.common import (
@@ -59,13 +66,14 @@ from shardlift.cli.options.credentials import (
     build_cluster_access,
 )
 from shardlift.cli.options.watch_options import Timeout, Until, Watch
-from shardlift.errors import NotFoundError, RefusedError, ShardliftError, UsageError
+from shardlift.errors import BusyError, NotFoundError, RefusedError, ShardliftError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.formatting import format_release
 from shardlift.messages.quoting import command
 from shardlift.messages.remedy import advise
 from shardlift.model import Policy, Strategy, Version
 from shardlift.model.requests import RULE_FLAGS, UpgradeKind
+from shardlift.model.upgrade_command import format_upgrade_command
 from shardlift.planning.full_restart_options import validate_full_restart_options
 from shardlift.summary.rebuilds import STOP_DASHBOARDS
 
@@ -319,6 +327,8 @@ def upgrade(
 
     If the target requires several upgrades, or with --via, this shows the upgrade path and prompts before it starts.
 
+    In a terminal, this waits 60 seconds if a warning needs your action first. Enter continues, and q cancels.
+
     With --downtime, this does a full-cluster restart, which `task rollback` can undo until you run `task finalize`.
     """
     session = get_cli_session(context)
@@ -349,10 +359,7 @@ def upgrade(
                 "--commands prints one hop of one cluster, without a snapshot",
                 remedy="specify one cluster, and omit --snapshot, --via and --if-needed",
             )
-        _warn_if_reindex_unused(body)
-        print_runbook(
-            client.post("clusters", cluster, "runbook", body=_strip_upgrade_path_fields(body)), as_json=as_json
-        )
+        _print_commands(client, cluster, body, as_json=as_json)
         return
     start = partial(_start_upgrade, session, body, yes=yes, watch=watch, as_json=as_json)
     try:
@@ -371,6 +378,18 @@ def upgrade(
     raise typer.Exit(outcome.report(as_json=as_json))
 
 
+def _print_commands(client: NativeApiClient, ref: str, body: Document, *, as_json: bool) -> None:
+    _warn_about_unused_rebuild(body, "the printed commands do not include a rebuild")
+    print_runbook(client.post("clusters", ref, "runbook", body=_strip_upgrade_path_fields(body)), as_json=as_json)
+
+
+def _warn_about_unused_rebuild(body: Document, reason: str) -> None:
+    if body["reindex"]:
+        print_notice(f"--reindex has no effect, because {reason}")
+    if body.get("system_indices"):
+        print_notice("--system-indices has no effect either")
+
+
 def _start_upgrade(
     session: Session, body: Document, refs: Sequence[str], *, yes: bool, watch: bool, as_json: bool
 ) -> CommandResult:
@@ -383,21 +402,27 @@ def _start_upgrade(
         return upgrade_group(session, refs, body, yes=yes, watch=watch, as_json=as_json)
     if kind is UpgradeKind.PATH:
         return start_upgrade_path(session, ref, body, yes=yes, watch=watch, as_json=as_json)
-    _warn_if_reindex_unused(body)
+    _warn_about_unused_rebuild(body, "the server has found no index to rebuild")
+    body = _strip_upgrade_path_fields(body)
+    if can_hold(yes=yes, as_json=as_json):
+        _hold_before_task(session, ref, body)
     pull_upgrade_image(client, ref, body["image"])
-    task = post_and_show_progress(client, ref, "upgrade", body=_strip_upgrade_path_fields(body))
-    print_warnings(task, ref)
-    print_snapshot_warnings(task)
+    task = post_and_show_progress(client, ref, "upgrade", body=body, announce=partial(announce_progress, session, ref))
+    announce_task(session, task, ref)
+    announce_snapshot_warnings(session, task)
     if watch:
         return follow_task(session, task["task_id"], can_prompt=not as_json, since=task["revision"])
     return show_started_task(session, task, as_json=as_json, new=True)
 
 
-def _warn_if_reindex_unused(body: Document) -> None:
-    if body["reindex"]:
-        print_notice("--reindex has no effect, because this upgrade has only one hop")
-    if body.get("system_indices"):
-        print_notice("--system-indices has no effect either; use it with the reindex command before this upgrade")
+def _hold_before_task(session: Session, ref: str, body: Document) -> None:
+    """Show the warnings of a separate check, because a server starts the task as soon as its own check has passed."""
+    try:
+        report = post_and_show_progress(session.get_client(), ref, "checks", body=body | {"rehearse": None})
+    except (RefusedError, BusyError):  # the request to start reports the same
+        return
+    if report["ok"]:
+        hold_for_warnings(session, report, announce_warnings(session, report["findings"], ref))
 
 
 def _find_current_task(client: NativeApiClient, document: Document) -> Document | None:

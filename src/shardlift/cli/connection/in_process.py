@@ -97,6 +97,9 @@ class InProcessConnection:
     def sleep(self, seconds: float) -> None:
         self._run_until_complete(asyncio.sleep(seconds))
 
+    def has_other_runner(self, cluster_id: str) -> bool:
+        return self._runner_detector.has_other_runner(cluster_id)
+
     def start_runner(self, cluster_id: str, kinds: Collection[JobKind]) -> None:
         """Start an in-process runner for the cluster's tasks. `kinds` selects the jobs that it also runs."""
         self._runner_detector.register_runner(cluster_id)

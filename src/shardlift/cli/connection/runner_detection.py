@@ -60,6 +60,10 @@ class LockFileRunnerDetector(RunnerDetector):
             or _is_lease_owner_alive(await service.leases.find_owner(cluster.id))
         )
 
+    def has_other_runner(self, cluster_id: str) -> bool:
+        """Return whether another command has registered. This is unknown once this one has, and then false."""
+        return cluster_id != self._own_cluster_id and self._has_registered_runner(cluster_id)
+
     def _has_registered_runner(self, cluster_id: str) -> bool:
         try:
             self._set_lock(cluster_id, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -56,6 +56,9 @@ class LocalConnection:
     def is_in_process(self) -> bool:
         return self._embedded is not None
 
+    def has_other_runner(self, cluster_id: str) -> bool:
+        return self._embedded is not None and self._embedded.has_other_runner(cluster_id)
+
     def send(self, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
         return self._select_connection().send(method, path, body)
 
@@ -131,6 +134,9 @@ class Session:
         self.has_reported_interruption = False
         self.is_stopping = False  # waiting for stopped nodes to rejoin before exiting
         self.has_shown_no_server_notice = False  # prints the notice only once, even for a group with several paths
+        self.shown_warnings: set[tuple[str, str, str]] = set()
+        self.shown_snapshot_warnings: set[str] = set()
+        self.shown_stages: set[str] = set()
         self._application = application
 
     @property
@@ -152,6 +158,10 @@ class Session:
     def has_server(self) -> bool:
         """Return whether a server is available to run tasks. If not, this command must run them itself."""
         return not isinstance(self._application, LocalConnection) or self._application.has_server()
+
+    def has_other_runner(self, cluster_id: str) -> bool:
+        """Return whether another command is running the cluster's tasks, because there is no server."""
+        return isinstance(self._application, LocalConnection) and self._application.has_other_runner(cluster_id)
 
     @contextmanager
     def run_cluster_tasks(self, cluster_id: str, kinds: Collection[JobKind] = ()) -> Iterator[None]:
@@ -262,12 +272,21 @@ def make_preparation_timeout_error(session: Session) -> ShardliftError:
     return session.deadline.make_error(advise("{}; `shardlift status` shows whether a task exists", state))
 
 
-def format_watch_hint(session: Session, command: str) -> str:
+def format_watch_hint(session: Session, command: str, cluster_id: str) -> str:
     """Return a hint on how to follow a newly started task with `command`."""
     if session.has_server():
         return advise("follow it with `{}`", command)
+    if session.has_other_runner(cluster_id):
+        return advise("another command is running the task; follow it with `{}`", command)
     return advise(
         "no server is running, so the task only makes progress while a terminal is watching it. Start a server, or "
         "run `{}`, which runs the task itself",
         command,
     )
+
+
+def describe_runner(session: Session, cluster_id: str) -> str:
+    """Return which process runs the task that this command is about to watch. There must be no server."""
+    if session.has_other_runner(cluster_id):
+        return "no server is running, and another command is running the task. This one takes over if that one ends"
+    return NO_SERVER_NOTICE

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import nullcontext, suppress
 
 from shardlift.cli.connection.client import Document, NativeApiClient
@@ -20,14 +20,23 @@ from shardlift.cli.display.screen import (
 from shardlift.errors import ShardliftError
 from shardlift.messages.formatting import format_duration, pluralize
 
+HEARTBEAT_S = 60.0  # the longest silence in a log before the first node
 _MAX_LIVE_ROWS = 10
 _SPINNER_DELAY_S = 1.0  # fast requests need no spinner
 
 
 def post_and_show_progress(
-    client: NativeApiClient, cluster: str, *path: str, body: Mapping[str, object], task: str = ""
+    client: NativeApiClient,
+    cluster: str,
+    *path: str,
+    body: Mapping[str, object],
+    task: str = "",
+    announce: Callable[[Document], object] | None = None,
 ) -> Document:
-    """Post to a cluster or one of its tasks, showing host activity until the response arrives."""
+    """Post to a cluster or one of its tasks, showing host activity until the response arrives.
+
+    `announce` receives the request's progress, to print its stages and warnings.
+    """
     view = ActivityView(cluster, logs=not can_redraw())
     only_checks = path[-1] == "checks"
     if view.logs and not only_checks:
@@ -35,12 +44,15 @@ def post_and_show_progress(
 
     def refresh() -> None:
         with suppress(ShardliftError):  # not supported by older servers
-            view.show(client.get("clusters", cluster, "activities")["activities"])
+            progress = client.get("clusters", cluster, "activities")
+            if announce is not None:
+                announce(progress)
+            view.show(progress["activities"])
 
     with nullcontext() if view.logs else LiveDisplay(view.draw):
         resource = ("tasks", task) if task else ("clusters", cluster)
         response = client.post_with_progress(*resource, *path, body=body, on_poll=refresh)
-    view.finish("checked" if only_checks else "prepared")
+    view.finish("checked" if only_checks else "" if announce else "prepared")
     return response
 
 
@@ -53,7 +65,7 @@ class ActivityView:
     def __init__(self, cluster: str, *, logs: bool) -> None:
         self.logs = logs
         self._cluster = cluster
-        self._started_s = time.monotonic()
+        self._started_s = self._logged_s = time.monotonic()
         self._last: list[Document] = []
         self._logged: set[tuple[int, bool]] = set()
 
@@ -63,12 +75,21 @@ class ActivityView:
             if (number, activity["ended"]) not in self._logged:
                 self._logged.add((number, activity["ended"]))
                 took = f": {format_duration(activity['took_s'])}" if activity["ended"] else " ..."
-                print_log_line(f"{activity['node']}: {activity['what']}{took}")
+                self._log(f"{activity['node']}: {activity['what']}{took}")
+        running = [activity for activity in activities if self.logs and not activity["ended"]]
+        if running and time.monotonic() > self._logged_s + HEARTBEAT_S:
+            first = running[0]
+            others = f" (and {pluralize(len(running) - 1, 'more host')})" if running[1:] else ""
+            self._log(f"{first['node']}{others}: still {first['what']}, for {format_duration(first['took_s'])}")
+
+    def _log(self, line: str) -> None:
+        self._logged_s = time.monotonic()
+        print_log_line(line)
 
     def finish(self, done: str) -> None:
-        """Mark all activities as finished once the response has arrived, and print the summary line."""
+        """Mark all activities as finished once the response has arrived, and print a summary line if `done` is set."""
         self.show([activity | {"ended": True} for activity in self._last])
-        if self._last and not self.logs:
+        if done and self._last and not self.logs:
             output = OutputBuffer(make_stderr_console())
             hosts = pluralize(len({activity["node"] for activity in self._last}), "host")
             add_status_row(

@@ -15,7 +15,9 @@ from shardlift.messages.remedy import advise, list_findings
 from shardlift.summary.rebuilds import describe_missing_snapshots
 
 
-def render_check_report(report: Document, cluster: str, *, reindex: bool = False) -> OutputBuffer:
+def render_check_report(
+    report: Document, cluster: str, *, reindex: bool = False, is_upgrade: bool = True
+) -> OutputBuffer:
     """Render the check result of a single task or of a multi-hop upgrade path.
 
     The output contains the verdict, findings, plan and summary facts. Set `reindex` if Shardlift will rebuild old
@@ -36,6 +38,7 @@ def render_check_report(report: Document, cluster: str, *, reindex: bool = False
             (finding for hop in hops for finding in list_findings(hop)),
             cluster=cluster,
             action_rules=action_rules,
+            by_timing=is_upgrade,
         )
     _add_file_changes(output, report.get("file_changes", ()))
     if "hops" in report:

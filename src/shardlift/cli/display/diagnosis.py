@@ -50,7 +50,9 @@ def _add_node(output: OutputBuffer, node: Document) -> None:
         format_release(node["target"]) if node["target"] else ""
     )
     mark = "trouble" if node["state"] in {"running", "restarting", "failed", "stopped"} else "unknown"
-    output.add_headline(mark, f"{_format_name(node)} {state}{restarts}. {recovery or 'The way out is unknown.'}")
+    if not recovery and node["state"] not in {"starting", "stopping", "held"}:  # these need no way out
+        recovery = "The way out is unknown."
+    output.add_headline(mark, f"{_format_name(node)} {state}{restarts}. {recovery}".rstrip())
     output.text(node["reason"], indent=2).add_blank_line()
     old = [f"{name} ({format_release(release)})" for name, release in node["old_indices"].items()]
     fields = {
@@ -79,7 +81,9 @@ def _add_step(output: OutputBuffer, number: int, step: Document) -> None:
 
 
 def _format_name(node: Document) -> str:
-    return " on ".join(filter(None, (node["service"], node["host"])))
+    service = " on ".join(filter(None, (node["service"], node["host"])))
+    name = node.get("node")  # an older server omits it
+    return f"{name} ({service})" if name and name != service else service
 
 
 def _format_data_release(node: Document) -> str:

@@ -20,6 +20,12 @@ _INDENT = 4
 _RULE_COLUMN_MAX = 100  # any further right is hard to read
 _MARK_WIDTH = 2  # columns
 _CODE_OR_REQUEST = re.compile(r"`(?P<code>[^`]+)`|\b(?:PUT|POST|DELETE) [\w%.,*/?=&:~-]+")
+_HEADINGS: dict[str | None, str] = {
+    None: "",
+    "before": "Before the upgrade",
+    "afterward": "Afterward",
+    "information": "For information",
+}
 _ENGINES = ("opensearch", "elasticsearch")
 
 
@@ -29,8 +35,12 @@ def add_findings(
     *,
     cluster: str = "",
     action_rules: Collection[str] = (),
+    by_timing: bool = False,
 ) -> OutputBuffer:
-    """Add findings to the output, blocking ones first. `action_rules` lists the rules whose warnings require action."""
+    """Add findings to the output, blocking ones first.
+
+    `action_rules` lists the rules whose warnings require action. `by_timing` sorts an upgrade's warnings by timing.
+    """
 
     def get_display_state(finding_data: Mapping[str, str]) -> str:
         return (
@@ -39,9 +49,16 @@ def add_findings(
             else finding_data["severity"]
         )
 
-    for finding in sorted(
-        merge_repeated_findings(collapse_findings(findings)), key=get_display_state
-    ):  # block, needs_operator, warn
+    def get_section(finding_data: Mapping[str, str]) -> int:
+        timing = finding_data.get("timing") if by_timing and finding_data["severity"] == "warn" else None
+        return [*_HEADINGS].index(timing) if timing in _HEADINGS else 0
+
+    section = 0
+    merged = merge_repeated_findings(collapse_findings(findings))
+    for finding in sorted(merged, key=lambda entry: (get_section(entry), get_display_state(entry))):
+        if get_section(finding) != section:
+            section = get_section(finding)
+            output.add_blank_line().text([*_HEADINGS.values()][section], style="bold")
         _add_finding_title(
             output.add_blank_line(),
             get_display_state(finding),

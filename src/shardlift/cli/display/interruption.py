@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 
 from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.lookups import find_pending_upgrade
 from shardlift.cli.connection.session import Session
 from shardlift.cli.display.hangup import HangupHandler
 from shardlift.cli.display.outcome import CommandResult
@@ -113,6 +114,13 @@ def _describe_interrupted_state(
             tasks = _fetch_latest_task(session.get_client(), cluster_id)
             names = [name for task in tasks for name in _list_possibly_down_nodes(task)]
             if not any(task["status"] == TaskStatus.RUNNING for task in tasks):
+                if path := find_pending_upgrade(session.get_client(), cluster_id):
+                    return advise(
+                        "the upgrade is pending, and no node was changed{}. To continue, run `{}`. To abort, run `{}`",
+                        ", but an index may be read-only" if path["reindex"] else "",
+                        watch_command,
+                        abort_command,
+                    )
                 down_note = f", and {format_names(names)} may be down" if names else ""
                 return advise(
                     "no task is running{}. For the result, or to continue, run `{}`", down_note, watch_command

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 from rich.console import Console
@@ -17,7 +17,6 @@ from rich.text import Text
 from shardlift.cli.display.findings import add_findings
 from shardlift.cli.display.layout import PIPE_WIDTH, OutputBuffer
 from shardlift.errors import RefusedError, ShardliftError
-from shardlift.messages.formatting import collapse_findings, merge_repeated_findings, pluralize
 from shardlift.messages.remedy import Remedy, get_commands
 
 if TYPE_CHECKING:
@@ -40,20 +39,6 @@ def _make_console(*, for_errors: bool) -> Console:
     if not console.is_terminal:
         console.width = PIPE_WIDTH
     return console
-
-
-def print_warnings(started: Mapping[str, Any], cluster: str) -> None:
-    """Print the warnings that a task or group started with. Older servers send none."""
-    if findings := started.get("findings"):
-        count = len(merge_repeated_findings(collapse_findings(findings)))  # as they are displayed
-        output = OutputBuffer(make_stderr_console()).text(f"Starting with {pluralize(count, 'warning')}:")
-        add_findings(output, findings, cluster=cluster).print()
-
-
-def print_snapshot_warnings(started: Mapping[str, Any]) -> None:
-    """Warn about clusters that are being upgraded without a snapshot. Older servers omit these warnings."""
-    for warning in started.get("snapshot_warnings", ()):
-        print_notice(warning, lead="warning: ")
 
 
 def print_json(document: Mapping[str, object]) -> None:

@@ -80,7 +80,9 @@ def warn_if_no_server(session: Session, task: Document) -> None:
     if not session.has_server():
         print_notice(
             format_watch_hint(
-                session, shorten_task_reference(command("shardlift task watch {}", task["task_id"]), task)
+                session,
+                shorten_task_reference(command("shardlift task watch {}", task["task_id"]), task),
+                task["cluster_id"],
             )
         )
 

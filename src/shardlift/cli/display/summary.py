@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from shardlift.cli.connection.client import Document
+from shardlift.cli.display.findings import add_remedy
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.task_references import shorten_task_reference
 from shardlift.messages.formatting import format_release
@@ -48,7 +49,19 @@ def add_next_steps(
     for action in summary["actions"]:
         if (action["main"] or action["kind"] == "reject") and action["command"]:  # a canary also offers rejection
             output.text(f"{action['label']}:").command(shorten_task_reference(action["command"], task))
-    return add_rollback_options(output, summary, task)
+    return add_aftermath(add_rollback_options(output, summary, task), summary)
+
+
+def add_aftermath(output: OutputBuffer, summary: Document) -> OutputBuffer:
+    """Add the way back through a snapshot, and what is left to do. Older servers send neither."""
+    if step := summary.get("last_resort"):
+        add_remedy(output.add_blank_line(), f"{step['title']}: {step['text']}", step["commands"], indent=0)
+    if steps := summary.get("afterward"):
+        output.add_blank_line().text("Left to do after the last node:", style="bold")
+        for step in steps:
+            output.text(f"{step['title']}.", lead="- ")
+            add_remedy(output, step["text"], step["commands"], indent=2)
+    return output
 
 
 def add_rollback_options(output: OutputBuffer, summary: Document, task: Document) -> OutputBuffer:

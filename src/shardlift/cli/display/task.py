@@ -13,10 +13,11 @@ from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console, print_table
 from shardlift.cli.display.status import NODES_MAX
 from shardlift.cli.display.summary import add_next_steps, add_summary, convert_facts_to_fields
-from shardlift.cli.display.task_tracker import format_elapsed_time
+from shardlift.cli.display.task_tracker import describe_host_work, format_elapsed_time
 from shardlift.messages.formatting import format_size, pluralize
 from shardlift.messages.quoting import to_printable
 from shardlift.model import StepStatus, TaskKind, TaskStatus, WaitKind
+from shardlift.model.wait import CHECK_STAGE
 from shardlift.summary.phase import PHASE_LABELS
 from shardlift.summary.wording import NOUNS
 
@@ -34,12 +35,16 @@ def print_tasks(tasks: Sequence[Document], versions: Mapping[str, str]) -> None:
         (task["task_id"][:shown], _format_task_title(task, versions),
          f"{datetime.fromisoformat(task['created_at']):%Y-%m-%d %H:%M}",
          f"{task['nodes_completed']}/{task['nodes_total']}",
-         f"{task['route']['hop']}/{task['route']['hops_total']}" if task["route"] else "",
+         _format_hop(task["route"]),
          undone.get(task["task_id"]) or _format_task_state(task))
         for task in tasks
     ]  # fmt: skip
     columns = ["ID", "TASK", "STARTED (UTC)", "NODES", "STEP", "STATE"]
     print_table(columns, rows, empty="this cluster has no tasks yet", drop=("STEP", "NODES"))
+
+
+def _format_hop(place: Document | None) -> str:
+    return f"{place['hop']}/{place['hops_total']}" if place and place["hops_total"] > 1 else ""
 
 
 def _format_task_title(task: Document, versions: Mapping[str, str]) -> str:
@@ -82,6 +87,7 @@ def print_task(task: Document, status: Document, *, verbose: bool) -> None:
     extra_fields = {
         "strategy": task["strategy"],
         "policy": describe_task_policy(task["policy"]),
+        **dict(_split_stage(line) for line in task.get("stages", ()) if line != CHECK_STAGE),
         "ignored rules": ", ".join(task.get("ignored_rules", ())),
         "moved": format_size(moved) if moved else None,
         "attempts": task["execute_times"] if task["execute_times"] > 1 else None,
@@ -92,6 +98,11 @@ def print_task(task: Document, status: Document, *, verbose: bool) -> None:
     lines = {node["name"]: node for node in status.get("nodes", ())}
     _add_nodes(output, task | {"interrupted": status.get("interrupted", False)}, lines, verbose=verbose)
     add_next_steps(output.add_blank_line(), status.get("summary"), status).print()
+
+
+def _split_stage(line: str) -> tuple[str, str]:
+    name, _, result = line.partition(": ")
+    return name.lower(), result
 
 
 def describe_task_policy(policy: Document) -> str:
@@ -134,10 +145,21 @@ def _add_nodes(output: OutputBuffer, task: Document, lines: Mapping[str, Documen
             output.add_table(
                 ("", "", ""), [_build_step_row(output, task, row, verbose=verbose) for row in started], indent=4
             )
+        _add_script_output(output, task, started, verbose=verbose)
     if rest := names[last:]:
         output.text(
             pluralize(len(rest), "later node"), indent=2, lead=Text.assemble(output.get_status_symbol("later"), " ")
         )
+
+
+def _add_script_output(output: OutputBuffer, task: Document, started: Sequence[Document], *, verbose: bool) -> None:
+    """Add the result of a restart's script and reboot and, if `verbose`, the end of the script's output."""
+    for row in started:
+        if (result := describe_host_work(task, row)) and not verbose:
+            output.text(result, indent=4)
+        if result and verbose:
+            for line in filter(None, row["evidence"].get("output_lines") or [row["evidence"].get("output")]):
+                output.text(line, indent=6, style="dim")
 
 
 def _describe_node(

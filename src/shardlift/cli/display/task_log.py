@@ -6,7 +6,7 @@ import time
 
 from shardlift.cli.connection.client import Document
 from shardlift.cli.display.screen import print_log_line
-from shardlift.cli.display.task_tracker import TaskTracker, format_elapsed_time, is_step_done
+from shardlift.cli.display.task_tracker import TaskTracker, describe_host_work, format_elapsed_time, is_step_done
 from shardlift.messages.formatting import format_size, pluralize
 from shardlift.messages.remedy import Remedy
 from shardlift.model import StepStatus, SubStep, WaitAction, WaitKind, build_wait_commands
@@ -51,7 +51,7 @@ class TaskLog:
             if self._verbose:
                 self._log_sub_step(row)
             if event := self._describe_event(row):
-                self._log_once(row, "event", event)
+                self._log_once(row, event if row["order"] == SubStep.NODE_REPLACEMENT else "event", event)
             if not self._verbose and row["status"] == StepStatus.RUNNING and ABSENT_NODES in row["progress"]:
                 self._log_once(row, ABSENT_NODES, f"waiting for {row['progress']['waiting_for']}")
         if self._tracker.is_running:
@@ -78,11 +78,17 @@ class TaskLog:
             copies = format_count(progress["shards_left"], "copy", "copies")
             bytes_left = progress.get("bytes_left")
             return f"evacuating {copies}{f' ({format_size(bytes_left)})' if bytes_left else ''}"
+        policy = self._tracker.task.get("policy", {})
+        is_host_work = order == SubStep.NODE_REPLACEMENT and (policy.get("script") or policy.get("reboot"))
+        if is_host_work and row["status"] == StepStatus.RUNNING and progress.get("kind") != WaitKind.HOST:
+            return f"waiting for {progress['waiting_for']}" if progress.get("waiting_for") else ""
         return self._describe_result(row) if is_step_done(row) else ""
 
     def _describe_result(self, row: Document) -> str:
         tracker = self._tracker
         order = row["order"]
+        if host_work := describe_host_work(tracker.task, row):
+            return f"{host_work[:1].lower()}{host_work[1:]}".removesuffix(".")
         if order == SubStep.NODE_START:
             downtime = tracker.format_node_downtime(row["node"])
             return f"started{downtime and f' after {downtime}'}"

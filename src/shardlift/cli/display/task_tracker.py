@@ -156,3 +156,10 @@ def format_elapsed_time(begin: str | None, end: str | None) -> str:
         return ""
     last = datetime.fromisoformat(end) if end else datetime.now(UTC)
     return format_duration((last - datetime.fromisoformat(begin)).total_seconds())
+
+
+def describe_host_work(task: Document, row: Document) -> str:
+    """Return the result of a restart's script and reboot if `row` is that finished sub-step, or an empty string."""
+    policy = task.get("policy", {})
+    is_done = row["order"] == SubStep.NODE_REPLACEMENT and row["status"] == StepStatus.SUCCESS
+    return str(row["desc"]) if is_done and (policy.get("script") or policy.get("reboot")) else ""

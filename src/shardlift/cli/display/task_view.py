@@ -17,10 +17,16 @@ from shardlift.messages.formatting import format_size, pluralize
 from shardlift.messages.quoting import to_printable
 from shardlift.messages.scripts import is_script
 from shardlift.model import StepStatus, SubStep, TaskStatus, Wait, WaitAction, WaitKind
+from shardlift.model.wait import CANARY_PROBLEM, DO_NOT_APPROVE, CanaryProblem
 from shardlift.summary.phase import Phase
 
 APPROVE_PROMPT = "Or press y to approve it."
-_APPROVE_OR_REJECT_PROMPT = "Or press y to approve it, or r to reject it."
+_PROMPTS = {
+    "y": APPROVE_PROMPT,
+    "yr": "Or press y to approve it, or r to reject it.",
+    "r": "Or press r to reject it.",
+    "": "",
+}
 _MAX_LISTED_NODES = 12
 _WAITS_SHOWN = 3  # with more active nodes, each is limited to one line
 
@@ -42,9 +48,12 @@ class TaskView:
 
     @property
     def key_bindings(self) -> dict[str, WaitAction]:
-        """The action for each key while the canary is waiting for approval."""
-        offered = (self.tracker.task.get("waits") or {}).get("actions", ())
-        return {"y": WaitAction.APPROVE} | ({"r": WaitAction.REJECT} if WaitAction.REJECT in offered else {})
+        """The action for each key while the canary is waiting. One that is down cannot be approved with a key."""
+        wait = self.tracker.task.get("waits") or {}
+        is_down = wait.get("evidence", {}).get(CANARY_PROBLEM) in {CanaryProblem.DOWN, CanaryProblem.UNRESPONSIVE}
+        is_down |= self.tracker.summary.get("detail", "").startswith(DO_NOT_APPROVE)  # before the task has noticed it
+        keys = {} if is_down else {"y": WaitAction.APPROVE}
+        return keys | ({"r": WaitAction.REJECT} if WaitAction.REJECT in wait.get("actions", ()) else {})
 
     @property
     def confirmation_reason(self) -> str:
@@ -58,9 +67,9 @@ class TaskView:
 
     @property
     def prompt_text(self) -> str:
-        if self.is_confirming:
+        if self.is_confirming and "y" in self.key_bindings:
             return f"{self.confirmation_reason}. Press y again to approve, or any other key to go back."
-        return _APPROVE_OR_REJECT_PROMPT if "r" in self.key_bindings else APPROVE_PROMPT
+        return _PROMPTS["".join(self.key_bindings)]
 
     def draw(self, output: OutputBuffer) -> None:
         tracker = self.tracker
@@ -77,7 +86,7 @@ class TaskView:
         add_cluster_health(below, live)
         if summary and summary["state"] != "running":
             self._add_wait_details(below, get_max_view_height(output) - len(output.lines) - len(below.lines) - 5)
-        if self.is_prompting:
+        if self.is_prompting and self.prompt_text:
             below.add_blank_line().text(self.prompt_text, style="bold")
         if task.get("phase") == Phase.PREPARES:
             add_status_row(
@@ -143,7 +152,9 @@ class TaskView:
         current = next((row for row in rows if not is_step_done(row)), None)
         if current is None:
             downtime = tracker.format_node_downtime(name)
-            text = filter(None, (tracker.live.get("version"), downtime and f"was down for {downtime}"))
+            policy = tracker.task.get("policy", {})
+            work = ("script succeeded" * bool(policy.get("script")), "rebooted" * bool(policy.get("reboot")))
+            text = filter(None, (tracker.live.get("version"), *work, downtime and f"was down for {downtime}"))
             took = format_elapsed_time(rows[0]["begin"], rows[-1]["begin"])
             return output.get_status_symbol("ok"), ", ".join(text) or "done", took
         if rows[0]["begin"] is None:
@@ -194,7 +205,12 @@ def add_result_details(output: OutputBuffer, tracker: TaskTracker, retry: str, a
     notes = live["notes"] if live and summary else task["fail_message"]
     if task["status"] == TaskStatus.SUCCESS:
         output.add_fields(
-            {"cluster": live["health"] if live and summary.get("state") == "trouble" else "", "note": notes}, indent=2
+            {
+                "cluster": live["health"] if live and summary.get("state") == "trouble" else "",
+                "note": notes,
+                **_describe_patch_job(task),
+            },
+            indent=2,
         )
         reminders = [step for step in summary.get("steps", ()) if step.get("rule") == "others_in_order"]
         add_next_steps(output, {"commands": (), "steps": reminders, "actions": ()}, {})
@@ -213,3 +229,10 @@ def add_result_details(output: OutputBuffer, tracker: TaskTracker, retry: str, a
         output.text("Or abort the task:").command(abort)
     elif summary.get("state") == "trouble":
         add_next_steps(output.add_blank_line(), summary | {"way_back": ()}, {})
+
+
+def _describe_patch_job(task: Document) -> dict[str, str]:
+    """Return the fields that report the script and the reboots of a successful restart."""
+    policy, hosts = task.get("policy", {}), pluralize(task["nodes_total"], "node")
+    script = f"{policy.get('script')} succeeded for {hosts}; `task show --verbose` has its output"
+    return {"script": script * bool(policy.get("script")), "reboot": f"done for {hosts}" * bool(policy.get("reboot"))}

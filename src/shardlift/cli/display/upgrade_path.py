@@ -7,6 +7,7 @@ from shardlift.cli.display.findings import add_remedy
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console, print_json
 from shardlift.messages.formatting import format_release
+from shardlift.messages.quoting import command
 from shardlift.model import TaskStatus, UpgradePathStatus
 
 _HOPS = {"SUCCESS": ("ok", "done"), "RUNNING": ("running", "running"), "WAITING": ("later", "not started")}
@@ -32,10 +33,16 @@ def print_upgrade_path(client: NativeApiClient, path: Document, *, as_json: bool
         if is_interrupted and hop["status"] == TaskStatus.RUNNING:
             state, label = "needs_operator", "interrupted"
         rows.append((output.get_status_symbol(state), f"hop {number}", _format_hop_target(hop), label))
-    output.add_blank_line().add_table([""] * 4, rows, indent=2).add_blank_line()
+    if len(rows) > 1:
+        output.add_blank_line().add_table([""] * 4, rows, indent=2).add_blank_line()
     if is_running and path["waiting_for"] and not is_interrupted:
         add_remedy(output, f"Waiting for {path['waiting_for']}", (path.get("waits") or {}).get("commands"), indent=0)
     output.print()
+
+
+def format_path_watch_command(path: Document, ref: str) -> str:
+    """Return the command that follows an upgrade path. The task commands are enough for a single hop."""
+    return command("shardlift route watch {}" if len(path["hops"]) > 1 else "shardlift task watch {}", ref)
 
 
 def _build_headline(path: Document, name: str) -> tuple[str, str]:
@@ -44,8 +51,14 @@ def _build_headline(path: Document, name: str) -> tuple[str, str]:
         return "ok", f"{name} was upgraded to {target}."
     if path["status"] == UpgradePathStatus.RUNNING:
         return "running", f"{name} is being upgraded to {target}."
+    is_stopping = any(hop["status"] == TaskStatus.RUNNING for hop in path["hops"])
+    if len(path["hops"]) == 1:
+        aborted = f"The upgrade of {name} to {target} was aborted"
+        if is_stopping:
+            return "running", f"{aborted}. It stops at its next safe point."
+        return "warn", f"{aborted}." if path["hop"] else f"{aborted}. No node was changed."
     aborted = f"The upgrade path of {name} to {target} was aborted"
-    if any(hop["status"] == TaskStatus.RUNNING for hop in path["hops"]):
+    if is_stopping:
         return "running", f"{aborted}. Hop {path['hop']} stops at its next safe point."
     return "warn", f"{aborted}. No further hops will start."
 

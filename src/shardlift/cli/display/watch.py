@@ -8,7 +8,8 @@ import time
 from contextlib import nullcontext, suppress
 
 from shardlift.cli.connection.client import Document, NativeApiClient
-from shardlift.cli.connection.session import NO_SERVER_NOTICE, Session, format_watch_hint
+from shardlift.cli.connection.lookups import find_upgrade_path
+from shardlift.cli.connection.session import Session, describe_runner, format_watch_hint
 from shardlift.cli.display.interruption import report_interruption, run_with_graceful_shutdown
 from shardlift.cli.display.key_input import KeyReader, open_key_reader
 from shardlift.cli.display.layout import OutputBuffer
@@ -16,12 +17,12 @@ from shardlift.cli.display.outcome import CommandResult
 from shardlift.cli.display.output import make_stderr_console, print_notice
 from shardlift.cli.display.prompts import is_interactive
 from shardlift.cli.display.screen import LiveDisplay, can_redraw, print_log_line
-from shardlift.cli.display.summary import add_next_steps, add_rollback_options, add_summary
+from shardlift.cli.display.summary import add_aftermath, add_next_steps, add_rollback_options, add_summary
 from shardlift.cli.display.task_log import TaskLog
 from shardlift.cli.display.task_references import shorten_task_reference
 from shardlift.cli.display.task_tracker import WAIT_S, TaskTracker
 from shardlift.cli.display.task_view import TaskView, add_result_details, describe_task_result
-from shardlift.errors import NotFoundError, ShardliftError, UsageError
+from shardlift.errors import NotFoundError, ShardliftError
 from shardlift.messages.quoting import command
 from shardlift.model import TaskStatus, WaitAction, WaitKind
 from shardlift.model.wait import CanaryProblem
@@ -58,7 +59,7 @@ def follow_task(
         task = client.get("tasks", ref)
         cluster_id, task_id = task["cluster_id"], task["task_id"]
         if task["status"] == TaskStatus.RUNNING and not session.has_server():
-            print_notice(NO_SERVER_NOTICE)
+            print_notice(describe_runner(session, task["cluster_id"]))
         with run_with_graceful_shutdown(
             session, task["cluster_id"], path=not session.has_server() and _is_last_hop(client, task)
         ):
@@ -84,16 +85,10 @@ def follow_task(
     print_task_result(last)
     if tracker.task["status"] == TaskStatus.SUCCESS and tracker.summary.get("state") in {"waiting", "needs_operator"}:
         follow_path = command("shardlift route watch {}", tracker.summarized_task.get("cluster_name") or cluster_id)
-        print_notice("its upgrade path has more hops; " + format_watch_hint(session, follow_path))
+        print_notice(
+            "its upgrade path has more hops; " + format_watch_hint(session, follow_path, tracker.task["cluster_id"])
+        )
     return CommandResult(0 if tracker.task["status"] == TaskStatus.SUCCESS else 1, tracker.get_full_task())
-
-
-def find_upgrade_path(client: NativeApiClient, ref: str) -> Document | None:
-    """Return the latest upgrade path of a cluster. None if it has none, or if `ref` does not identify a cluster."""
-    try:
-        return client.get("clusters", ref, "route")
-    except (NotFoundError, UsageError):
-        return None
 
 
 def _is_last_hop(client: NativeApiClient, task: Document) -> bool:
@@ -195,6 +190,7 @@ class _Watcher:
         if explains and tracker.operator_wait_kind == WaitKind.APPROVAL and tracker.summary:
             self._has_explained_approval = True
             print_log_line(tracker.summary["detail"])
+            add_aftermath(OutputBuffer(make_stderr_console()), tracker.summary).print()
         self._show_warnings()
 
     def _show_warnings(self) -> None:
@@ -255,7 +251,7 @@ class _Watcher:
             self._view.is_prompting = is_open
             if self._screen:
                 self._screen.refresh()
-            elif is_open:
+            elif is_open and self._view.prompt_text:
                 print_notice(self._view.prompt_text)
 
 
@@ -275,6 +271,7 @@ def print_task_result(tracker: TaskTracker, hop: str = "", *, path_goes_on: bool
         add_rollback_options(
             output, tracker.summary, tracker.summarized_task if make_stderr_console().is_terminal else {}
         )
+    add_aftermath(output, tracker.summary)
     output.print()
 
 

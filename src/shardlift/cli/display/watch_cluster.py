@@ -9,11 +9,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.lookups import find_upgrade_path
 from shardlift.cli.connection.session import Session
 from shardlift.cli.display.interruption import report_interruption
 from shardlift.cli.display.outcome import CommandResult, add_task_fields
 from shardlift.cli.display.output import print_notice
-from shardlift.cli.display.watch import find_upgrade_path, follow_task
+from shardlift.cli.display.watch import follow_task
 from shardlift.cli.display.watch_path import follow_upgrade_path
 from shardlift.errors import NotFoundError
 from shardlift.messages.formatting import format_release
@@ -88,7 +89,8 @@ def describe_pending_upgrade(path: Document, ref: str) -> str:
     target = format_release(path["hops"][-1]["to"] or path["hops"][-1]["image_id"])
     if path["status"] != UpgradePathStatus.RUNNING:
         return f"The latest upgrade, to {target}, was aborted before its first task."
-    return advise("An upgrade to {} is pending. To wait for its next task, run `shardlift task watch {}`", target, ref)
+    wait = f", and is waiting for {path['waits']['reason']}" if path.get("waits") else ""
+    return advise("An upgrade to {} is pending{}. To follow it, run `shardlift task watch {}`", target, wait, ref)
 
 
 def _to_task_result(

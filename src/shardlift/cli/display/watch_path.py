@@ -8,16 +8,25 @@ from contextlib import nullcontext
 from datetime import UTC, datetime
 
 from shardlift.cli.connection.client import Document, NativeApiClient
-from shardlift.cli.connection.session import NO_SERVER_NOTICE, Session, format_watch_hint
+from shardlift.cli.connection.session import Session, describe_runner, format_watch_hint
+from shardlift.cli.display.activities import HEARTBEAT_S
+from shardlift.cli.display.announcements import announce_stages, announce_task
 from shardlift.cli.display.interruption import report_interruption, run_with_graceful_shutdown
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.outcome import CommandResult
-from shardlift.cli.display.output import make_stderr_console, make_stdout_console, print_notice, print_warnings
-from shardlift.cli.display.screen import LiveDisplay, add_progress_bar, can_redraw, print_log_line
+from shardlift.cli.display.output import make_stderr_console, make_stdout_console, print_notice
+from shardlift.cli.display.screen import (
+    LiveDisplay,
+    add_progress_bar,
+    add_status_row,
+    can_redraw,
+    get_spinner_frame,
+    print_log_line,
+)
 from shardlift.cli.display.summary import add_next_steps, get_summary_detail
 from shardlift.cli.display.task_tracker import TaskTracker
 from shardlift.cli.display.task_view import add_cluster_health
-from shardlift.cli.display.upgrade_path import print_upgrade_path
+from shardlift.cli.display.upgrade_path import format_path_watch_command, print_upgrade_path
 from shardlift.cli.display.watch import (
     CanaryIsWaitingError,
     add_or_log_headline,
@@ -26,10 +35,10 @@ from shardlift.cli.display.watch import (
     report_waiting_canary,
 )
 from shardlift.errors import ShardliftError
-from shardlift.messages.formatting import format_timestamp, pluralize
+from shardlift.messages.formatting import format_duration, format_timestamp, pluralize
 from shardlift.messages.quoting import command
 from shardlift.model import TaskStatus, UpgradePathStatus, WaitKind
-from shardlift.model.wait import OPERATOR_WAITS
+from shardlift.model.wait import OPERATOR_WAITS, STAGES
 
 _MAX_POLLS = 600  # a hop's checks can take minutes
 _POLL_INTERVAL_S = 1.0
@@ -46,17 +55,23 @@ def follow_upgrade_path(
     has not started yet.
     """
     client = session.get_client()
-    watch_command = command("shardlift route watch {}", ref)
+    watch_command, abort_command = (
+        command("shardlift task watch {}", ref),
+        command("shardlift task abort {} --watch", ref),
+    )
     cluster_id = None
     try:
         path = client.get("clusters", ref, "route")
         cluster_id = path["cluster_id"]
+        if path["hops_total"] > 1:
+            watch_command = format_path_watch_command(path, ref)
+            abort_command = f"{command('shardlift route abort {}', ref)}; {watch_command}"
         if (
             path["status"] == UpgradePathStatus.RUNNING
             and not session.has_server()
             and not session.has_shown_no_server_notice
         ):
-            print_notice(NO_SERVER_NOTICE)
+            print_notice(describe_runner(session, path["cluster_id"]))
             session.has_shown_no_server_notice = True
         with run_with_graceful_shutdown(session, path["cluster_id"], path=True):
             path = _follow_upgrade_path_tasks(session, path, can_prompt=can_prompt, is_new=is_new, last_hop=last_hop)
@@ -66,15 +81,15 @@ def follow_upgrade_path(
     except CanaryIsWaitingError as waiting:
         return report_waiting_canary(session, waiting.tracker, client.get("clusters", ref, "route"))
     except KeyboardInterrupt:
-        end = f"{command('shardlift route abort {}', ref)}; {watch_command}"
         return report_interruption(
-            session, cluster_id, watch_command, end, lambda: client.get("clusters", ref, "route")
+            session, cluster_id, watch_command, abort_command, lambda: client.get("clusters", ref, "route")
         )
     has_failed = any(hop["status"] == TaskStatus.FAILED for hop in path["hops"])  # then the next command is a retry
     has_more = not has_succeeded or last_hop != path["hops_total"]
     if path["status"] == UpgradePathStatus.RUNNING and has_more and not (has_failed and session.has_server()):
         print_notice(
-            ("its upgrade path has more hops; " if has_succeeded else "") + format_watch_hint(session, watch_command)
+            ("its upgrade path has more hops; " if has_succeeded else "")
+            + format_watch_hint(session, watch_command, path["cluster_id"])
         )
     return CommandResult(0 if has_succeeded or path["status"] == UpgradePathStatus.SUCCESS else 1, path)
 
@@ -98,7 +113,7 @@ def _follow_upgrade_path_tasks(
     shown = known if is_past else max(known - 1, 0)
     path = path if is_new else _request_new_check(client, path)
     while shown != last_hop:  # terminates, because every task has timeouts
-        path = _wait_for_next_upgrade_task(client, path, shown)
+        path = _wait_for_next_upgrade_task(session, path, shown)
         if path["hop"] <= shown:
             break
         shown += 1
@@ -107,7 +122,7 @@ def _follow_upgrade_path_tasks(
         tracker = TaskTracker(client.get("tasks", path["hops"][shown - 1]["task_id"], summary=True))
         hop = f"hop {shown} of {path['hops_total']}" if path["hops_total"] > 1 else ""
         if shown > known:
-            print_warnings(tracker.task, tracker.summarized_task.get("cluster_name", ""))
+            announce_task(session, tracker.task, tracker.summarized_task.get("cluster_name", ""))
         last = follow_task_and_recovery(session, tracker, 0 if shown > known else None, can_prompt=can_prompt, hop=hop)
         print_task_result(last, hop, path_goes_on=shown < path["hops_total"])
         path = client.get("clusters", path["cluster_id"], "route")
@@ -138,7 +153,7 @@ def _is_recheck_due(path: Document) -> bool:
 
 
 def _wait_for_recheck(client: NativeApiClient, path: Document) -> Document:
-    print_notice("checking the next hop again ...")
+    print_notice("checking the upgrade again ...")
     for _ in range(_MAX_POLLS):
         client.sleep(_POLL_INTERVAL_S)
         if (now := client.get("clusters", path["cluster_id"], "route")) != path:
@@ -146,7 +161,8 @@ def _wait_for_recheck(client: NativeApiClient, path: Document) -> Document:
     return path
 
 
-def _wait_for_next_upgrade_task(client: NativeApiClient, path: Document, shown: int) -> Document:
+def _wait_for_next_upgrade_task(session: Session, path: Document, shown: int) -> Document:
+    client = session.get_client()
     path = _wait_for_recheck(client, path) if _is_recheck_due(path) else path
     if not _is_next_hop_pending(path, shown):
         return path
@@ -154,9 +170,12 @@ def _wait_for_next_upgrade_task(client: NativeApiClient, path: Document, shown: 
     last_reason = None
     summarized_s = -math.inf
     redraws = can_redraw()
-    with LiveDisplay(lambda output: _draw_upgrade_path(output, summarized)) if redraws else nullcontext():
+    changed_s = logged_s = time.monotonic()
+    with LiveDisplay(lambda output: _draw_upgrade_path(output, summarized, changed_s)) if redraws else nullcontext():
         while _is_next_hop_pending(path, shown):
-            changed, last_reason = path["waiting_for"] != last_reason, path["waiting_for"]
+            announce_stages(session, (path.get("waits") or {}).get("evidence", {}).get(STAGES, ()))
+            if changed := path["waiting_for"] != last_reason:
+                last_reason, changed_s = path["waiting_for"], time.monotonic()
             if redraws and (changed or time.monotonic() > summarized_s + _PATH_SUMMARY_S):
                 summarized, summarized_s = (
                     client.get("clusters", path["cluster_id"], "route", summary=True),
@@ -164,22 +183,36 @@ def _wait_for_next_upgrade_task(client: NativeApiClient, path: Document, shown: 
                 )
             elif changed and last_reason:
                 print_log_line(f"waiting for {last_reason}")
+                logged_s = changed_s
+            elif not redraws and last_reason and _is_working(path) and time.monotonic() > logged_s + HEARTBEAT_S:
+                logged_s = time.monotonic()
+                print_log_line(f"still waiting for {last_reason}, for {format_duration(logged_s - changed_s)}")
             client.sleep(_POLL_INTERVAL_S)
             path = client.get("clusters", path["cluster_id"], "route")
     return path
 
 
-def _draw_upgrade_path(output: OutputBuffer, path: Document) -> None:
+def _is_working(path: Document) -> bool:
+    """Return whether a stage is in progress. The wait for a window or another cluster can take days."""
+    wait = path.get("waits") or {}
+    return wait.get("kind") in {WaitKind.PREPARE, WaitKind.OTHER} and "window_opens" not in wait["evidence"]
+
+
+def _draw_upgrade_path(output: OutputBuffer, path: Document, since_s: float) -> None:
     if summary := path.get("summary"):
         output.add_headline(summary["state"], summary["sentence"])
         if path["hops_total"] > 1:
             add_progress_bar(
                 output, path["hop"] / path["hops_total"], f"{path['hop']} of {pluralize(path['hops_total'], 'hop')}"
             )
-        output.add_blank_line().text(get_summary_detail(summary), indent=2).add_blank_line()
-        add_cluster_health(output, path["live"])
+        if _is_working(path):
+            took = format_duration(time.monotonic() - since_s)
+            add_status_row(output.add_blank_line(), get_spinner_frame(output), "", summary["detail"], took)
+        else:
+            output.add_blank_line().text(get_summary_detail(summary), indent=2)
+        add_cluster_health(output.add_blank_line(), path["live"])
     elif path.get("waiting_for"):
-        output.add_headline("waiting", f"The upgrade path is waiting for {path['waiting_for']}")
+        output.add_headline("waiting", f"The upgrade is waiting for {path['waiting_for']}")
 
 
 def _print_upgrade_path_result(client: NativeApiClient, ref: str, path: Document) -> None:
@@ -188,7 +221,10 @@ def _print_upgrade_path_result(client: NativeApiClient, ref: str, path: Document
     done = sum(hop["status"] == TaskStatus.SUCCESS for hop in hops)
     if path["status"] == UpgradePathStatus.SUCCESS:  # already reported by the last hop
         return
-    if path["status"] != UpgradePathStatus.RUNNING:
+    if path["status"] != UpgradePathStatus.RUNNING and len(hops) == 1:
+        if not path["hop"]:  # otherwise, its task has reported its end
+            add_or_log_headline(output, "warn", f"The upgrade of {ref} was aborted before any node was changed.")
+    elif path["status"] != UpgradePathStatus.RUNNING:
         add_or_log_headline(
             output, "warn", f"The upgrade path of {ref} ended after {done} of {pluralize(len(hops), 'hop')}."
         )
@@ -197,5 +233,5 @@ def _print_upgrade_path_result(client: NativeApiClient, ref: str, path: Document
             add_or_log_headline(output, summary["state"], f"{summary['sentence']}.")
             add_next_steps(output.text(get_summary_detail(summary), indent=2).add_blank_line(), summary, {})
         else:
-            add_or_log_headline(output, "needs_operator", f"The upgrade path is waiting for {path['waiting_for']}")
+            add_or_log_headline(output, "needs_operator", f"The upgrade is waiting for {path['waiting_for']}")
     output.print()

@@ -10,6 +10,23 @@ from collections.abc import Sequence
 from shardlift.messages.remedy import advise
 
 _MOVES = ("restart", "replace", "migrate")
+_TASK_COMMANDS = frozenset(
+    {
+        "list",
+        "show",
+        "watch",
+        "report",
+        "pause",
+        "resume",
+        "approve",
+        "reject",
+        "policy",
+        "retry",
+        "abort",
+        "rollback",
+        "finalize",
+    }
+)
 _RESTORE_ARGUMENTS = 2  # of `snapshot restore`
 
 
@@ -30,6 +47,16 @@ def suggest_command(arguments: Sequence[str]) -> str:
     if first == ["restore"] and len(rest) == _RESTORE_ARGUMENTS:
         return advise(
             "this command restores Shardlift's own backup; for indices, run `shardlift snapshot restore {} {}`", *rest
+        )
+    return _suggest_arguments(first, rest, arguments)
+
+
+def _suggest_arguments(first: Sequence[str], rest: Sequence[str], arguments: Sequence[str]) -> str:
+    if first in (["upgrade"], ["check"]) and any(argument.startswith("--version") for argument in arguments):
+        return "specify the target version with --to"
+    if first == ["task"] and len(rest) == 1 and rest[0] in _TASK_COMMANDS:
+        return advise(
+            "add the cluster's name: `shardlift task {} CLUSTER`; `shardlift status` lists the clusters", *rest
         )
     return _suggest_dry_run(first) if "--dry-run" in arguments else "add --help to see all options"
 

@@ -70,6 +70,8 @@ def build_cluster_access(
             field=given[1],
             remedy="specify only one of them",
         )
+    if ca is not None and urls and all(url.startswith("http://") for url in urls.split(",")):
+        print_notice("--ca has no effect, because an http:// URL uses no TLS", lead="warning: ")
     return {
         "urls": urls.split(",") if urls else [],
         "authorization": _build_authorization_header(user, password_file, api_key_file, token_file),

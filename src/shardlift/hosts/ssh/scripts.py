@@ -93,7 +93,8 @@ async def run_script(
         if code:
             await remove_script_state(agent, run_id)
         has_timed_out = code != 0 and took_s >= timeout_s
-        return ProgramResult(None if has_timed_out else code, flatten_output(output), float(took_s))
+        lines = tuple(filter(None, map(flatten_output, output.splitlines())))
+        return ProgramResult(None if has_timed_out else code, flatten_output(output), float(took_s), lines)
 
 
 async def remove_script_state(agent: NodeAgent, run_id: str) -> None:

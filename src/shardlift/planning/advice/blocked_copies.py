@@ -13,7 +13,7 @@ from shardlift.model import Decision, Explanation, Finding, Forecast, MoveVerdic
 from shardlift.planning.advice.remedies import suggest_allocation_remedy
 from shardlift.planning.allocation.deciders import data_role, list_objections
 from shardlift.planning.allocation.state import AllocationCopy, AllocationNode, AllocationState
-from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, warns
 from shardlift.planning.safety import find_last_copies
 
 RULE = "drain_can_end"
@@ -269,7 +269,7 @@ def report_stalled_copies(rule_input: RuleInput, source: str, explained: Iterabl
 
 def report_unverified_moves(rule_input: RuleInput, reason: str) -> Finding:
     """Return a warning that the first moves were checked only by the allocation model, not by the engine."""
-    return warns(
+    return informs(
         rule_input.cluster.name,
         reason="the engine did not report whether it would accept the first relocations",
         evidence=reason,

@@ -3,16 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 
 from shardlift.messages.formatting import format_release
 from shardlift.messages.quoting import request
 from shardlift.messages.remedy import Remedy, advise, join_remedies
 from shardlift.model import EngineKind, Image, Observation
+from shardlift.model.finding import Timing
 from shardlift.planning.advice.remote_defaults import iter_remote_steps
 from shardlift.releases.changed_defaults import ReviewedDefault, SettingPlace
 
 
-def advise_keeping_defaults(entries: Sequence[ReviewedDefault], observation: Observation, target: Image) -> str:
+@dataclass(frozen=True, slots=True)
+class DefaultsAdvice:
+    """The fields of the same names in a `Finding`."""
+
+    remedy: str
+    timing: Timing
+    afterward: str = ""
+
+
+def advise_keeping_defaults(
+    entries: Sequence[ReviewedDefault], observation: Observation, target: Image
+) -> DefaultsAdvice:
     """Return the steps that keep the old behavior.
 
     The current version rejects a setting that is new, so that step follows the upgrade. Each stage mentions its
@@ -20,11 +33,13 @@ def advise_keeping_defaults(entries: Sequence[ReviewedDefault], observation: Obs
     """
     kept = [entry for entry in entries if entry.keep is not None]
     if not kept:
-        return "check whether this affects your cluster, because the old default cannot be restored"
+        remedy = "check whether this affects your cluster, because the old default cannot be restored"
+        return DefaultsAdvice(remedy, Timing.BEFORE)
     oldest = min(observation.nodes, key=lambda node: node.release)
     existing = [entry for entry in kept if entry.old is not None]
     added = [entry for entry in kept if entry.old is None]
     sentences = ["keep only the old defaults that you depend on"]
+    afterward = ""
     if existing:
         steps = join_remedies(", and ", _iter_steps(existing, observation, oldest.engine))
         sentences.append(advise("While on {}, {}", format_release(f"{oldest.engine}:{oldest.version}"), steps))
@@ -33,7 +48,8 @@ def advise_keeping_defaults(entries: Sequence[ReviewedDefault], observation: Obs
         if any(entry.place is SettingPlace.FILE for entry in added):
             steps += ", then restart the nodes one at a time"
         sentences.append(advise("Once all nodes run {}, {}", format_release(target.reference), steps))
-    return join_remedies(". ", sentences)
+        afterward = advise("if you depend on the old defaults, {}", steps)
+    return DefaultsAdvice(join_remedies(". ", sentences), Timing.BEFORE if existing else Timing.AFTERWARD, afterward)
 
 
 def _iter_steps(entries: Sequence[ReviewedDefault], observation: Observation, engine: EngineKind) -> Iterator[str]:

@@ -55,21 +55,18 @@ def is_disposable_index(index: ObservedIndex, oldest: ObservedNode, *, secured: 
     return index.name == ".tasks" and not is_restricted
 
 
-def describe_system_index_rebuild(
-    index: ObservedIndex, observation: Observation, cluster: str = "", image: str = ""
-) -> str:
-    """Return instructions for rebuilding a system index that is too old for the target version.
-
-    `cluster`, `image`: the arguments for a command, if they are known.
-    """
-    oldest = min(observation.nodes, key=lambda node: node.release)
+def can_rebuild_in_place(index: ObservedIndex, oldest: ObservedNode) -> bool:
+    """Return whether --system-indices applies. OpenSearch 1 has no endpoint that confirms the admin certificate."""
     is_security = index.name.startswith(SECURITY_INDEX)
-    # The security plugin of OpenSearch 1 has no REST endpoint that confirms the admin certificate.
-    if oldest.engine is EngineKind.OPENSEARCH and (oldest.version.major > 1 or not is_security):
-        if not cluster:
-            return "rebuild it with the --system-indices option of reindex, which requires the admin certificate"
-        return advise("rebuild it with `shardlift reindex {} --for {} --system-indices`", cluster, image)
-    if is_security:
+    return oldest.engine is EngineKind.OPENSEARCH and (oldest.version.major > 1 or not is_security)
+
+
+def describe_system_index_rebuild(index: ObservedIndex, observation: Observation) -> str:
+    """Return instructions for rebuilding a system index that is too old for the target version."""
+    oldest = min(observation.nodes, key=lambda node: node.release)
+    if can_rebuild_in_place(index, oldest):
+        return "rebuild it with the option --system-indices, which requires the admin certificate"
+    if index.name.startswith(SECURITY_INDEX):
         return advise(
             "turn off allow_default_init_securityindex on all nodes, because a restart would load the default users; "
             "back up users and roles with `securityadmin.sh -backup FOLDER`, and check the files; only then run"

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 
 from shardlift.messages.formatting import pluralize
 from shardlift.model import Finding, Observation, ObservedIndex
-from shardlift.planning.rules.rule_input import warns
+from shardlift.planning.rules.rule_input import informs
 
 RULE = "new_indices_due"
 _WEEK = timedelta(days=7)
@@ -28,7 +28,7 @@ def warn_about_new_indices(cluster: str, observation: Observation, duration_s: f
     if not expected or len({at.date() for at in created}) < _DAYS_MIN:
         return ()
     return (
-        warns(
+        informs(
             cluster,
             reason=f"about {pluralize(expected, 'new index is', 'new indices are')} expected during the upgrade, "
             "and may stay yellow for a while",

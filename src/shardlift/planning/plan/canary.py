@@ -13,7 +13,7 @@ from shardlift.messages.quoting import quote_name
 from shardlift.model import Finding, Node, TaskKind
 from shardlift.planning.rejection import list_closed_indices_without_routing
 from shardlift.planning.roles import get_node_roles, get_tier_rank, is_data_node, is_master_eligible
-from shardlift.planning.rules.rule_input import RuleInput, warns
+from shardlift.planning.rules.rule_input import RuleInput, informs
 
 
 def move_non_ml_node_first(ordered: Sequence[Node], rule_input: RuleInput) -> Sequence[Node]:
@@ -67,7 +67,7 @@ def report_single_copy_indices(rule_input: RuleInput, canary: str, indices: Sequ
         *(["no other node can hold the replica"] if expanding < len(names) else []),
     ]
     without = "use --no-canary" if rule_input.kind is TaskKind.UPGRADING else "omit --canary"
-    return warns(
+    return informs(
         format_names(indices),
         reason=f"{pluralize(len(indices), 'index has', 'indices have')} only one copy until you approve the canary",
         evidence=f"{quote_name(canary)} receives no shards until then, and {', or '.join(causes)}",

@@ -9,6 +9,7 @@ from shardlift.messages.formatting import format_names, format_release
 from shardlift.messages.quoting import request
 from shardlift.messages.remedy import advise
 from shardlift.model import ClusterSettings, EngineKind, Finding, Version
+from shardlift.model.finding import Timing
 from shardlift.planning.rules.leftovers import format_settings_removal
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RuleStage, rule
@@ -50,6 +51,7 @@ def no_archived_settings(rule_input: RuleInput) -> Iterator[Finding]:
             + (", so Shardlift will remove them and record their values" if rule_input.cluster.id else ""),
             evidence=_describe_settings(rule_input, removable),
             remedy=advise("before the upgrade, {}", format_settings_removal(settings, removable)),
+            timing=Timing.INFORMATION if rule_input.cluster.id else Timing.BEFORE,
         )
     # Without an id, the cluster was checked by URL, and may be upgraded without Shardlift.
     if not rule_input.cluster.id and (others := [key for key in dropped if key not in removable]):
@@ -60,6 +62,7 @@ def no_archived_settings(rule_input: RuleInput) -> Iterator[Finding]:
                 "Shardlift removes them; if you upgrade without it, send {} afterwards",
                 format_archived_settings_removal(),
             ),
+            timing=Timing.AFTERWARD,
         )
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from shardlift.messages.quoting import quote_name
 from shardlift.model import Finding
+from shardlift.model.finding import Timing
 from shardlift.planning.rules.readiness import find_known_issues, is_release_change
 from shardlift.planning.rules.rule_input import RuleInput, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, rule
@@ -36,6 +37,7 @@ def logins_tested(rule_input: RuleInput) -> Iterator[Finding]:
             reason="Shardlift cannot test whether users can still log in after the upgrade",
             evidence=UNTESTED + ", ".join(f"{quote_name(method.name)} ({method.type})" for method in external),
             remedy=_advise_login_test(rule_input),
+            timing=Timing.AFTERWARD,
         )
     for problem in (problem for path, problem in readiness.read_errors.items() if path.endswith(_SECURITY_CONFIG)):
         issues = [
@@ -48,6 +50,7 @@ def logins_tested(rule_input: RuleInput) -> Iterator[Finding]:
             evidence="; ".join((problem, *issues[:1])),
             remedy="check again with an account whose role is in plugins.security.restapi.roles_enabled; or "
             + _advise_login_test(rule_input),
+            timing=Timing.AFTERWARD,
         )
 
 

@@ -16,7 +16,7 @@ from shardlift.planning.plan.votes import find_relocating_masters, find_temporar
 from shardlift.planning.roles import get_expected_data_nodes, get_expected_masters
 from shardlift.planning.rules.leftovers import iter_external_allocation_exclusions
 from shardlift.planning.rules.placement import count_evacuation_targets
-from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
 from shardlift.planning.rules.unassigned import is_replica_awaiting_rejoin
 from shardlift.planning.safety import (
@@ -231,7 +231,7 @@ def master_quorum(rule_input: RuleInput) -> Iterator[Finding]:
         else None
     )
     if problem is not None:
-        yield warns(
+        yield informs(
             reason="adding a temporary master before the masters change zones could cause a split brain",
             evidence=problem,
             remedy="no action is needed: one master moves at a time, and the others form a majority",
@@ -308,6 +308,7 @@ def writes_go_on(rule_input: RuleInput) -> Iterator[Finding]:
             reason="writes to these indices wait for all copies, so they fail while a node is down",
             evidence=f"{_ACTIVE} of {waiting[0]} requires every copy",
             remedy=advise("{} until the task has finished", format_index_update(waiting, {_ACTIVE: None})),
+            afterward=f"if you removed {_ACTIVE} from {format_names(waiting)}, set it again",
         )
 
 

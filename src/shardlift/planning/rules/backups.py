@@ -13,7 +13,7 @@ from shardlift.model import ADOPTED, SSH, EngineKind, Finding, Observation, Obse
 from shardlift.model.backups import choose_default_repository
 from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE
 from shardlift.model.finding import FindingTag
-from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, warns
 from shardlift.planning.rules.scope import RuleStage, rule
 from shardlift.planning.snapshots import list_indices_with_too_new_backup
 
@@ -129,7 +129,7 @@ def _check_repository_verification(rule_input: RuleInput, repository: ObservedRe
             remedy=_advise_repair(rule_input, repository),
         )
     elif repository.unverified and result and result.skipped:
-        yield warns(
+        yield informs(
             reason=f"repository {name} could not be verified",
             evidence=result.skipped,
             remedy=advise(

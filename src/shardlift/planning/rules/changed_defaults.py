@@ -57,12 +57,15 @@ def defaults_unchanged(rule_input: RuleInput) -> Iterator[Finding]:
         and is_affected(observation, entry, clears_transient=rule_input.downtime)
     }
     if changes:
+        advice = advise_keeping_defaults(list(changes.values()), observation, target)
         yield warns(
             reason=f"{format_release(target.reference)} changes {pluralize(len(changes), 'default')} "
             "that this cluster does not override",
             evidence="; ".join((f"the defaults of {oldest.version} and {target.version}", *_iter_gaps(rule_input))),
             details=tuple(change.description for change in changes),
-            remedy=advise_keeping_defaults(list(changes.values()), observation, target),
+            remedy=advice.remedy,
+            timing=advice.timing,
+            afterward=advice.afterward,
         )
 
 

@@ -10,7 +10,7 @@ from shardlift.messages.remedy import advise
 from shardlift.model import ALLOCATION_ENABLE, Finding, Health, Observation, ObservedNode
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.remedy_requests import format_replica_update
-from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, warns
 from shardlift.planning.rules.scope import RuleStage, rule
 from shardlift.planning.rules.unassigned import (
     find_unexpected_unassigned_copies,
@@ -53,7 +53,7 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
     if rule_input.downtime:
         return
     if health.relocating and not health.initializing and rule_input.node is None:
-        yield warns(
+        yield informs(
             reason="shards are relocating, which may delay the first node",
             evidence=f"{health.relocating} relocating",
             remedy="no action is needed: the task disables rebalancing, and waits for these relocations",
@@ -178,6 +178,7 @@ def no_open_searches(rule_input: RuleInput) -> Iterator[Finding]:
             reason="scrolls or points in time are open; a node stop ends them, so an export can miss documents",
             evidence=f"open search contexts: {format_names([f'{open_searches[name]} on {name}' for name in names])}",
             remedy="let exports finish first; afterwards, repeat any export that does not check `_shards.failed`",
+            afterward="repeat any export that ran during the task and does not check `_shards.failed`",
         )
 
 

@@ -10,7 +10,7 @@ from shardlift.messages.formatting import format_names, format_release, pluraliz
 from shardlift.messages.remedy import advise, join_remedies
 from shardlift.model import EngineKind, Finding, Image, ObservedNode, Version
 from shardlift.model.deprecation_log import DeprecatedUse, DeprecationLog, merge_uses
-from shardlift.planning.rules.rule_input import RuleInput, format_cluster_setting_request, warns
+from shardlift.planning.rules.rule_input import RuleInput, format_cluster_setting_request, informs, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, rule
 
 _MESSAGES_MAX = 50
@@ -66,7 +66,7 @@ def _report_unknown_use(rule_input: RuleInput) -> Iterator[Finding]:
             nodes_by_problem[log.problem].append(name)
             remedies.setdefault(log.problem, log.remedy)
     if nodes_by_problem:
-        yield warns(
+        yield informs(
             reason="Shardlift cannot determine all deprecated features that clients use",
             evidence="; ".join(f"{format_names(names)}: {problem}" for problem, names in nodes_by_problem.items()),
             remedy=join_remedies("; ", dict.fromkeys(remedies.values())),

@@ -16,7 +16,7 @@ from shardlift.planning.roles import get_expected_data_nodes, get_expected_maste
 from shardlift.planning.rules.availability import report_unresponsive_member
 from shardlift.planning.rules.discovery import check_first_election
 from shardlift.planning.rules.leftovers import READ_ONLY
-from shardlift.planning.rules.rule_input import RuleInput, blocks, format_cluster_setting_request, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, format_cluster_setting_request, informs, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, has_readiness_data, rule
 from shardlift.planning.safety import supports_rolling_restart
 from shardlift.releases.removed_settings import find_removed_setting
@@ -67,7 +67,7 @@ def downtime_needed(rule_input: RuleInput) -> Iterator[Finding]:
         return
     masters = len(get_expected_masters(rule_input))
     data = len(get_expected_data_nodes(rule_input))
-    yield warns(
+    yield informs(
         reason="all nodes will stop together, although the cluster could stay available if they stopped one at a time",
         evidence=f"it has {pluralize(masters, 'master-eligible node')} and {pluralize(data, 'data node')}",
         remedy="omit --downtime"

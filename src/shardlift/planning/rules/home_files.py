@@ -11,7 +11,7 @@ from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import command, to_printable
 from shardlift.messages.remedy import advise
 from shardlift.model import Finding, HostReport, Image
-from shardlift.model.finding import FindingTag
+from shardlift.model.finding import FindingTag, Timing
 from shardlift.model.home_files import (
     COPIES_DIR,
     COPY_FILES_MAX,
@@ -104,6 +104,7 @@ def _check_logging_file(host: HostReport, changes: HomeChanges, image: Image) ->
                 "add that package to Shardlift (`shardlift image add FILE`), and update the agent; or afterward, "
                 "repeat your changes in the new package's file"
             ),
+            afterward="repeat your changes to log4j2.properties in the new package's file",
         )
 
 
@@ -157,6 +158,7 @@ def _report_files(host: HostReport, changes: HomeChanges) -> Finding:
     remedy = "after the upgrade, repeat the changes that you still need"
     if total == 1 and files[0].name == TRUST_STORE:
         remedy = "after the upgrade, test the connections that need your certificates"
+    afterward = f"{remedy.removeprefix('after the upgrade, ')}; the old files are in {COPIES_DIR} on each host"
     if uncopied := total - sum(map(_is_copied, files)):
         remedy = (
             f"back up {pluralize(uncopied, 'file')} yourself, because Shardlift copies at most {COPY_FILES_MAX} "
@@ -167,6 +169,8 @@ def _report_files(host: HostReport, changes: HomeChanges) -> Finding:
         evidence=f"{pluralize(total, 'file')} in {host.home}; the upgrade keeps copies in {COPIES_DIR}",
         details=details,
         remedy=remedy,
+        timing=Timing.BEFORE if uncopied else Timing.AFTERWARD,
+        afterward=afterward,
     )
 
 

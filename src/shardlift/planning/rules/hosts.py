@@ -10,20 +10,12 @@ from shardlift.messages.formatting import format_names, format_release
 from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind, Finding, HostReport, Image, ObservedIndex, ObservedPlugin, Rehearsal, Version
 from shardlift.model.finding import FindingTag
-from shardlift.planning.advice.remedy_requests import format_index_deletion
-from shardlift.planning.advice.system_indices import (
-    UPGRADE_ASSISTANT,
-    describe_system_index_rebuild,
-    is_disposable_index,
-    is_stack_index,
-    is_system_index,
-)
+from shardlift.planning.advice.old_indices import OldIndices
 from shardlift.planning.paths.versions import find_index_incompatibility, find_upgrade_problem, is_out_of_order
-from shardlift.planning.reindex.obstacles import advise_write_block
 from shardlift.planning.rules.home_files import advise_replaced_jars
 from shardlift.planning.rules.next_start import check_host_environment
 from shardlift.planning.rules.release_order import advise_later_release, check_release_order
-from shardlift.planning.rules.rule_input import RuleInput, blocks, predicts_failed_start, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, predicts_failed_start, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_host_reports, has_rehearsal, rule
 from shardlift.releases.built_in_plugins import is_built_in_plugin
 from shardlift.releases.dates import list_known_releases
@@ -59,7 +51,7 @@ _REHEARSAL_FINDINGS: dict[str, tuple[Callable[..., Finding], str, str]] = {
         "fix the cause and check again, or monitor the first start closely",
     ),
     "changes": (
-        warns,
+        informs,
         "Shardlift will change a configuration file for {image}",
         "to use a different value, edit the file before the upgrade",
     ),
@@ -186,41 +178,22 @@ def index_compatible(rule_input: RuleInput) -> Iterator[Finding]:
     `shardlift docs paths#old-indices` for the remedies. In an upgrade path, it warns about each index that Shardlift
     cannot rebuild between the hops, and about Elasticsearch roles that do not cover a rebuilt index.
     """
-    for index in rule_input.observation.indices:
-        reason = find_index_incompatibility(rule_input.image, index)
-        if reason is not None:
-            yield blocks(
-                index.name,
-                reason=f"these indices are too old for {format_release(rule_input.image.reference)}",
-                evidence=reason,
-                remedy=_advise_index_rebuild(rule_input, index),
-            )
+    observation, image, cluster = rule_input.observation, rule_input.image, rule_input.cluster
+    old = OldIndices(observation, image, secured=rule_input.has_operator_installation)
+    if rule_input.rebuilds_first or not old.all:
+        return
+    if not observation.nodes:
+        remedy = "check again when the nodes respond, because the remedy depends on their version"
+        yield from (report_old_index(index, image, remedy) for index in old.all)
+        return
+    rebuild = old.advise_rebuild(cluster.name if cluster.id else "")
+    yield from (report_old_index(index, image, old.advise_manual_migration(index) or rebuild) for index in old.all)
 
 
-def _advise_index_rebuild(rule_input: RuleInput, index: ObservedIndex) -> str:
-    """Return the remedy for an index that is too old. Shardlift can rebuild indices only in registered clusters."""
-    cluster = rule_input.cluster
-    name = index.name
-    oldest = min(rule_input.observation.nodes, key=lambda node: node.release, default=None)
-    if oldest is None:
-        return "check again when the nodes respond, because the remedy depends on their version"
-    if is_system_index(index) and not (
-        cluster.id and is_disposable_index(index, oldest, secured=rule_input.has_operator_installation)
-    ):
-        registered = cluster.name if cluster.id else ""
-        return describe_system_index_rebuild(index, rule_input.observation, registered, rule_input.image.reference)
-    if is_stack_index(index, rule_input.image):
-        return UPGRADE_ASSISTANT
-    options = (
-        advise("rebuild all old indices with `shardlift reindex {} --for {}`", cluster.name, rule_input.image.reference)
-        if cluster.id
-        else advise("reindex it into a new index; Shardlift can do that after `shardlift cluster adopt NAME URL`")
-    )
-    if is_system_index(index):
-        return options
-    if write_block := advise_write_block(index, rule_input.image, oldest.version):
-        options += advise("; or {}", write_block)
-    return advise("{}; or {}", options, format_index_deletion(name))
+def report_old_index(index: ObservedIndex, image: Image, remedy: str) -> Finding:
+    reason = f"these indices are too old for {format_release(image.reference)}"
+    evidence = find_index_incompatibility(image, index) or ""
+    return blocks(index.name, reason=reason, evidence=evidence, remedy=remedy, rule=index_compatible.id)
 
 
 @rule(RuleStage.PLAN, verified_if=lambda rule_input: not rule_input.has_operator_installation)
@@ -282,11 +255,11 @@ def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
         if name in nodes and host.installed.kind != "compose":  # see `compose_project_ready`
             member = rule_input.observation.find_node(name)
             running = str(member.version) if member else host.installed.version
-            yield from _check_package_available(name, host, rule_input.image, running)
+            yield from _check_package_available(name, host, rule_input, running)
             yield from _check_plugins_available(name, host, rule_input.image)
             yield from check_host_environment(name, host, rule_input)
             if host.package_lock:
-                yield warns(
+                yield informs(
                     name,
                     reason="the package database is locked",
                     evidence=f"{host.package_lock} holds the lock",
@@ -357,10 +330,11 @@ def _check_separate_installations(rule_input: RuleInput) -> Iterator[Finding]:
             )
 
 
-def _check_package_available(name: str, host: HostReport, image: Image, running: str) -> Iterator[Finding]:
+def _check_package_available(name: str, host: HostReport, rule_input: RuleInput, running: str) -> Iterator[Finding]:
+    image = rule_input.image
     kind = host.installed.kind
     version = str(image.version)
-    offered = {*host.offered, *(number for number, file in host.uploadable_files if file == kind)}
+    offered = host.installable_versions
     if kind == "archive":
         return  # Shardlift uploads the archive
     if host.installed.package != image.engine:
@@ -376,10 +350,10 @@ def _check_package_available(name: str, host: HostReport, image: Image, running:
         )
         return
     if version not in offered:
-        yield _report_unavailable_package(name, host, image)
+        yield _report_unavailable_package(name, host, rule_input)
         return
     if host.source_problem and (version, kind) not in host.uploadable_files:
-        yield warns(
+        yield informs(
             name,
             reason=f"the host cannot read one of its package repositories, but another one provides {image.reference}",
             evidence=host.source_problem,
@@ -398,7 +372,8 @@ def _check_package_available(name: str, host: HostReport, image: Image, running:
         )
 
 
-def _report_unavailable_package(name: str, host: HostReport, image: Image) -> Finding:
+def _report_unavailable_package(name: str, host: HostReport, rule_input: RuleInput) -> Finding:
+    image = rule_input.image
     if host.source_problem:
         return blocks(
             name,
@@ -411,10 +386,27 @@ def _report_unavailable_package(name: str, host: HostReport, image: Image) -> Fi
         reason=f"the host's package repository does not provide {image.reference}",
         evidence=f"available versions: {', '.join(host.offered[-5:]) or 'none'}",
         remedy=advise(
-            "add the vendor's repository for this release; or add the package to Shardlift, which uploads it to"
-            " the host: `shardlift image add FILE`"
+            "{}add the vendor's repository for this release; or add the package to Shardlift, which uploads it to"
+            " the host: `shardlift image add FILE`",
+            _suggest_offered_version(rule_input),
         ),
     )
+
+
+def _suggest_offered_version(rule_input: RuleInput) -> str:
+    """Suggest the latest version of the target's major version that all hosts offer, and that all nodes can reach."""
+    image = rule_input.image
+    releases = {(node.engine, node.version) for node in rule_input.observation.nodes}
+    versions = [
+        version
+        for version in rule_input.offered_versions or ()
+        if version.major == image.version.major and (image.engine, version) not in releases
+        if not any(find_upgrade_problem(*release, image.engine, version) for release in releases)
+    ]
+    if not versions:
+        return ""
+    best = max(versions, key=lambda version: (version.minor == image.version.minor, version))
+    return f"use --to {best}, which all hosts offer; or "
 
 
 def _check_plugins_available(name: str, host: HostReport, image: Image) -> Iterator[Finding]:

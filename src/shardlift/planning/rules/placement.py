@@ -26,7 +26,7 @@ from shardlift.planning.advice.remedy_requests import (
 )
 from shardlift.planning.allocation.limits import parse_list_setting
 from shardlift.planning.roles import get_expected_data_nodes
-from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
 
 _SHARDS_MAX = "cluster.max_shards_per_node"
@@ -302,7 +302,7 @@ def dangling_indices(rule_input: RuleInput) -> Iterator[Finding]:
     if dangling is None:
         elastic = (node for node in rule_input.observation.nodes if node.engine is EngineKind.ELASTICSEARCH)
         too_old = any(node.version < _FIRST_DANGLING for node in elastic)
-        yield warns(
+        yield informs(
             reason="there may be dangling indices, which are lost when a node is evacuated",
             evidence="Elasticsearch before 7.9 cannot list them" if too_old else "GET _dangling failed",
             remedy="search the node logs for 'dangling'; if GET _cat/indices lists every index you expect, continue",

@@ -16,7 +16,7 @@ from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.remedy_requests import format_index_update
 from shardlift.planning.paths.versions import find_index_incompatibility
 from shardlift.planning.rules.leftovers import format_settings_removal
-from shardlift.planning.rules.rule_input import RuleInput, blocks, predicts_failed_start, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, predicts_failed_start, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_readiness_data, rule
 from shardlift.releases.jvm_options import list_incompatible_jvm_options
 from shardlift.releases.known_issues import REMOTE_CLUSTER, KnownIssue, format_documents_condition, list_release_issues
@@ -431,7 +431,7 @@ def certificates_valid(rule_input: RuleInput) -> Iterator[Finding]:
             continue
         evidence = f"{path} is valid until {end:%Y-%m-%d %H:%M} UTC"
         if _is_certificate_unused(readiness, path):
-            yield warns(
+            yield informs(
                 reason="a certificate is about to expire, but seems to be unused, because TLS is off for HTTP",
                 evidence=evidence,
                 remedy="renew it before you turn TLS on, or remove its settings",

@@ -21,7 +21,7 @@ from shardlift.model import (
 )
 from shardlift.planning.advice.remedy_requests import format_settings_update
 from shardlift.planning.allocation.limits import parse_list_setting
-from shardlift.planning.rules.rule_input import blocks, warns
+from shardlift.planning.rules.rule_input import blocks, informs, warns
 
 
 def is_replica_balance_enforced(settings: ClusterSettings) -> bool:
@@ -60,7 +60,7 @@ def check_replica_balance(observation: Observation, change: ForcedZones, final: 
             ),
         )
     elif change.emptied:
-        yield warns(
+        yield informs(
             reason="during the move, the engine accepts new indices with any number of replicas",
             evidence=f"{BALANCE} is true, and would reject the usual number while fewer zones are forced",
             remedy="no action is needed: Shardlift disables the setting, and restores it at the end",

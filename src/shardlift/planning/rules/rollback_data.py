@@ -17,6 +17,7 @@ from shardlift.model import (
     is_disk_threshold_enabled,
 )
 from shardlift.model.disk import get_flood_stage_headroom, get_high_watermark_headroom
+from shardlift.model.finding import Timing
 from shardlift.planning.rules.backups import check_snapshot_coverage, suggest_snapshot_option
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import UPGRADES, RestartMode, RuleStage, rule
@@ -136,7 +137,13 @@ def _check_rollback_space(rule_input: RuleInput, node: ObservedNode, data: int) 
     soon = advise("monitor the disk, and run `shardlift task finalize {}` soon", rule_input.cluster.name)
     if free is None or total is None:
         reason = "Shardlift cannot determine whether there is enough disk space for the rollback data"
-        return warns(node.name, reason=reason, evidence=f"it can grow to {format_size(data)}", remedy=soon)
+        return warns(
+            node.name,
+            reason=reason,
+            evidence=f"it can grow to {format_size(data)}",
+            remedy=soon,
+            timing=Timing.AFTERWARD,
+        )
     marks = (get_flood_stage_headroom, get_high_watermark_headroom, get_low_watermark_headroom)
     flood, high, low = ((mark(settings, total) or 0) if is_disk_threshold_enabled(settings) else 0 for mark in marks)
     evidence = f"it can grow to {format_size(data)}, and {format_size(free)} of {format_size(total)} are free"

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 from shardlift.messages.quoting import request
@@ -20,12 +21,15 @@ from shardlift.model import (
     Severity,
     Strategy,
     TaskKind,
+    Version,
 )
 from shardlift.model.deprecation_log import DeprecationLog
 from shardlift.model.discovery import DiscoveryConfig
-from shardlift.model.finding import FindingTag, Prediction
+from shardlift.model.finding import FindingTag, Prediction, Timing
 from shardlift.model.rule_options import RuleOptions
 from shardlift.planning.allocation import limits
+
+_RELEASE = re.compile(r"\d+\.\d+\.\d+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +69,7 @@ class RuleInput(RuleOptions):
     `downtime`: whether all nodes stop together, regardless of `node`.
     `rollback_data_problems`: why a node's host cannot save rollback data; None if no host saves any.
     `snapshot_first`: whether Shardlift takes a snapshot before the task.
+    `rebuilds_first`: whether it rebuilds the indices that are too old before the task.
     `node_downtime_s`: the seconds that a node was down in the cluster's last task, or None if unknown.
     """
 
@@ -97,7 +102,17 @@ class RuleInput(RuleOptions):
     downtime: bool = False
     rollback_data_problems: Mapping[str, str] | None = None
     snapshot_first: bool = False
+    rebuilds_first: bool = False
     node_downtime_s: float | None = None
+
+    @property
+    def offered_versions(self) -> frozenset[Version] | None:
+        """The versions that all hosts can install from packages, or None if that is unknown."""
+        hosts = [host for host in self.hosts.values() if host.installed.kind in {"deb", "rpm"}]
+        if not hosts:
+            return None
+        shared = frozenset.intersection(*(host.installable_versions for host in hosts))
+        return frozenset(Version.parse(number) for number in shared if _RELEASE.fullmatch(number))
 
     @property
     def can_save_rollback_data(self) -> bool:
@@ -226,9 +241,19 @@ def warns(
     rule: str = "",
     tag: FindingTag | None = None,
     details: Iterable[str] = (),
+    timing: Timing = Timing.BEFORE,
+    afterward: str = "",
 ) -> Finding:
-    """Return a finding that warns the operator without blocking anything."""
-    return Finding(rule, Severity.WARN, subject, reason, evidence, remedy, tag, details=tuple(details))
+    """Return a finding that warns the operator without blocking anything.
+
+    An interactive `upgrade` holds for a warning whose `timing` is BEFORE. It repeats `afterward` at its end.
+    """
+    finding = Finding(rule, Severity.WARN, subject, reason, evidence, remedy, tag, details=tuple(details))
+    return replace(finding, timing=timing, afterward=afterward)
+
+
+informs = partial(warns, timing=Timing.INFORMATION)
+"""Like `warns`, for a warning that requires no action."""
 
 
 def format_cluster_setting_request(layer: str, key: str, value: str | int | None) -> str:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from shardlift.messages.formatting import format_names
+from shardlift.messages.formatting import format_names, format_release
 from shardlift.model import EngineKind, Finding, Version
 from shardlift.model.cluster import COMPOSE, COMPOSE_SSH
+from shardlift.model.finding import Timing
 from shardlift.planning.paths.versions import find_upgrade_problem
 from shardlift.planning.rules.readiness import find_old_releases, is_release_change, is_remote_cluster_setting
 from shardlift.planning.rules.rule_input import RuleInput, warns
@@ -56,6 +57,7 @@ def others_in_order(rule_input: RuleInput) -> Iterator[Finding]:
             reason="Kibana or OpenSearch Dashboards uses this cluster, and running two versions of it loses changes",
             evidence=format_names(dashboards),
             remedy="stop all its instances before the upgrade; after the last node, start only the new version",
+            afterward=f"start the version of Kibana or Dashboards that matches {format_release(target.reference)}",
         )
     files = (key for host in observation.readiness.hosts for key in host.settings)
     keys = {*observation.settings.persistent, *observation.settings.transient, *files}
@@ -97,7 +99,12 @@ def _warn_about_kibana(rule_input: RuleInput, source: Version) -> Finding:
     if rule_input.cluster.driver in {COMPOSE, COMPOSE_SSH}:
         remedy += ". Shardlift stops and upgrades Kibana itself if it is in the Compose project"
     evidence = f"{format_names(_list_dashboards_indices(rule_input))}, on Elasticsearch {source}"
-    return warns(reason=f"{KIBANA_REASON}{target}", evidence=evidence, remedy=remedy)
+    return warns(
+        reason=f"{KIBANA_REASON}{target}",
+        evidence=evidence,
+        remedy=remedy,
+        timing=Timing.BEFORE if source.major < target.major else Timing.AFTERWARD,
+    )
 
 
 def warn_about_kibana_between_hops(later: RuleInput) -> Iterator[Finding]:
@@ -149,8 +156,13 @@ def latest_patch_first(rule_input: RuleInput) -> Iterator[Finding]:
         if find_upgrade_problem(target.engine, version, target.engine, target.version) is None
     ]
     if patches and not others:  # an upgrade that has started cannot go through a third version
+        offered = [
+            patch for patch in patches if rule_input.offered_versions is None or patch in rule_input.offered_versions
+        ]
         yield warns(
             reason=f"Elastic recommends the latest patch of {source.major}.{source.minor} before a major upgrade",
             evidence=f"the upgrade starts from {source}",
-            remedy=f"add --via {max(patches)}, the latest patch that can be upgraded to {target.version}",
+            remedy=f"add --via {max(offered)}, the latest available patch that can be upgraded to {target.version}"
+            if offered
+            else f"provide {max(patches)} in the hosts' package repository, and then go through it with --via",
         )

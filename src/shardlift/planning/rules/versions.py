@@ -8,7 +8,7 @@ from shardlift.messages.remedy import advise
 from shardlift.model import Finding, HostReport, TaskKind
 from shardlift.model.finding import FindingTag
 from shardlift.model.installed_version import advise_reinstall_or_upgrade
-from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, warns
 
 
 def check_installed_version(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
@@ -20,7 +20,7 @@ def check_installed_version(name: str, host: HostReport, rule_input: RuleInput) 
     installed = host.installed.find_next_version(engine)
     if installs and (member is None or running != image.version):
         if member is not None and installed not in {None, running}:
-            yield warns(
+            yield informs(
                 name,
                 reason="the running version is no longer installed, so any restart changes the node's version",
                 evidence=f"it runs {running}, and {installed} is installed",

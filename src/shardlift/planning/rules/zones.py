@@ -22,7 +22,7 @@ from shardlift.planning.allocation.limits import parse_list_setting
 from shardlift.planning.roles import get_expected_data_nodes
 from shardlift.planning.rules.placement import get_min_replicas
 from shardlift.planning.rules.replica_balance import check_replica_balance
-from shardlift.planning.rules.rule_input import RuleInput, blocks, format_cluster_setting_request, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, format_cluster_setting_request, informs, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
 
 
@@ -167,7 +167,7 @@ def zone_ceiling(rule_input: RuleInput) -> Iterator[Finding]:
     yield from _check_auto_expanded_indices(rule_input, after, final)
     if change is not None:
         in_files = " in the node configuration, which a persistent setting will override" if change.configured else ""
-        yield warns(
+        yield informs(
             reason=f"the forced zones will be {','.join(change.get_interim_zones(forced)) or 'none'} "
             f"during the move and {','.join(final)} after it",
             evidence=(

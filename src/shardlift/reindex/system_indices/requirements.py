@@ -16,6 +16,7 @@ from shardlift.planning.reindex.copy_evidence import CopyObstacle
 from shardlift.reindex.system_indices.security_settings import find_security_auto_init_evidence
 
 SIZE_MAX_BYTES = 1 << 30  # of the primaries; the documents pass through Shardlift's database
+NEEDS_SNAPSHOT = "a system index requires a snapshot"
 _SECURITY_FIELDS = frozenset({"config", "internalusers", "rolesmapping"})
 
 
@@ -110,7 +111,7 @@ def _check_index(facts: RebuildFacts, name: str) -> _Unmet:
             else "no usable snapshot contains it"
         )
         remedy = advise("run `shardlift snapshot create {}`", facts.cluster.name)
-        yield Requirement.SNAPSHOT, CopyObstacle("a system index requires a snapshot", evidence, remedy)
+        yield Requirement.SNAPSHOT, CopyObstacle(NEEDS_SNAPSHOT, evidence, remedy)
 
 
 def _check_security(facts: RebuildFacts) -> _Unmet:

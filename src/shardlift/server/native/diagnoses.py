@@ -44,6 +44,7 @@ class CauseDocument(Document):
 class NodeDiagnosisDocument(Document):
     """The diagnosis of one node. Releases have the form `engine:version`, and null means unknown."""
 
+    node: str = Field(default="", description="Name of the node in an adopted cluster; otherwise empty")
     host: str = Field(description="Host of the node; empty for the server's machine")
     service: str = Field(description="The systemd unit or the Compose service")
     installed_as: str = Field(description="deb, rpm, archive or compose; empty if unknown")
@@ -63,10 +64,11 @@ class NodeDiagnosisDocument(Document):
     reason: str = Field(description="Why that is the way out")
 
     @classmethod
-    def from_diagnosis(cls, result: NodeDiagnosis) -> NodeDiagnosisDocument:
+    def from_diagnosis(cls, result: NodeDiagnosis, name: str) -> NodeDiagnosisDocument:
         node = result.node
         old = list_old_indices(node, node.installed) if node.installed else []
         return cls(
+            node=name,
             host=node.host,
             service=node.service,
             installed_as=node.kind,
@@ -109,7 +111,9 @@ class DiagnosisDocument(Document):
     def from_diagnosis(cls, diagnosis: Diagnosis) -> DiagnosisDocument:
         return cls(
             ok=diagnosis.is_healthy,
-            nodes=[NodeDiagnosisDocument.from_diagnosis(node) for node in diagnosis.nodes],
+            nodes=[
+                NodeDiagnosisDocument.from_diagnosis(result, diagnosis.get_name(result)) for result in diagnosis.nodes
+            ],
             notes=list(diagnosis.notes),
             steps=[RecoveryStepDocument.model_validate(step) for step in diagnosis.steps],
         )

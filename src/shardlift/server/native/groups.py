@@ -18,7 +18,7 @@ from shardlift.server.names import is_valid_ref
 from shardlift.server.native.access import CallerDep, resolve_caller_cluster
 from shardlift.server.native.schemas.base import Document, Text
 from shardlift.server.native.schemas.checks import FindingDocument, HopReportDocument
-from shardlift.server.native.schemas.requests import StartResponse, UpgradePathBody, UpgradeResponse
+from shardlift.server.native.schemas.requests import StartResponse, UpgradePathBody
 from shardlift.server.native.schemas.summaries import StateName, SummaryDocument
 from shardlift.server.native.schemas.tasks import UpgradePathDocument
 from shardlift.server.native.upgrade_paths import build_upgrade_path_document
@@ -56,7 +56,7 @@ class CheckedClusterDocument(_ClusterFields):
     hops: list[HopReportDocument] = Field(description="In order; empty if Shardlift could not check the cluster")
 
 
-class GroupCheckDocument(UpgradeResponse):
+class GroupCheckDocument(StartResponse):
     """The check result for a proposed upgrade group. Nothing was changed."""
 
     ok: bool = Field(description="Whether it could start now")
@@ -100,6 +100,8 @@ async def check_group(caller: CallerDep) -> GroupCheckDocument:
     ]
     summary = group_summary.build_group_verdict(checks, snapshot=body.snapshot)
     result = {"ok": all(check.is_ready for check in checks), "summary": summary, "clusters": clusters}
+    ready = {check.cluster.name: check.hops[0].check for check in checks if check.is_ready}
+    result["snapshot_warnings"] = list_snapshot_warnings(ready, snapshot=body.snapshot)
     return body.add_ignored_fields(GroupCheckDocument.model_validate(result))
 
 

@@ -80,13 +80,14 @@ async def show_cluster(
     *,
     has_via: Annotated[bool, Query(description="For `upgrade_kind`: whether the upgrade will set `via`")] = False,
     snapshot: Annotated[bool, Query(description="For `upgrade_kind`: whether the upgrade will set `snapshot`")] = False,
+    reindex: Annotated[bool, Query(description="For `upgrade_kind`: whether the upgrade will set `reindex`")] = False,
 ) -> ClusterDocument:
     """Return a cluster, with each node's process and reported version, and any spare nodes."""
     service = caller.service
     cluster = caller.cluster
     document = await _fetch_cluster_document(service, cluster) if states else ClusterDocument.from_cluster(cluster)
     if to is not None:
-        upgrade = await service.upgrades.resolve(UpgradeRequest(cluster.id, to))
+        upgrade = await service.upgrades.resolve(UpgradeRequest(cluster.id, to, reindex=reindex))
         document.hops_needed = len(upgrade.hops) or 1  # without an upgrade path, the check of a single hop explains why
         document.upgrade_kind = upgrade.choose_kind(has_via=has_via, snapshot=snapshot)
     return document
@@ -112,7 +113,7 @@ async def list_activities(caller: ClusterDep) -> ActivityList:
     A check or upgrade request that uses SSH can take minutes. Its activities are available only from the server that is
     handling the request.
     """
-    return ActivityList.model_validate({"activities": caller.service.activities.list_for_cluster(caller.cluster.id)})
+    return ActivityList.model_validate(caller.service.activities.get_progress(caller.cluster.id))
 
 
 @router.get("/clusters/{cluster}/targets", summary="Images that the cluster can be upgraded to")

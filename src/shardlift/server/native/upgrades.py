@@ -18,7 +18,7 @@ from shardlift.server.native.check_summaries import attach_summary, summarize_re
 from shardlift.server.native.policies import apply_request_policy
 from shardlift.server.native.schemas.base import Document, ImageRef, Text, make_nested_field
 from shardlift.server.native.schemas.checks import ActionDocument, CheckAnswer, RunbookAnswer
-from shardlift.server.native.schemas.requests import CheckBody, StartResponse, UpgradeBody, UpgradeResponse
+from shardlift.server.native.schemas.requests import CheckBody, StartResponse, UpgradeBody
 from shardlift.server.native.schemas.tasks import TaskDocument
 from shardlift.service.service import Service
 from shardlift.service.tasks.upgrades import Upgrades
@@ -28,7 +28,7 @@ from shardlift.summary.recovery_options import list_snapshot_warnings
 router = APIRouter(prefix="/api/v1/clusters/{cluster}", tags=["native"])
 
 
-class UpgradeCheckAnswer(CheckAnswer, UpgradeResponse):
+class UpgradeCheckAnswer(CheckAnswer, StartResponse):
     """The result of an upgrade check. Nothing was changed."""
 
 
@@ -68,7 +68,10 @@ async def check(caller: CheckClusterDep) -> UpgradeCheckAnswer:
     summary = await check_loader.summarize_upgrade_check(
         service, caller.cluster, [report], snapshot=body.snapshot, named=named
     )
-    return body.add_ignored_fields(attach_summary(UpgradeCheckAnswer.model_validate(report), summary))
+    answer = attach_summary(UpgradeCheckAnswer.model_validate(report), summary)
+    if report.plan is not None:
+        answer.snapshot_warnings = list_snapshot_warnings({caller.cluster.name: report}, snapshot=body.snapshot)
+    return body.add_ignored_fields(answer)
 
 
 @router.post("/runbook", summary="An upgrade as commands for an operator", openapi_extra=build_body_spec(UpgradeBody))

@@ -75,7 +75,10 @@ class DiagnosisService:
             diagnosis = await examination.diagnose_project(access.compose)
         else:
             units = [(node.address, access.ssh.units.get(node.name)) for node in cluster.nodes]
-            diagnosis = await examination.diagnose_units(units)
+            names = {
+                (address, unit or ""): node.name for (address, unit), node in zip(units, cluster.nodes, strict=True)
+            }
+            diagnosis = replace(await examination.diagnose_units(units), names=names)
         if diagnosis.is_healthy:
             return replace(diagnosis, notes=(*await self._describe_access_problem(cluster), *diagnosis.notes))
         if not await self._has_unfinished_task(cluster):

@@ -57,7 +57,7 @@ class TaskControl:
         if not task.rejected or task.aborting:  # Restoring a backup also pauses tasks with a pending rejection.
             require_task_in_progress(task, "resumed")
         if task.paused:
-            await self._store.set_task_flags(task.id, paused=False)
+            await self._store.set_task_flags(task.id, paused=False, resumed_at=self._clock.now())
 
     async def approve(self, task: Task) -> None:
         """Approve the canary, so that it receives shards and the task continues.
@@ -73,7 +73,7 @@ class TaskControl:
                 remedy=advise("no approval is needed; `shardlift upgrade --canary` makes the first node a canary"),
             )
         if not task.approved:
-            await self._store.set_task_flags(task.id, approved=True)
+            await self._store.set_task_flags(task.id, approved=True, resumed_at=self._clock.now())
             _require_not_rejected(await self._store.load_task(task.id), "approved")  # The first decision wins.
 
     async def set_policy(self, task: Task, change: PolicyChange) -> None:
@@ -95,7 +95,9 @@ class TaskControl:
         if policy == task.policy:
             return
         changed = partial(apply_policy_change, change=change)
-        if not await set_policy(self._store.database, task.id, changed, approved=change.canary is False):
+        if not await set_policy(
+            self._store.database, task.id, changed, approved=change.canary is False, at=self._clock.now()
+        ):
             raise RefusedError(
                 f"task {task.id} has already ended", remedy="start a new upgrade for any remaining nodes"
             )
@@ -106,7 +108,7 @@ class TaskControl:
             require_permission(Permission.ROLL_BACK)
         if task.status is TaskStatus.FAILED and not task.aborting:
             await self._create_claim(await self._store.load_cluster(task.cluster_id)).require_unclaimed()
-            await self._store.request_retry(task.id)
+            await self._store.request_retry(task.id, self._clock.now())
             return
         _require_not_rejected(task, "retried")
         if task.status is not TaskStatus.RUNNING or task.execute_times == 1 or task.aborting:

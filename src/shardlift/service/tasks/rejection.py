@@ -16,6 +16,7 @@ from shardlift.planning.rejection import FINISH_UPGRADE_REMEDY
 from shardlift.service.tasks.control import require_task_in_progress
 from shardlift.store.rejection import request_rejection
 from shardlift.store.store import Store
+from shardlift.timing.clock import Clock
 
 
 @dataclass(frozen=True)
@@ -24,6 +25,7 @@ class RejectionService:
 
     _store: Store
     _backend: ClusterBackend
+    _clock: Clock
 
     async def request_rejection(self, task: Task) -> None:
         """Request the rejection of a task's canary. A repeated request has no effect.
@@ -44,7 +46,7 @@ class RejectionService:
                 raise _make_rejection_error(
                     canary, f"its host cannot restore {old.reference}: {error.message}", error.remedy
                 ) from None
-        if not await request_rejection(self._store.database, task.id):
+        if not await request_rejection(self._store.database, task.id, self._clock.now()):
             current = await self._store.load_task(task.id)
             if not _is_rejected(current):
                 _require_canary_awaiting_approval(current)

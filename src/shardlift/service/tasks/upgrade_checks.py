@@ -16,10 +16,12 @@ from shardlift.admission.checks.reports import CheckReport, HopReport
 from shardlift.admission.checks.task_history import add_node_duration_estimate
 from shardlift.admission.checks.threads import run_in_thread_if_large
 from shardlift.errors import RefusedError, UsageError
-from shardlift.model import Cluster, Finding, Image, PlannedHop, TaskKind
+from shardlift.model import Cluster, Finding, Image, PlannedHop, Severity, TaskKind
+from shardlift.model.finding import FindingTag
 from shardlift.model.requests import Intent, build_upgrade_intent
 from shardlift.planning.advice.runbook import RunbookAction, build_runbook
 from shardlift.planning.rules.rule_input import RuleInput, blocks
+from shardlift.service.tasks.first_rebuild import FirstRebuildChecker, is_old_index_block
 from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade
 from shardlift.snapshots.service import SnapshotService
 
@@ -40,10 +42,35 @@ class UpgradeChecker:
         If `as_path` is false, the upgrade is checked as a single hop to the target. Raises BusyError while a task is
         running, and RefusedError if there is no upgrade path or the cluster is unreachable.
         """
-        hops = await self._check_hops(upgrade, as_path=as_path)
+        first, *later = await self._check_hops(upgrade, as_path=as_path)
+        hops = (await self._check_first_rebuild(upgrade, first), *later)
         if not self._admission.backend.get_cluster_driver(upgrade.cluster).inspects:
             return hops
         return tuple([await self._add_comparison_warnings(upgrade.cluster, hop) for hop in hops])
+
+    async def _check_first_rebuild(self, upgrade: ResolvedUpgrade, report: HopReport) -> HopReport:
+        check = report.check
+        if report.hop.image not in upgrade.hops[:1]:  # a single task to a target that needs several
+            return report
+        rebuilds = FirstRebuildChecker(self._admission, self._snapshots)
+        findings = await rebuilds.complete_findings(upgrade, check.findings, needs_downtime=check.needs_downtime)
+        is_blocked = any(finding.severity is Severity.BLOCK for finding in findings)
+        report = replace(report, check=replace(check, findings=findings, plan=None if is_blocked else check.plan))
+        if not upgrade.old_indices:
+            return report
+        missing = () if upgrade.request.snapshot else check.snapshots.missing if check.snapshots else None
+        unsaved = None if missing is None else tuple(name for name in upgrade.old_indices if name in missing)
+        return replace(report, hop=replace(report.hop, rebuild=upgrade.old_indices), not_in_snapshot=unsaved)
+
+    async def complete_refusal(self, upgrade: ResolvedUpgrade, refusal: RefusedError) -> None:
+        """Give a refused start the same findings about old indices as a check."""
+        if any(map(is_old_index_block, refusal.findings)) and (upgrade.needs_path or len(upgrade.hops) == 1):
+            needs_downtime = any(finding.tag is FindingTag.DOWNTIME_POSSIBLE for finding in refusal.findings)
+            rebuilds = FirstRebuildChecker(self._admission, self._snapshots)
+            findings = await rebuilds.complete_findings(upgrade, refusal.findings, needs_downtime=needs_downtime)
+            if blocking := tuple(finding for finding in findings if finding.severity is Severity.BLOCK):
+                refusal.findings = blocking
+                refusal.remedy = "; ".join(dict.fromkeys(finding.remedy for finding in blocking))
 
     async def _add_comparison_warnings(self, cluster: Cluster, report: HopReport) -> HopReport:
         warnings = await find_comparison_warnings(self._admission.store, cluster, report.hop.image)
@@ -58,8 +85,10 @@ class UpgradeChecker:
         hosts = admission.backend.get_cluster_driver(cluster)
         intent = build_upgrade_intent(cluster, request, snapshot_first=request.snapshot)
         intent = await add_node_duration_estimate(admission.store, cluster, replace(intent, rehearse=False))
+        intent = replace(intent, rebuilds_first=bool(upgrade.old_indices))
         # A task that needs several hops is refused, so its rehearsal would only delay the check of the path.
         rehearses = bool(request.rehearse) and hosts.inspects and (as_path or len(upgrade.hops) <= 1)
+        rehearses &= not intent.rebuilds_first  # the target would reject the metadata of the old indices
         if not as_path:
             check = await self._check_first_hop(cluster, images[0], replace(intent, rehearse=rehearses))
             hop = PlannedHop(cluster.engine, cluster.version, images[0])

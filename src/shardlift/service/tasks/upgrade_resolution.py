@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 
 from shardlift.admission.checks.path_check import find_hops, make_no_upgrade_path_error
-from shardlift.errors import UsageError
+from shardlift.errors import EngineError, UsageError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.model import Cluster, Image
 from shardlift.model.requests import UpgradeKind, UpgradeRequest
+from shardlift.planning.reindex.plan import list_incompatible_indices
 from shardlift.service.tasks.upgrade_types import choose_default_target, require_upgrade_type
 
 
@@ -18,12 +20,16 @@ class ResolvedUpgrade:
     """An upgrade request whose cluster, target image and hops have been resolved.
 
     `hops` is empty if no upgrade path leads to the target.
+    `old_indices`: the indices to rebuild before the first hop. It is empty unless the request allows that.
+    `rehearse`: the original request's option, which a check may have turned off.
     """
 
     request: UpgradeRequest
     cluster: Cluster
     target: Image
     hops: tuple[Image, ...]
+    old_indices: tuple[str, ...] = ()
+    rehearse: bool | None = None
 
     def choose_kind(self, *, has_via: bool, snapshot: bool) -> UpgradeKind:
         """Return the simplest kind for upgrading only this cluster with the given options.
@@ -33,7 +39,9 @@ class ResolvedUpgrade:
         """
         if snapshot:
             return UpgradeKind.GROUP
-        return UpgradeKind.PATH if has_via or len(self.hops) > 1 else UpgradeKind.TASK
+        if has_via or len(self.hops) > 1:
+            return UpgradeKind.PATH
+        return UpgradeKind.GROUP if self.old_indices else UpgradeKind.TASK
 
     @property
     def kind(self) -> UpgradeKind:
@@ -65,7 +73,19 @@ def resolve_images(backend: ClusterBackend, cluster: Cluster, request: UpgradeRe
     if request.upgrade_type is not None:
         require_upgrade_type(cluster, target, request.upgrade_type, backend.list_images())
     via = [backend.get_target_image(cluster, ref) for ref in request.via]
-    return ResolvedUpgrade(request, cluster, target, find_hops(cluster, target, via, backend.list_images(), releases))
+    hops = find_hops(cluster, target, via, backend.list_images(), releases)
+    return ResolvedUpgrade(request, cluster, target, hops, rehearse=request.rehearse)
+
+
+async def add_old_indices(backend: ClusterBackend, upgrade: ResolvedUpgrade) -> ResolvedUpgrade:
+    """Find the indices to rebuild before the first hop. If the cluster does not respond, the check reports that."""
+    if not (upgrade.request.reindex and upgrade.hops):
+        return upgrade
+    with suppress(EngineError):
+        async with backend.open_engine(upgrade.cluster) as engine:
+            old = list_incompatible_indices(await engine.observe(), upgrade.hops[0])
+            return replace(upgrade, old_indices=tuple(index.name for index in old))
+    return upgrade
 
 
 def validate_group(clusters: Sequence[Cluster]) -> None:

@@ -31,7 +31,7 @@ from shardlift.service.permissions import authorize_check, authorize_ignored_rul
 from shardlift.service.tasks.groups import GroupMemberCheck, list_warnings, make_group_error
 from shardlift.service.tasks.target_state import TargetState, read_target_state
 from shardlift.service.tasks.upgrade_checks import UpgradeChecker
-from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade, resolve_images, validate_group
+from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade, add_old_indices, resolve_images, validate_group
 from shardlift.service.tasks.upgrade_types import require_host_access, validate_host_options
 from shardlift.store.cluster_status import require_not_busy
 from shardlift.store.jobs import JobStore, make_job_conflict_error
@@ -78,9 +78,9 @@ class Upgrades:
         authorize_policy(request.policy)
         authorize_ignored_rules(request.ignore_rules)
         validate_full_restart_options(request.policy, request.strategy, request.batch_size)
-        return resolve_images(
-            self._admission.backend, await self._node_versions.refresh_versions(cluster, save=store), request
-        )
+        backend = self._admission.backend
+        cluster = await self._node_versions.refresh_versions(cluster, save=store)
+        return await add_old_indices(backend, resolve_images(backend, cluster, request))
 
     @needs_permission(Permission.READ)
     async def read_state(self, cluster: Cluster, image: str) -> TargetState:
@@ -169,8 +169,8 @@ class Upgrades:
     ) -> StartedUpgrade:
         """Check and start the upgrade of one cluster. Raises RefusedError, or BusyError if other work is running.
 
-        An upgrade with a snapshot is queued as a group of one. Otherwise, this returns when all hosts are prepared or
-        when `deadline` expires.
+        An upgrade that starts with a snapshot or a rebuild is queued as a group of one. Otherwise, this returns when
+        all hosts are prepared, or when `deadline` expires.
         """
         if kind is UpgradeKind.TASK:
             _reject_snapshot_option(request)
@@ -180,9 +180,19 @@ class Upgrades:
         upgrade = await self._resolve(cluster, request, store=True)
         kind = upgrade.kind if kind is None or request.snapshot else kind
         _audit_start(cluster, kind)
-        if kind is UpgradeKind.GROUP:
+        if kind is UpgradeKind.GROUP or (kind is UpgradeKind.PATH and upgrade.old_indices):
             return await self.start_group([request])
         await self._require_startable(upgrade)
+        try:
+            return await self._start_first_task(upgrade, kind, deadline)
+        except RefusedError as refusal:
+            await self._checker.complete_refusal(upgrade, refusal)
+            raise
+
+    async def _start_first_task(
+        self, upgrade: ResolvedUpgrade, kind: UpgradeKind, deadline: RequestDeadline | None
+    ) -> StartedUpgrade:
+        cluster, request = upgrade.cluster, upgrade.request
         checks: dict[str, CheckReport] = {}
         admit = partial(
             self._admission.admit_task,
@@ -275,10 +285,13 @@ class Upgrades:
         hosts = self._admission.backend.get_cluster_driver(cluster)
         validate_host_options(cluster, hosts, request.policy, request.strategy or cluster.strategy)
         await self._require_no_active_upgrade_path(cluster)
+        await self._jobs.end_finished_upgrade(cluster.id, self._admission.clock.now())
 
     async def _require_no_active_upgrade_path(self, cluster: Cluster) -> None:
-        if await self._jobs.list_active(JobKind.UPGRADE, cluster.id):
-            raise make_job_conflict_error(JobKind.UPGRADE, cluster.id, cluster.name)
+        """Raise BusyError if an upgrade path has work left."""
+        for job in await self._jobs.list_active(JobKind.UPGRADE, cluster.id):
+            if not job.has_finished_all_hops:
+                raise make_job_conflict_error(JobKind.UPGRADE, cluster.id, cluster.name)
 
     def _make_job(self, upgrade: ResolvedUpgrade) -> Job:
         cluster = upgrade.cluster

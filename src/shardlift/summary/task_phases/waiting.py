@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
+from shardlift.messages.quoting import command
 from shardlift.messages.remedy import Remedy, read_remedy
 from shardlift.messages.scripts import is_script
 from shardlift.model import SubStep, TaskKind, Wait, WaitAction, make_pause_wait
@@ -38,9 +39,16 @@ def list_closed_gates(wait: Wait | None) -> list[str]:
     return [GATES[rule] for rule in wait.rules if rule in GATES] if wait else []
 
 
-def describe_closed_gate(finding: Mapping[str, str]) -> str:
+def describe_closed_gate(finding: Mapping[str, str], *, is_current: bool = False) -> str:
+    """Describe a closed gate. A task that has paused or failed no longer measures it."""
     gate = f"The gate {GATES[rule]}" if (rule := finding.get("rule", "")) in GATES else "A gate"
-    return text("{} is closed at {}: {}.", gate, as_node_name(finding["subject"]), as_message(finding["evidence"]))
+    return text(
+        "{} {} closed at {}: {}.",
+        gate,
+        "is" if is_current else "was",
+        as_node_name(finding["subject"]),
+        as_message(finding["evidence"]),
+    )
 
 
 class WaitingTaskSummarizer(TaskSummarizer):
@@ -77,11 +85,15 @@ class WaitingTaskSummarizer(TaskSummarizer):
             text("after {}", format_rounded_duration(gates.wait_timeout_s)) if gates else "",
         )
         headline = text("{} will {} automatically when its gates open", self._cluster_name, self._resume_verb)
-        return self._build_summary(headline, self._describe_closed_gates(), phase_fact)
+        return self._build_summary(headline, self._describe_closed_gates(is_current=True), phase_fact)
 
-    def _describe_closed_gates(self) -> str:
+    def _describe_closed_gates(self, *, is_current: bool = False) -> str:
         findings = self.task.waits.evidence.get("findings") if self.task.waits else None
-        return join_text(map(describe_closed_gate, findings[:3])) if isinstance(findings, list) else ""
+        if not isinstance(findings, list):
+            return ""
+        if self.task.policy.gates is None:
+            return "Its gates were closed, and have been removed since."
+        return join_text(describe_closed_gate(finding, is_current=is_current) for finding in findings[:3])
 
     def summarize_queued_task(self) -> Summary:
         before = format_count(self.task.queue_position or 1, "cluster")
@@ -133,7 +145,9 @@ class WaitingTaskSummarizer(TaskSummarizer):
         reason += " soon, because replicas are missing" * bool(missing)
         is_final = self.task.kind is TaskKind.UPGRADING
         gap = describe_insufficient_snapshots(cluster_state.snapshots) if is_final else ""
-        actions = [replace(approve, confirmation=gap and f"{gap}, and approval cannot be undone")]
+        take = command("shardlift snapshot create {}", self._cluster_name)
+        remedy = f"To take a snapshot first, run `{take}`"
+        actions = [replace(approve, confirmation=gap and f"{gap}, and approval cannot be undone. {remedy}")]
         if can_reject:
             actions.append(self._make_action(ActionKind.REJECT, text("Reject {}", canary)))
             detail = text("{} Rejection reverts the canary to its old version, and ends the upgrade.", detail)

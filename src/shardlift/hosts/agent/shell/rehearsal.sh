@@ -367,7 +367,7 @@ watch_rehearsal() { # until two ports listen and one answers; the transport port
 
 collect_errors() { # from what the copy has printed
     grep -avE '^[[:space:]]+(at |\.\.\. |<<<)|\]\[(INFO|WARN|DEBUG) *\]|^For complete|^ERROR: .*(did not exit|died while)|^warning:|^WARNING:|^node ended|^ *$|<clinit>' \
-        "$REHEARSAL/out" 2>/dev/null | cut -c 1-400 | tail -n 15 >"$REHEARSAL/errors"
+        "$REHEARSAL/out" 2>/dev/null | cut -c 1-2000 | tail -n 15 >"$REHEARSAL/errors"
 }
 
 refused_index() { # print the exception that names an index, with its causes: the last one alone would name none

@@ -9,10 +9,13 @@ from typing import Annotated, Any, Literal
 from pydantic import BeforeValidator, Field
 
 from shardlift.model import Finding, NodePlan, Plan
+from shardlift.model.finding import Timing
 from shardlift.server.css.schemas import ErrorBody
 from shardlift.server.native.schemas.base import Document, Timestamp, make_nested_field
 from shardlift.server.native.schemas.requests import UpgradeResponse
 from shardlift.server.native.schemas.summaries import SummaryDocument
+
+_TIMING_DESCRIPTION = "When to act on it: before the task, afterward, or never, because it is only for information"
 
 
 def list_node_names(batches: Sequence[Sequence[NodePlan]]) -> list[list[str]]:
@@ -49,6 +52,8 @@ class FindingDocument(BareFindingDocument):
 
     commands: list[str] = Field(default=[], description="The commands and requests in the remedy")
     details: list[str] = Field(default=[], description="A list that belongs to the evidence, such as log messages")
+    timing: Timing = Field(default=Timing.BEFORE, description=_TIMING_DESCRIPTION)
+    afterward: str = Field(default="", description="What remains to be done after the task; usually empty")
 
 
 class NativeErrorBody(ErrorBody):
@@ -239,6 +244,10 @@ def _list_details(findings: Sequence[Finding]) -> list[list[str]]:
     return [list(finding.details) for finding in findings]
 
 
+def _list_timings(findings: Sequence[Finding]) -> list[Timing]:
+    return [finding.timing for finding in findings]
+
+
 def _count_nodes(plan: Plan | None) -> int | None:
     return None if plan is None else len(plan.nodes)
 
@@ -272,6 +281,9 @@ class HopReportDocument(Document):
     )
     finding_details: Annotated[list[list[str]], BeforeValidator(_list_details)] = make_nested_field(
         "check.findings", "The `details` of each finding, in the same order"
+    )
+    finding_timings: Annotated[list[Timing], BeforeValidator(_list_timings)] = make_nested_field(
+        "check.findings", "The `timing` of each finding, in the same order"
     )
     plan: PlanDocument | None = make_nested_field("check.plan", "The plan; null if a finding blocks")
     forecast: ForecastDocument | None = make_nested_field("check.forecast", "Its dry run", default=None)

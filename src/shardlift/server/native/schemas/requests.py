@@ -111,7 +111,7 @@ class UpgradeResponse(BaseModel):
 
 
 class StartResponse(UpgradeResponse):
-    """Base class for responses to requests that start an upgrade."""
+    """Base class for responses to requests that start an upgrade, and to the checks that precede them."""
 
     snapshot_warnings: list[str] = Field(
         default=[], description="A sentence for each cluster that has no snapshot to fall back on"

@@ -65,6 +65,12 @@ class SummaryDocument(Document):
     way_back: list[NextStepDocument] = Field(
         default=[], description="While the hosts have rollback data: the options to finalize or roll back"
     )
+    last_resort: NextStepDocument | None = Field(
+        default=None, description="After a successful upgrade: the snapshots that can restore the old version"
+    )
+    afterward: list[NextStepDocument] = Field(
+        default=[], description="At the approval and the end of an upgrade: what remains to be done after its last node"
+    )
 
 
 class LiveDocument(Document):

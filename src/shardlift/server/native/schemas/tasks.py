@@ -65,6 +65,8 @@ class ActivityDocument(Document):
 
 class ActivityList(Document):
     activities: list[ActivityDocument] = Field(description="In start order")
+    stages: list[Text] = Field(default=[], description="One line for each stage of the request that has finished")
+    findings: list[FindingDocument] = Field(default=[], description="The warnings that are known so far")
 
 
 class PolicyDocument(Document):
@@ -161,6 +163,9 @@ class TaskHead(Document):
     warnings: list[Text] = Field(default=[], description="Nodes that lost their data, and risks for a recovery")
     findings: list[FindingDocument] = make_nested_field(
         "plan.findings", "The warnings of its initial check", default=[]
+    )
+    stages: list[Text] = make_nested_field(
+        "plan.stages", "One line for each stage before it started, such as its snapshot and rehearsal", default=[]
     )
     ignored_rules: list[str] = make_nested_field(
         "plan.rule_options.ignore_rules", "The rules that its request ignored", default=[]

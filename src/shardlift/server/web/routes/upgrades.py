@@ -229,7 +229,8 @@ async def begin_upgrade(visit: VisitorDep, name: str) -> Response:
             )
         if visit.form.get("planned_ignore_rules", "") != form["ignore_rules"]:
             raise UsageError("the plan ignored other rules", field="other", remedy="review the new plan, then start")
-        if request.snapshot:  # no host is prepared before the snapshot, so the response is quick
+        # No host is prepared before a snapshot or a rebuild, so the response is quick.
+        if request.snapshot or (await service.upgrades.resolve(request, visit.user.project_id)).old_indices:
             await service.upgrades.start(request, visit.user.project_id)
             return redirect_after_change(visit, f"/clusters/{cluster.id}")
 

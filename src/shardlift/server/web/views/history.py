@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from shardlift.model import Plan, Policy, Strategy, SubStep, Task, TaskStatus
+from shardlift.model import Plan, Policy, Strategy, SubStep, Task, TaskStatus, WaitKind
 from shardlift.model.interruption import FAILURE, Interruption
 from shardlift.model.task import IMAGE_CHANGING_KINDS
 from shardlift.store.journal import SettingChange
@@ -116,8 +116,19 @@ def describe_task_options(task: Task) -> Iterator[tuple[str, str]]:
     """Yield (label, value) pairs that describe a task's plan and policy."""
     yield from _describe_plan(task.plan)
     if task.policy.canary:
-        yield "Canary", "Approved" if task.approved else "Rejected" if task.rejected else "Waiting for approval"
+        yield "Canary", _describe_canary_state(task)
     yield from _describe_policy(task.policy)
+
+
+def _describe_canary_state(task: Task) -> str:
+    if task.approved or task.rejected:
+        return "Approved" if task.approved else "Rejected"
+    if not task.can_continue:
+        return "Not approved"
+    is_waiting = task.status is TaskStatus.RUNNING and any(
+        row.waits and row.waits.kind is WaitKind.APPROVAL for row in task.steps
+    )
+    return "Waiting for approval" if is_waiting else "Will wait for approval after it has rejoined"
 
 
 def describe_planned_options(plan: Plan | None, policy: Policy) -> Iterator[tuple[str, str]]:
@@ -164,7 +175,7 @@ def describe_setting_changes(task: Task, changes: Sequence[tuple[SettingChange, 
     """Describe how many of the cluster settings that Shardlift changed have not been restored."""
     unrestored = sum(not restored and bool(change.key) for change, restored in changes)
     if not unrestored:
-        return "None" if task.status is TaskStatus.RUNNING else "All unchanged"
+        return "All restored" if any(change.key for change, _ in changes) else "None"
     return (
         f"{unrestored}, restored at the end"
         if task.status is TaskStatus.RUNNING

@@ -127,8 +127,12 @@ def build_task_chart(
 def build_plan_chart(plan: Plan, batches_s: Sequence[float]) -> ProgressChart:
     """Build the timeline chart for a plan that has not started."""
     spans = _schedule_batches(plan, batches_s, 0)
-    lanes = tuple(Lane(node.name, "later", _describe_data_movement(node), plan=spans[node.name]) for node in plan.nodes)
+    lanes = tuple(Lane(node.name, "later", _describe_planned_node(node), plan=spans[node.name]) for node in plan.nodes)
     return ProgressChart(lanes, Axis.from_range(0, sum(batches_s), relative=True))
+
+
+def _describe_planned_node(node: NodePlan) -> str:
+    return text("canary, {}", _describe_data_movement(node)) if node.canary else _describe_data_movement(node)
 
 
 def _describe_data_movement(node: NodePlan) -> str:

@@ -1,0 +1,29 @@
+"""Lookups of a cluster's upgrade path, which may not exist."""
+
+from __future__ import annotations
+
+from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.errors import NotFoundError, UsageError
+from shardlift.model import TaskStatus, UpgradePathStatus
+
+
+def find_upgrade_path(client: NativeApiClient, ref: str) -> Document | None:
+    """Return the latest upgrade path of a cluster. None if it has none, or if `ref` does not identify a cluster."""
+    try:
+        return client.get("clusters", ref, "route")
+    except (NotFoundError, UsageError):
+        return None
+
+
+def find_pending_upgrade(client: NativeApiClient, ref: str) -> Document | None:
+    """Return the running upgrade path of the cluster `ref`, if it has not started its first task yet.
+
+    An unfinished task, such as a restart, takes precedence.
+    """
+    path = find_upgrade_path(client, ref)
+    if path is None or path["status"] != UpgradePathStatus.RUNNING or path["hop"]:
+        return None
+    for task in client.get("clusters", path["cluster_id"], "tasks", limit=1)["tasks"]:
+        if task["status"] == TaskStatus.RUNNING or (task["status"] == TaskStatus.FAILED and not task["aborting"]):
+            return None
+    return path

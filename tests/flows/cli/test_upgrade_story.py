@@ -1,0 +1,120 @@
+"""Tests for what `upgrade` tells an operator before, during and after an upgrade, on a simulated cluster."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.support.cli_process import start_cli_process
+from tests.support.clusters.state_file import backdate_indices_on_disk
+from tests.support.terminal import run_in_terminal
+
+pytestmark = pytest.mark.slow
+
+UPGRADE = ("upgrade", "books", "--to", "3.4.0")
+_INTERNALS = re.compile(r"\b(hops?|paths?|routes?|groups?)\b", re.IGNORECASE)
+
+
+def read_output(books, *words: str, code: int = 0) -> str:
+    actual, out, err = books(*words)
+    assert actual == code, out + err
+    return " ".join((err + out).split())
+
+
+def test_snapshot_is_named_when_it_is_complete_at_the_approval_and_at_the_end(books) -> None:
+    before = read_output(books, *UPGRADE, "--snapshot", "--canary", "--watch", "--until", "approval")
+    (name,) = re.findall(r"Snapshot: (before-\w+) is complete", before)
+    assert before.count("Check: the cluster is ready") == 1
+    assert f"The last usable snapshot, {name}, is " in before
+    end = read_output(books, "task", "approve", "books", "--watch")
+    later = read_output(books, "task", "show", "books")
+    for text in (end, later):
+        assert f"The way back: Restore the snapshot {name} into a new cluster that runs 2.19.4" in text
+    assert not _INTERNALS.findall(before + end + later)
+
+
+def test_task_commands_are_enough_while_an_upgrade_is_pending(books) -> None:
+    outputs = [read_output(books, *UPGRADE, "--snapshot"), read_output(books, "task", "show", "books", code=4)]
+    outputs += [read_output(books, "status", "books"), read_output(books, *UPGRADE, code=5)]
+    assert books("fault", "add", "books", "disk-full", "--node", "1")[0] == 0
+    outputs += [blocked := read_output(books, "task", "watch", "books", code=1)]
+    assert "shardlift task retry books" in blocked
+    outputs += [read_output(books, "task", "abort", "books")]
+    assert books("route", "show", "books", "--json")[1]["status"] == "ABORTED"
+
+    assert books("fault", "clear", "books", "--all")[0] == 0
+    outputs += [read_output(books, *UPGRADE, "--snapshot"), read_output(books, "task", "retry", "books", "--watch")]
+    assert books("route", "show", "books", "--json")[1]["status"] == "SUCCESS"
+    assert not _INTERNALS.findall(" ".join(outputs))
+
+
+def test_json_reports_that_nothing_runs_the_new_task(books) -> None:
+    task = books(*UPGRADE, "--json")[1]
+    assert (task["interrupted"], task["summary"]["state"]) == (True, "needs_operator")
+
+
+def test_printed_command_rebuilds_old_indices_after_a_confirmation(books, fast_home: Path) -> None:
+    backdate_indices_on_disk(fast_home)
+    check = books("check", "books", "--to", "3.4.0", "--json")[1]
+    assert "Fix 1 issue" in check["summary"]["sentence"]
+    (command,) = {line for finding in check["findings"] for line in finding["commands"] if "--reindex" in line}
+    assert command in read_output(books, *UPGRADE, code=3)
+
+    for options in ((), ("--snapshot",)):
+        refusal = read_output(books, *command.split()[1:], *options, code=3)
+        assert ("5 old indices: index-" in refusal, "--yes" in refusal) == (True, True)
+    assert books("task", "list", "books", "--json")[1]["tasks"] == []
+    done = read_output(books, *command.split()[1:], "--snapshot", "--yes")
+    assert done.index("Snapshot: before-") < done.index("Rebuild: finished for index-") < done.index("was upgraded")
+    assert not _INTERNALS.findall(done)
+
+
+def test_other_block_prevents_the_first_rebuild(books, fast_home: Path) -> None:
+    backdate_indices_on_disk(fast_home)
+    assert books("fault", "add", "books", "disk-full", "--node", "1")[0] == 0
+    assert books(*UPGRADE, "--reindex", "--yes", "--watch")[0] == 3
+    assert "rebuilt-" not in "".join(file.read_text() for file in (fast_home / "sim").glob("*.json"))
+
+
+def test_reindex_without_old_indices_starts_a_plain_task(books) -> None:
+    task = books(*UPGRADE, "--reindex", "--json")[1]
+    assert (task["kind"], "route_id" in task) == ("UPGRADING", False)
+
+
+@pytest.mark.parametrize(("others", "key", "code"), [((), "q", 3), ((), "\n", 0), (("maps",), "q", 3)])
+def test_terminal_holds_if_there_is_no_snapshot(books, fast_home: Path, others, key: str, code: int) -> None:
+    for name in others:
+        assert books("cluster", "create", name, "--image", "2.19.4", "--driver", "sim", "--speed", "5000")[0] == 0
+    with run_in_terminal([*UPGRADE, *others, "--watch"], fast_home, columns=80, rows=100) as terminal:
+        assert "no usable snapshot" in terminal.wait_for_screen("starts in 5[0-8] s")
+        assert books("task", "list", "books", "--json")[1]["tasks"] == []
+        terminal.send_keys(key)
+        assert terminal.wait_for_exit() == code
+        assert terminal.screen.count("books: There is no usable snapshot") == 1
+    assert len(books("task", "list", "books", "--json")[1]["tasks"]) == (code == 0)
+
+
+@pytest.mark.usefixtures("books")
+def test_warning_for_information_is_shown_once_and_does_not_hold(fast_home: Path) -> None:
+    with run_in_terminal([*UPGRADE, "--snapshot", "--downtime", "--watch"], fast_home, rows=100) as terminal:
+        assert terminal.wait_for_exit() == 0
+        assert (terminal.screen.count("downtime_needed"), b"starts in" in terminal.received) == (1, False)
+        assert terminal.screen.index("For information") < terminal.screen.index("Snapshot: ")
+
+
+def test_patch_job_reports_its_script_and_reboot(books, tmp_path: Path) -> None:
+    (script := tmp_path / "patch.sh").write_text("#!/bin/sh\n")
+    log = read_output(books, "restart", "books", "--run", str(script), "--reboot", "--watch")
+    assert (log.count(f"your script {script} succeeded"), log.count("The host rebooted")) == (3, 3)
+    assert "simulated" in read_output(books, "task", "show", "books", "--verbose")
+
+
+def test_hint_knows_that_another_command_runs_the_task(books) -> None:
+    with start_cli_process(*UPGRADE, "--canary", "--watch") as command:
+        command.wait_for_message("shardlift task approve")
+        paused = read_output(books, "task", "pause", "books")
+        resumed = read_output(books, "task", "resume", "books")
+    assert "paused" in paused.lower()
+    assert ("another command is running the task" in resumed, "runs the task itself" in resumed) == (True, False)

@@ -1,0 +1,28 @@
+"""Tests that the summary trials pass, and that they notice a false alarm."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+
+from shardlift.summary.cluster_state import ClusterState
+from tests.support.clusters.trials import template
+from trials.pool import run_trial
+
+__all__ = ["template"]
+
+pytestmark = pytest.mark.slow
+_HANDOVER_SEED, _REMOVED_GATE_SEED = 4_000_002, 4_000_008
+
+
+def test_slow_operator_who_removes_a_gate_sees_no_false_statement(tmp_path: Path, template: Path) -> None:
+    result = run_trial(_REMOVED_GATE_SEED, tmp_path, template)
+    assert (result.violations, any("removes the gates" in line for line in result.transcript)) == ((), True)
+
+
+def test_alarm_during_a_master_handover_is_found(tmp_path: Path, template: Path) -> None:
+    with patch.object(ClusterState, "is_electing", property(lambda state: bool(state.expected_down_nodes))):
+        (violation,) = run_trial(_HANDOVER_SEED, tmp_path, template).violations
+    assert "has no elected master" in violation

@@ -1,0 +1,1 @@
+"""Trials that check what Shardlift tells an operator after every event."""
