@@ -134,11 +134,11 @@ class SummaryWatcher:
                 continue
             self._tried.add((action.kind, situation))
             try:
-                # An offer cannot know whether the cluster will respond to the request.
+                # An offer cannot know whether the cluster, a node or a host will respond to the request.
                 with suppress(_AcceptedError, EngineError):
                     await _request_action(copy, state.cluster, action)
             except ShardliftError as error:
-                if error.connection_problem is None:
+                if error.connection_problem is None and "not responding" not in error.message:
                     refusals.append(f"offers {action.kind}, which is refused ({error.message})")
         return refusals
 

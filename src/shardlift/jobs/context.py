@@ -27,6 +27,7 @@ class JobContext:
     """Everything that a job needs to operate on a cluster while it holds the cluster lease.
 
     `stages`: one line for each stage that this attempt has found to be finished.
+    `rebuilt`: the indices that this attempt has rebuilt.
     """
 
     cluster: Cluster
@@ -36,6 +37,7 @@ class JobContext:
     snapshots: SnapshotService
     sensitive_values: SensitiveValueCache
     stages: list[str] = field(default_factory=list)
+    rebuilt: list[str] = field(default_factory=list)
 
     def get_time_from_now(self, seconds: float) -> datetime:
         return self.admission.clock.now() + timedelta(seconds=seconds)

@@ -37,6 +37,14 @@ async def take_initial_snapshot(ctx: JobContext, job: Job) -> Wait | None:
     return await _ensure_snapshot(ctx, existing[-1].observed.name, image) if len(existing) > 1 else None
 
 
+async def take_snapshot_after_rebuild(ctx: JobContext, job: Job) -> Wait | None:
+    """Take another snapshot after a rebuild before the first hop, because the first one lacks the new indices."""
+    if job.task_ids or not (job.request.snapshot and ctx.rebuilt) or (image := ctx.find_next_image(job)) is None:
+        return None
+    existing = await _list_initial_snapshots(ctx, job)
+    return await start_snapshot(ctx, _get_initial_name(job, len(existing) + 1), image)
+
+
 async def choose_fresh_snapshot_name(ctx: JobContext, job: Job) -> str | None:
     """Return the name for another snapshot if the first hop was blocked for so long that the last one is outdated."""
     existing = [] if job.task_ids or not job.request.snapshot else await _list_initial_snapshots(ctx, job)

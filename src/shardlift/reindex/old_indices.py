@@ -143,7 +143,8 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
     wait = None
     try:
         await run_rebuilds(ctx, job, rebuilds, report_progress)
-        ctx.stages.append(f"Rebuild: finished for {format_names([rebuild.index for rebuild in rebuilds])}")
+        ctx.rebuilt.extend(rebuild.index for rebuild in rebuilds)
+        ctx.stages.append(f"Rebuild: finished for {format_names(ctx.rebuilt)}")
     except (FencedError, StoreError, AbortedError):
         raise
     except ShardliftError as error:

@@ -302,7 +302,11 @@ def _iter_repair_steps(cluster_state: ClusterState) -> Iterator[Step]:
             else _JOURNAL_COMMAND
         )
         yield Step(text("On {}, check why the engine exited", where), command=show_logs)
-    if get_cluster_type(cluster.driver).by_hand or cluster.busy_with is not None or half:
+    if (
+        get_cluster_type(cluster.driver).by_hand
+        or cluster.busy_with is not None
+        or {*nodes} & {*get_interrupted_nodes(task)}
+    ):
         start = command("sudo systemctl start {}", cluster_state.systemd_unit) if cluster_state.systemd_unit else ""
         yield Step("Fix the cause, then start the engine", command=start)
     else:

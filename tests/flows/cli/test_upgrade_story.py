@@ -68,6 +68,7 @@ def test_printed_command_rebuilds_old_indices_after_a_confirmation(books, fast_h
     assert books("task", "list", "books", "--json")[1]["tasks"] == []
     done = read_output(books, *command.split()[1:], "--snapshot", "--yes")
     assert done.index("Snapshot: before-") < done.index("Rebuild: finished for index-") < done.index("was upgraded")
+    assert re.search(r"Restore the snapshot before-\w+-2 ", " ".join(done.split()))
     assert not _INTERNALS.findall(done)
 
 

@@ -151,7 +151,8 @@ class ActiveTaskSummarizer(TaskSummarizer):
         if not rows:
             return "Preparing the next step."
         row = rows[0]
-        wait_text = text(" Waiting for {}.", as_message(row.waits.reason)) if row.waits is not None else ""
+        # A sub-step keeps its wait after an approval, until the runner has noticed that.
+        wait_text = text(" Waiting for {}.", as_message(row.waits.reason)) if row.waits and self.task.waits else ""
         if row.is_work_done:
             return text("All nodes are done. Restoring the cluster settings.{}", wait_text)
         moved, remaining_bytes = next(
