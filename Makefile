@@ -95,9 +95,10 @@ test-page: $(STAMP)
 	@$(PROGRAMS) chromium
 	@$(PYTEST) tests/real/page -n $$(($(CORES) + 1)) --dist worksteal $(ARGS)
 
-docs: $(STAMP) ## generate the manual's lists of commands, settings, rules, API calls and errors
+docs: $(STAMP) ## generate the manual's lists of commands, settings, rules, API calls and errors, and the CLI's response types
 	@$(BIN)/python tools/reference.py
 	@$(BIN)/python tools/completion_index.py
+	@$(BIN)/python tools/response_types.py
 
 # regenerate docs/images: the upgrade diagram, the terminal, and the web UI during a real upgrade
 pictures: $(STAMP)

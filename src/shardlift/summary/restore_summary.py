@@ -93,7 +93,7 @@ def iter_restore_problems(report: Mapping[str, Any]) -> Iterator[tuple[str, str]
         yield warning[0].upper() + warning[1:], ""
 
 
-def format_object_names(objects: Iterable[Mapping[str, str]]) -> str:
+def format_object_names(objects: Iterable[Mapping[str, Any]]) -> str:
     """Format object names grouped by kind, such as "ingest pipeline a, b; alias c"."""
     kinds: dict[str, list[str]] = {}
     for obj in objects:

@@ -65,7 +65,7 @@ def fetch_task_from_server(home: Path, task_id: str) -> dict[str, Any] | None:
     """Return the task, or None if no server responds. This uses far less CPU time than a CLI command."""
     server = find_local_server(home)
     try:
-        return None if server is None else NativeApiClient(server).get("tasks", task_id)
+        return None if server is None else dict(NativeApiClient(server).get("tasks", task_id))
     except ShardliftError:
         return None
 

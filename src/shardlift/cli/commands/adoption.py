@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -33,6 +33,9 @@ from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import command
 from shardlift.messages.remedy import advise
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 
 def adopt(
@@ -110,8 +113,8 @@ def adopt(
             "only one address responds, so Shardlift cannot monitor the cluster while that node is down: repeat this "
             f"command with several node URLs (no response from {', '.join(result['silent'])} at their own addresses)"
         )
-    if down := result.get("down"):  # older servers omit this field
-        _print_diagnosis_hint(down, result["diagnose_command"])
+    if (down := result.get("down")) and (diagnose := result["diagnose_command"]):  # older servers omit these fields
+        _print_diagnosis_hint(down, diagnose)
     if with_comma := [node["name"] for node in cluster["nodes"] if "," in node["name"]]:
         print_notice(f"the node name {with_comma[0]!r} contains a comma: CSS API clients will treat it as two nodes")
 
@@ -175,7 +178,7 @@ def _print_diagnosis_hint(down: list[str], diagnose: str) -> None:
     print_notice(advise("no response from {}. To find out why, run `{}`", format_names(down), diagnose))
 
 
-def _format_home_changes(changes: dict[str, Any] | None) -> str:
+def _format_home_changes(changes: api.HomeChangesDocument | None) -> str:
     if changes is None:  # older servers omit it
         return "unchecked"
     if changes["unchecked"]:

@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated, cast
 
 import typer
 
 from shardlift.cli.commands.clusters import Project
-from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import get_api_client
 from shardlift.cli.display.output import AsJson, print_json, print_notice, print_result, print_table
 from shardlift.cli.options.log_files import open_log_file
@@ -18,6 +17,9 @@ from shardlift.config.text_files import TEXT_MAX_BYTES
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.messages.formatting import format_timestamp, pluralize
 from shardlift.model.audit import CLUSTER_NAMING_ACTIONS
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -60,7 +62,7 @@ def list_(
     print_table(columns, rows, empty="no records yet", drop=["ADDRESS", "TASK"])
 
 
-def _describe_target(row: Document, names: Mapping[str, str]) -> str:
+def _describe_target(row: api.AuditDocument, names: Mapping[str, str]) -> str:
     name = names.get(row["cluster_id"])
     if name and row["subject"].startswith("ignoring "):
         return f"{name}, {row['subject']}"
@@ -79,7 +81,7 @@ def verify(
     if files:
         from shardlift.store.audit_chain import verify_lines  # noqa: PLC0415 - slow to import
 
-        result = asdict(verify_lines(_read_lines(files)))
+        result = cast("api.VerifiedDocument", asdict(verify_lines(_read_lines(files))))
         if not result["records"] and not result["problem"]:
             raise UsageError(
                 f"no records in {', '.join(map(str, files))}",

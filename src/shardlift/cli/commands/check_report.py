@@ -4,17 +4,24 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import shardlift
 from shardlift.cli.commands.reports import describe_policy_for_report, save_report
 from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.fallbacks import NO_SUMMARY
 from shardlift.cli.display.check import format_check_verdict, format_summary_facts
 from shardlift.messages.formatting import format_release, format_size, pluralize
 from shardlift.messages.quoting import to_printable
 from shardlift.messages.remedy import list_findings
 
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
-def build_cluster_report(client: NativeApiClient, ref: str, check: Document, path: Document | None) -> Document:
+
+def build_cluster_report(
+    client: NativeApiClient, ref: str, check: api.UpgradeCheckAnswer, path: api.UpgradePathReportDocument | None
+) -> Document:
     """Convert the check result of a registered cluster to the input for `write_report`.
 
     `path` is the upgrade path, if the upgrade needs one.
@@ -34,13 +41,13 @@ def fetch_release_reference(client: NativeApiClient, image_id: str) -> str:
     return image_id if ":" in image_id else str(client.get("images", image_id)["reference"])
 
 
-def merge_upgrade_path(check: Document, path: Document | None) -> Document:
+def merge_upgrade_path(check: api.CheckAnswer, path: api.UpgradePathReportDocument | None) -> Document:
     """Merge the verdict, findings and plan of an upgrade path, if there is one, into a check result."""
     if path is None:
-        return {"summary": None} | check | {"path": None}
+        return {"summary": None, **check, "path": None}
     findings = [finding for hop in path["hops"] for finding in list_findings(hop)]
     path_fields = {"ok": path["ok"], "findings": findings, "forecast": path["hops"][0].get("forecast")}
-    return check | path_fields | {"summary": path.get("summary"), "path": path}
+    return {**check, **path_fields, "summary": path.get("summary"), "path": path}
 
 
 def collect_report_facts(report: Document) -> dict[str, str]:
@@ -51,7 +58,7 @@ def collect_report_facts(report: Document) -> dict[str, str]:
         copies = report["shards"]
         facts["Cluster"] += f", {indices}, {pluralize(copies, 'shard copy', 'shard copies')}"
     facts["Version"] = " and ".join(map(format_release, report["running"]))
-    facts |= format_summary_facts(report.get("summary") or {})
+    facts |= format_summary_facts(report.get("summary") or NO_SUMMARY)
     if "policy" in report:
         facts |= describe_policy_for_report(
             report["policy"], (report["path"]["hops"][0] if report["path"] else report)["plan"]
@@ -64,7 +71,9 @@ def group_findings(report: Document) -> dict[str, list[Document]]:
 
     A warning is listed under "Host issues" if one of the summary's next steps refers to its rule.
     """
-    host_rules = {step["rule"] for step in (report.get("summary") or {}).get("steps", ())} if report["ok"] else set()
+    host_rules = (
+        {step["rule"] for step in (report.get("summary") or NO_SUMMARY).get("steps", ())} if report["ok"] else set()
+    )
     groups: dict[str, list[Document]] = {"Blocking issues": [], "Host issues": [], "Warnings": []}
     for finding in report["findings"]:
         warning = "Host issues" if finding["rule"] in host_rules else "Warnings"
@@ -82,8 +91,8 @@ def write_report(report: Document, file: Path) -> None:
     )  # fmt: skip
     text = pages.get_template("report.html").render(
         report=report,
-        verdict=format_check_verdict(report),
-        detail=(report.get("summary") or {}).get("detail"),
+        verdict=format_check_verdict(report.get("summary"), ok=report["ok"]),
+        detail=(report.get("summary") or NO_SUMMARY).get("detail"),
         facts=collect_report_facts(report),
         findings=group_findings(report),
         size=format_size,

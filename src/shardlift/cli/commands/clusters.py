@@ -5,14 +5,15 @@ from __future__ import annotations
 import json
 import sys
 from contextlib import suppress
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from shardlift.cli.commands.adoption import adopt, forget, inspect
 from shardlift.cli.commands.hooks import format_hook_fields, hook
 from shardlift.cli.commands.upgrade_paths import describe_upgrade_path
-from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.client import NativeApiClient
+from shardlift.cli.connection.fallbacks import NO_NOW, NO_STATUS
 from shardlift.cli.connection.session import get_api_client
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.operations import wait_for_operation
@@ -28,6 +29,9 @@ from shardlift.messages.quoting import command, request
 from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind, InstanceType, Strategy
 from shardlift.model.values import parse_comma_list
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -89,7 +93,7 @@ def create(
     }
     client = get_api_client(context)
     operation = wait_for_operation(client, client.post("clusters", body=body, project=project))
-    cluster = client.get("clusters", operation["cluster_id"], states=as_json)
+    cluster = client.get("clusters", operation["cluster_id"] or name, states=as_json)
     if as_json:
         _print_cluster(client, cluster, as_json=True)
         return
@@ -150,11 +154,13 @@ def role(
 def list_(context: typer.Context, project: Project = None, as_json: AsJson = False) -> None:
     """List all clusters, most urgent first. Use --project to list only one project's clusters."""
     # For each page, the server waits briefly for unreachable clusters.
-    clusters = get_api_client(context).fetch_all("clusters", page_size=_PAGE_SIZE, project=project, states=True)
+    clusters: list[api.ClusterDocument] = get_api_client(context).fetch_all(
+        "clusters", page_size=_PAGE_SIZE, project=project, states=True
+    )
     if as_json:
         print_json({"total": len(clusters), "clusters": clusters})
         return
-    clusters.sort(key=lambda cluster: (_get_current_status(cluster)["urgency"], cluster["name"]))
+    clusters.sort(key=lambda cluster: (_get_current_status(cluster).get("urgency", 0), cluster["name"]))
     twins = len({cluster["name"] for cluster in clusters}) < len(clusters)  # names can repeat across projects
     rows = [
         (
@@ -162,7 +168,7 @@ def list_(context: typer.Context, project: Project = None, as_json: AsJson = Fal
             cluster["cluster_id"] if twins else "",
             format_cluster_release(cluster),
             len(cluster["nodes"]),
-            _get_current_status(cluster)["text"],
+            _get_current_status(cluster).get("text"),
         )
         for cluster in clusters
     ]
@@ -170,8 +176,8 @@ def list_(context: typer.Context, project: Project = None, as_json: AsJson = Fal
     print_table(["NAME", "ID", "VERSION", "NODES", "NOW"], rows, empty=empty, drop=("NODES", "VERSION"))
 
 
-def _get_current_status(cluster: Document) -> Document:
-    return cluster.get("now") or {"urgency": 0, "text": None}  # older servers omit this field
+def _get_current_status(cluster: api.ClusterDocument) -> api.NowDocument:
+    return cluster.get("now") or NO_NOW
 
 
 @app.command("show")
@@ -203,7 +209,7 @@ def delete(
         print_notice(f"deleted cluster {cluster_info['name']} and its data")
 
 
-def _confirm_deletion(cluster: Document) -> None:
+def _confirm_deletion(cluster: api.ClusterDocument) -> None:
     """Prompt the user to confirm the deletion. Raises BusyError instead if a task is running."""
     name = cluster["name"]
     if cluster["busy_with"] is not None:
@@ -237,7 +243,7 @@ def parse_role_counts(text: str) -> dict[InstanceType, int]:
     return counts
 
 
-def _print_cluster(client: NativeApiClient, cluster: Document, *, as_json: bool) -> None:
+def _print_cluster(client: NativeApiClient, cluster: api.ClusterDocument, *, as_json: bool) -> None:
     """Print a cluster and its latest upgrade path."""
     route = None
     with suppress(NotFoundError):
@@ -278,7 +284,7 @@ def _print_cluster(client: NativeApiClient, cluster: Document, *, as_json: bool)
     add_next_steps(output.add_blank_line(), summary, _fetch_task_reference(client, cluster), excluded=this).print()
 
 
-def _fetch_task_reference(client: NativeApiClient, cluster: Document) -> Document:
+def _fetch_task_reference(client: NativeApiClient, cluster: api.ClusterDocument) -> api.Status:
     """Fetch the cluster status, which is used to shorten the task ID in suggested commands.
 
     Return an empty dict if there is no task to refer to.
@@ -286,4 +292,4 @@ def _fetch_task_reference(client: NativeApiClient, cluster: Document) -> Documen
     if _get_current_status(cluster).get("phase", "none") not in {"none", "done"} or cluster.get("kept"):
         with suppress(ShardliftError):  # not supported by older servers
             return client.get("clusters", cluster["cluster_id"], "status")
-    return {}
+    return NO_STATUS

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 from rich.text import Text
@@ -22,6 +22,9 @@ from shardlift.messages.formatting import format_names
 from shardlift.model.job import JobKind
 from shardlift.model.values import parse_comma_list
 from shardlift.model.values.numbers import parse_duration
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 _INDENT = 4
 
@@ -91,8 +94,8 @@ def compare(
         wait_for_operation_or_abort(
             client, started["operation"], "stopping the comparison and deleting its sandbox ..."
         )
-    address = ("clusters", cluster, "comparisons", started["comparison_id"])
-    result = client.get(*address, values=show_values)
+    comparison = started["comparison_id"]
+    result = client.get("clusters", cluster, "comparisons", comparison, values=show_values)
     if as_json:
         print_json(result)
     else:
@@ -100,7 +103,8 @@ def compare(
     if show_values and not all(difference["example"] for difference in result["differences"]):
         print_notice("values are unavailable because another process ran the comparison; run it again to see them")
     if report is not None:
-        save_report(client.get(*address, "report", values=show_values)["html"], report, "--report")
+        page = client.get("clusters", cluster, "comparisons", comparison, "report", values=show_values)
+        save_report(page["html"], report, "--report")
     if not _has_passed(result):
         raise typer.Exit(RefusedError.exit_code)
 
@@ -122,36 +126,38 @@ def _parse_fail_on(values: list[str]) -> tuple[str, ...]:
     return parse_selectors(parse_comma_list(values) or ("",), "--fail-on")
 
 
-def _has_passed(result: Document) -> bool:
-    return bool(result["gate"]["passed"] if result.get("gate") else result["ok"])
+def _has_passed(result: api.ComparisonDocument) -> bool:
+    return bool(gate["passed"] if (gate := result.get("gate")) else result["ok"])
 
 
-def render_comparison(result: Document) -> OutputBuffer:
+def render_comparison(result: api.ComparisonDocument) -> OutputBuffer:
     """Render a comparison: its verdict, the application's findings, other engine changes and details."""
     summary = result["summary"]
+    assert summary is not None, "a finished comparison has a summary"
     passed = _has_passed(result)
     state = "warn" if passed != (summary["state"] == "ok") else "ok" if passed else "block"
-    output = add_summary(OutputBuffer(make_stdout_console()), summary | {"state": state})
+    output = add_summary(OutputBuffer(make_stdout_console()), {**summary, "state": state})
     _add_coverage_steps(output, summary)
     old, new = (result[end].partition(":")[2] for end in ("from", "to"))
     generated = [entry for entry in result["differences"] if not entry.get("application", True)]
     for difference in (candidate for candidate in result["differences"] if candidate not in generated):
         severe = difference.get("alters_results", difference["breaks"])
-        shown = difference["example"] or difference
+        shown = difference["example"] or {
+            "request": difference["shape"],
+            "old": difference["old"],
+            "new": difference["new"],
+        }
         lead = Text.assemble(output.get_status_symbol("block" if severe else "warn"), " ")
         output.add_blank_line().text(difference["title"], lead=lead, style="bold" if severe else "")
         responses = {old: shown["old"], new if new != old else "Then": shown["new"]}
-        output.add_fields(
-            {**difference["places"], "Example": shown.get("request", difference["shape"]), **responses}, indent=_INDENT
-        )
+        output.add_fields({**difference["places"], "Example": shown["request"], **responses}, indent=_INDENT)
         output.text(difference["remedy"], indent=_INDENT)
     if generated:
         output.add_blank_line().text("Engine changes found only by generated queries", style="bold")
     for difference in generated:
-        shown = difference["example"] or difference
         output.text(difference["title"], lead=Text("- "), indent=2)
-        if difference["example"]:
-            output.add_fields({"Example": shown["request"], old: shown["old"], new: shown["new"]}, indent=_INDENT)
+        if example := difference["example"]:
+            output.add_fields({"Example": example["request"], old: example["old"], new: example["new"]}, indent=_INDENT)
     if generated:
         output.text("Use --report or --json for an example and a remedy for each.", indent=2)
     if changed_defaults := result.get("changed_defaults"):
@@ -164,7 +170,7 @@ def render_comparison(result: Document) -> OutputBuffer:
     return output
 
 
-def _add_coverage_steps(output: OutputBuffer, summary: Document) -> None:
+def _add_coverage_steps(output: OutputBuffer, summary: api.SummaryDocument) -> None:
     for step in summary["steps"]:
         output.text(f"{step['title']}. {step['text']}", indent=2)
         if step["command"]:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import json
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import get_api_client
 from shardlift.cli.display.output import AsJson, print_fields, print_json, print_notice, print_table
 from shardlift.cli.options.completion import complete_cluster_name
@@ -16,6 +15,9 @@ from shardlift.messages.formatting import pluralize
 from shardlift.messages.remedy import advise
 from shardlift.model import FaultKind
 from shardlift.model.values.numbers import parse_duration
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 app = typer.Typer(no_args_is_help=True, help="Inject faults into simulated clusters.")
 
@@ -94,9 +96,8 @@ def clear(
             value=fault,
             remedy=advise("`shardlift fault list` shows the IDs"),
         )
-    cleared = get_api_client(context, in_process_only=True).delete(
-        "faults", *([fault] if fault else []), cluster=cluster
-    )
+    client = get_api_client(context, in_process_only=True)
+    cleared = client.delete("faults", fault, cluster=cluster) if fault else client.delete("faults", cluster=cluster)
     if not as_json:
         print_notice(f"cleared {pluralize(cleared['total'], 'fault')}")
     _print_faults(cleared, as_json=as_json)
@@ -109,12 +110,21 @@ def _parse_json_or_text(text: str) -> object:
         return text
 
 
-def _print_faults(response: Document, *, as_json: bool) -> None:
+def _print_faults(response: api.FaultList, *, as_json: bool) -> None:
     if as_json:
         print_json(response)
         return
     rows = [
-        [fault[name] for name in ("fault_id", "kind", "node", "order", "call", "status", "factor", "times")]
+        (
+            fault["fault_id"],
+            fault["kind"],
+            fault["node"],
+            fault["order"],
+            fault["call"],
+            fault["status"],
+            fault["factor"],
+            fault["times"],
+        )
         for fault in response["faults"]
     ]
     print_table(["ID", "KIND", "NODE", "ORDER", "CALL", "STATUS", "FACTOR", "TIMES"], rows, empty="no faults")

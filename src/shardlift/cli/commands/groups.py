@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -38,6 +38,9 @@ from shardlift.messages.remedy import advise, list_findings
 from shardlift.model import UpgradePathStatus
 from shardlift.model.wait import CHECK_STAGE
 from shardlift.summary.rebuilds import describe_missing_snapshots
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 OtherClusters = Annotated[
     list[str] | None,
@@ -102,7 +105,7 @@ def _preview_group(session: Session, body: Document, *, as_json: bool) -> None:
         hold_for_warnings(session, preview, warnings)
 
 
-def _announce_preview_warnings(session: Session, preview: Document) -> list[Mapping[str, Any]]:
+def _announce_preview_warnings(session: Session, preview: api.GroupCheckDocument) -> list[Mapping[str, Any]]:
     """Print the warnings as the response to the start will name them: with their cluster, if there are several."""
     clusters = preview["clusters"]
     findings = [
@@ -116,7 +119,7 @@ def _announce_preview_warnings(session: Session, preview: Document) -> list[Mapp
     return announce_warnings(session, findings, "" if clusters[1:] else clusters[0]["name"])
 
 
-def _announce_group_warnings(session: Session, group: Document) -> None:
+def _announce_group_warnings(session: Session, group: api.StartedGroupDocument) -> None:
     """Print the new warnings of a started group, and keep its tasks from repeating them without the cluster's name."""
     clusters, findings = group["clusters"], group.get("findings", ())
     announce_warnings(session, findings, "" if clusters[1:] else clusters[0]["name"])
@@ -126,7 +129,7 @@ def _announce_group_warnings(session: Session, group: Document) -> None:
         select_new_warnings(session, (entry | {"subject": entry["subject"].removesuffix(suffix)} for entry in own))
 
 
-def _confirm_rebuild(group: Document, *, as_json: bool) -> None:
+def _confirm_rebuild(group: api.GroupCheckDocument, *, as_json: bool) -> None:
     """List the old indices of upgrades with one hop, and prompt. Raises RefusedError unless confirmed."""
     _print_rebuilds(group, reindex=True)
     if as_json or not is_interactive() or not typer.confirm("Rebuild these indices, and then upgrade?", err=True):
@@ -135,7 +138,7 @@ def _confirm_rebuild(group: Document, *, as_json: bool) -> None:
         )
 
 
-def _print_rebuilds(group: Document, *, reindex: bool) -> None:
+def _print_rebuilds(group: api.GroupCheckDocument, *, reindex: bool) -> None:
     clusters = [cluster for cluster in group["clusters"] if any(hop["rebuild_first"] for hop in cluster["hops"])]
     for cluster in clusters:
         names = dict.fromkeys(name for hop in cluster["hops"] for name in hop["rebuild_first"])
@@ -158,7 +161,7 @@ def _needs_multiple_hops(client: NativeApiClient, body: Document) -> bool:
     return bool(body["via"]) or any(cluster.get("hops_needed") != 1 for cluster in clusters)
 
 
-def _confirm_upgrade_path(group: Document, *, reindex: bool, as_json: bool) -> None:
+def _confirm_upgrade_path(group: api.GroupCheckDocument, *, reindex: bool, as_json: bool) -> None:
     """Print the check result and prompt to confirm a multi-hop upgrade. Raises RefusedError unless confirmed."""
     if not as_json:
         _print_group(group)
@@ -175,7 +178,7 @@ def _confirm_upgrade_path(group: Document, *, reindex: bool, as_json: bool) -> N
         )
 
 
-def _watch_group(session: Session, group: Document, last: str, *, as_json: bool) -> CommandResult:
+def _watch_group(session: Session, group: api.GroupDocument, last: str, *, as_json: bool) -> CommandResult:
     """Watch the upgrades of a group.
 
     If the group has only one cluster, the result contains that cluster's upgrade path instead of the group, to match
@@ -190,18 +193,18 @@ def _watch_group(session: Session, group: Document, last: str, *, as_json: bool)
     unfinished = follow_group_members(session, group["clusters"], last, can_prompt=not as_json)
     group = client.get("groups", group["group_id"])
     if not as_json:
-        _print_group(group)
+        _print_group(group, has_succeeded=group["status"] == UpgradePathStatus.SUCCESS)
     if unfinished is not None and unfinished.left_early:
         return replace(unfinished, document=group)
     return CommandResult(0 if group["status"] == UpgradePathStatus.SUCCESS else 1, group)
 
 
-def _print_group(group: Document) -> None:
+def _print_group(group: api.GroupDocument | api.GroupCheckDocument, *, has_succeeded: bool = False) -> None:
     """Print the summary of a group or its check, followed by one line per cluster."""
     output = add_summary(OutputBuffer(make_stdout_console()), group["summary"])
     rows = [
         (output.get_status_symbol(cluster["state"]), cluster["name"], cluster["text"]) for cluster in group["clusters"]
     ]
-    if group.get("status") != UpgradePathStatus.SUCCESS:  # after success, all rows would be identical
+    if not has_succeeded:  # after success, all rows would be identical
         output.add_blank_line().add_table(("", "", ""), rows, indent=2)
     output.print()

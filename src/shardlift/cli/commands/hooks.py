@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import get_api_client
 from shardlift.cli.display.output import AsJson, print_fields, print_json, print_notice
 from shardlift.cli.options.common import ClusterRef, normalize_node_types, split_command_option
@@ -15,6 +14,9 @@ from shardlift.config.text_files import decode_text, read_file_or_stdin
 from shardlift.errors import UsageError
 from shardlift.model import DEFAULT_HOOK_TYPES, HookKind, InstanceType, Leftovers
 from shardlift.model.values import parse_comma_list
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 _DEFAULT_TYPES = ",".join(DEFAULT_HOOK_TYPES)
 
@@ -94,9 +96,11 @@ def hook(
     _print_hook(result, as_json=as_json)
 
 
-def _print_hook(cluster: Document, *, as_json: bool) -> None:
+def _print_hook(cluster: api.HookAnswer | api.ClusterDocument, *, as_json: bool) -> None:
     if as_json:
-        print_json({name: cluster[name] for name in ("cluster_id", "name", "traffic_hook")})
+        print_json(
+            {"cluster_id": cluster["cluster_id"], "name": cluster["name"], "traffic_hook": cluster["traffic_hook"]}
+        )
     elif cluster["traffic_hook"] is None:
         print_notice(f"cluster {cluster['name']} has no traffic hook, so clients must retry on another node")
     else:

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 
 from shardlift.cli.commands.tasks import show_started_task
-from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.client import NativeApiClient
 from shardlift.cli.connection.session import Session, format_watch_hint
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.outcome import CommandResult
@@ -23,7 +24,11 @@ from shardlift.messages.remedy import read_remedy
 from shardlift.model import TaskStatus
 from shardlift.model.values.releases import normalize_release
 
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
+
 Start = Callable[[Sequence[str]], CommandResult]
+States = Sequence[tuple[str, "api.TargetStateDocument"]]  # each with the cluster as the operator named it
 _PARTIAL_VERSION = re.compile(r"(?:[a-z]+:)?(?:latest|\d+(?:\.\d+)?)")
 
 
@@ -35,7 +40,7 @@ def upgrade_if_needed(
     Raises RefusedError before starting any upgrade if a cluster requires an operator's decision.
     """
     states = _fetch_upgrade_states(session.get_client(), refs, image)
-    if _PARTIAL_VERSION.fullmatch(normalize_release(image)) and any(state["state"] == "reached" for state in states):
+    if _PARTIAL_VERSION.fullmatch(normalize_release(image)) and any(state["state"] == "reached" for _, state in states):
         print_notice(f"--to {image} covers only the releases that Shardlift knows; update it to find newer ones")
     try:
         return _attach_to_or_start_upgrade(session, states, start, watch=watch, as_json=as_json)
@@ -46,9 +51,9 @@ def upgrade_if_needed(
         return _attach_to_or_start_upgrade(session, latest, start, watch=watch, as_json=as_json)
 
 
-def _fetch_upgrade_states(client: NativeApiClient, refs: Sequence[str], image: str) -> list[Document]:
-    states = [client.get("clusters", ref, "upgrade", to=image) | {"ref": ref} for ref in refs]
-    for state in states:
+def _fetch_upgrade_states(client: NativeApiClient, refs: Sequence[str], image: str) -> States:
+    states = [(ref, client.get("clusters", ref, "upgrade", to=image)) for ref in refs]
+    for _, state in states:
         if state["state"] not in {"needed", "reached", "running"}:
             raise RefusedError(f"no upgrade was started: {state['reason']}", remedy=read_remedy(state))
         if state["reason"]:
@@ -57,58 +62,62 @@ def _fetch_upgrade_states(client: NativeApiClient, refs: Sequence[str], image: s
 
 
 def _attach_to_or_start_upgrade(
-    session: Session, states: Sequence[Document], start: Start, *, watch: bool, as_json: bool
+    session: Session, states: States, start: Start, *, watch: bool, as_json: bool
 ) -> CommandResult:
-    running = [state for state in states if state["state"] == "running"]
-    needed = [state["ref"] for state in states if state["state"] == "needed"]
+    running = [(ref, state) for ref, state in states if state["state"] == "running"]
+    needed = [ref for ref, state in states if state["state"] == "needed"]
     if not running and not needed:
         if not as_json:
             _print_already_upgraded(states)
         return CommandResult(0, {"changed": False, "status": TaskStatus.SUCCESS})
     if running and needed and not watch:
         raise BusyError(
-            f"{running[0]['name']} is still being upgraded, and {format_names(needed)} must wait for that",
+            f"{running[0][1]['name']} is still being upgraded, and {format_names(needed)} must wait for that",
             remedy="add --watch, or repeat the command when that upgrade has succeeded",
         )
-    for state in states:
+    for _, state in states:
         if state["state"] == "reached":
             print_notice(f"skipping {state['name']}, which already runs {format_release(state['target'])}")
     outcome = CommandResult(0)
-    for state in running if watch else running[:1]:
+    for ref, state in running if watch else running[:1]:
         print_notice(
             f"attaching to the running upgrade of {state['name']}, which keeps the options that it started with"
         )
         outcome = (
-            _follow_running_upgrade(session, state, as_json=as_json)
+            _follow_running_upgrade(session, ref, state, as_json=as_json)
             if watch
-            else _show_running_upgrade(session, state, as_json=as_json)
+            else _show_running_upgrade(session, ref, state, as_json=as_json)
         )
         if outcome.code or outcome.left_early:
             return outcome
     return start(needed) if needed else outcome
 
 
-def _print_already_upgraded(states: Sequence[Document]) -> None:
+def _print_already_upgraded(states: States) -> None:
     output = OutputBuffer(make_stdout_console())
-    for state in states:
+    for _, state in states:
         output.add_headline(
             "ok", f"All managed nodes of {state['name']} already run {format_release(state['target'])}."
         )
     output.text("Nothing was changed.", indent=2).print()
 
 
-def _follow_running_upgrade(session: Session, state: Document, *, as_json: bool) -> CommandResult:
-    if state["route_id"] is None:
+def _follow_running_upgrade(
+    session: Session, ref: str, state: api.TargetStateDocument, *, as_json: bool
+) -> CommandResult:
+    if state["route_id"] is None and state["task_id"]:
         return follow_task(session, state["task_id"], can_prompt=not as_json)
-    return follow_upgrade_path_in_group(session, state["ref"], can_prompt=not as_json)
+    return follow_upgrade_path_in_group(session, ref, can_prompt=not as_json)
 
 
-def _show_running_upgrade(session: Session, state: Document, *, as_json: bool) -> CommandResult:
+def _show_running_upgrade(
+    session: Session, ref: str, state: api.TargetStateDocument, *, as_json: bool
+) -> CommandResult:
     client = session.get_client()
-    if state["route_id"] is None:
+    if state["route_id"] is None and state["task_id"]:
         return show_started_task(session, client.get("tasks", state["task_id"]), as_json=as_json)
-    path = client.get("clusters", state["ref"], "route")
+    path = client.get("clusters", ref, "route")
     if not as_json:
         print_upgrade_path(client, path, as_json=False)
-    print_notice(format_watch_hint(session, format_path_watch_command(path, state["ref"]), path["cluster_id"]))
+    print_notice(format_watch_hint(session, format_path_watch_command(path, ref), path["cluster_id"]))
     return CommandResult(0, path)

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from collections import Counter
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import get_api_client
 from shardlift.cli.display.operations import wait_for_operation
 from shardlift.cli.display.output import AsJson, print_fields, print_json, print_notice, print_table
 from shardlift.messages.formatting import format_size
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -82,7 +84,7 @@ def refresh(context: typer.Context, as_json: AsJson = False) -> None:
         print_notice("to add one, download its archive, then run `shardlift image add FILE`")
 
 
-def _print_image(image: Document, *, as_json: bool) -> None:
+def _print_image(image: api.StoredImageDocument, *, as_json: bool) -> None:
     if as_json:
         print_json(image)
         return

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import math
-from typing import Annotated
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from shardlift.cli.commands.clusters import Project
-from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import get_api_client, get_cli_session, load_stored_credentials
 from shardlift.cli.display.output import AsJson, print_fields, print_json, print_notice, print_result, print_table
 from shardlift.errors import parse_value
 from shardlift.messages.formatting import format_duration, format_timestamp
 from shardlift.model.values.numbers import parse_retention_period
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 app = typer.Typer(no_args_is_help=True)
 master = typer.Typer(no_args_is_help=True)
@@ -113,7 +116,7 @@ def rotate_master(context: typer.Context, as_json: AsJson = False) -> None:
     print_notice("older database backups need the old master key: keep the key with them, or delete them")
 
 
-def print_new_secrets(context: typer.Context, key: Document, *, as_json: bool) -> None:
+def print_new_secrets(context: typer.Context, key: api.CredentialsDocument, *, as_json: bool) -> None:
     """Print a key's new secrets, and report whether they are saved in the local profile."""
     _print_document(key, as_json=as_json)
     profile = load_stored_credentials(get_cli_session(context).state_dir)
@@ -123,7 +126,7 @@ def print_new_secrets(context: typer.Context, key: Document, *, as_json: bool) -
         print_notice("save these secrets now: Shardlift cannot show them again")
 
 
-def _print_document(document: Document, *, as_json: bool) -> None:
+def _print_document(document: Mapping[str, object], *, as_json: bool) -> None:
     if as_json:
         print_json(document)
     else:

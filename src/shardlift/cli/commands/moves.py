@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from shardlift.cli.commands.tasks import show_or_watch_task
-from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.client import NativeApiClient
 from shardlift.cli.connection.session import get_api_client, get_cli_session
 from shardlift.cli.display.activities import post_and_show_progress
 from shardlift.cli.display.announcements import announce_stages
@@ -33,6 +33,9 @@ from shardlift.errors import RefusedError, ShardliftError, UsageError
 from shardlift.messages.formatting import format_names
 from shardlift.model.finding import NAMES_KNOWN
 from shardlift.model.values import parse_comma_list
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 DryRun = Annotated[bool, typer.Option("--check", help="Only run the checks and the dry run. Makes no changes.")]
 
@@ -190,12 +193,11 @@ def _warn_about_unknown_names(client: NativeApiClient, ref: str, by: str, value:
     """
     with suppress(ShardliftError):  # starting the task reports the error
         nodes = client.get("clusters", ref, states=False)["nodes"]
-        if {*parse_comma_list(value)} - {
-            node[key] for node in nodes for key in (("zone",) if by == "az" else ("id", "name"))
-        }:
-            for finding in post_and_show_progress(client, ref, "restart", "checks", body={"by": by, "value": value})[
-                "findings"
-            ]:
+        known = {name for node in nodes for name in ((node["zone"],) if by == "az" else (node["id"], node["name"]))}
+        if {*parse_comma_list(value)} - known:
+            body = {"by": by, "value": value}
+            report: api.CheckAnswer = post_and_show_progress(client, ref, "restart", "checks", body=body)
+            for finding in report["findings"]:
                 if finding["rule"] == NAMES_KNOWN:
                     print_notice(f"warning: {finding['reason']}; {finding['remedy']}")
 
@@ -205,7 +207,7 @@ def _check_or_start_task(
 ) -> None:
     client = get_api_client(context)
     if check:
-        report = post_and_show_progress(client, ref, move, "checks", body=body)
+        report: api.CheckAnswer = post_and_show_progress(client, ref, move, "checks", body=body)
         if as_json:
             print_json(report)
         else:
@@ -213,9 +215,9 @@ def _check_or_start_task(
         raise typer.Exit(RefusedError.exit_code if report["plan"] is None else 0)
     session = get_cli_session(context)
 
-    def announce(progress: Document) -> None:
+    def announce(progress: api.ActivityList | api.TaskDocument) -> None:
         announce_stages(session, progress.get("stages", ()))
 
-    task = post_and_show_progress(client, ref, move, body=body, announce=announce)
+    task: api.TaskDocument = post_and_show_progress(client, ref, move, body=body, announce=announce)
     announce(task)
     raise typer.Exit(show_or_watch_task(get_cli_session(context), task, watch=watch, as_json=as_json))

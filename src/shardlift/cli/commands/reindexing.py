@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import get_api_client, get_cli_session
 from shardlift.cli.display.findings import add_findings, add_remedy
 from shardlift.cli.display.layout import OutputBuffer
@@ -21,6 +20,9 @@ from shardlift.messages.remedy import advise
 from shardlift.model.job import JobKind
 from shardlift.summary.rebuilds import STOP_DASHBOARDS, describe_missing_snapshots
 from shardlift.summary.wording import format_count
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 
 def reindex(
@@ -78,7 +80,7 @@ def reindex(
         raise typer.Exit(RefusedError.exit_code)
 
 
-def _print_reindex_plan(plan: Document, cluster: str, image: str) -> None:
+def _print_reindex_plan(plan: api.ReindexPlanDocument, cluster: str, image: str) -> None:
     rows = [
         (
             rebuild["index"],

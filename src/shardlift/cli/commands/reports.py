@@ -16,9 +16,9 @@ def save_task_report(client: NativeApiClient, task: str, file: Path | None, *, a
     if file is None:
         cluster = client.get("tasks", report["task_id"], "status")["name"]
         file = Path(f"{cluster}-{report['task_id'][:8]}.html")
-    save_report(report.pop("html"), file, "FILE")
+    save_report(report["html"], file, "FILE")
     if as_json:
-        print_json(report | {"file": str(file)})
+        print_json({name: value for name, value in report.items() if name != "html"} | {"file": str(file)})
 
 
 def describe_policy_for_report(policy: Document, plan: Document | None) -> dict[str, str]:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from shardlift.cli.connection.client import Document
+from typing import TYPE_CHECKING
+
 from shardlift.cli.connection.session import Session
 from shardlift.cli.display.activities import post_and_show_progress
 from shardlift.cli.display.layout import OutputBuffer
@@ -11,8 +12,11 @@ from shardlift.cli.display.prompts import confirm_by_typing_name, require_termin
 from shardlift.messages.formatting import format_release, format_size, format_timestamp
 from shardlift.messages.quoting import command
 
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
-def confirm_and_start_rollback(session: Session, ref: str, *, yes: bool, rehearse: bool) -> Document:
+
+def confirm_and_start_rollback(session: Session, ref: str, *, yes: bool, rehearse: bool) -> api.TaskDocument:
     """Show what a rollback would lose, prompt for confirmation, and return the new rollback task."""
     client = session.get_client()
     check = client.post("tasks", ref, "rollback", "checks")
@@ -34,9 +38,10 @@ def confirm_and_start_rollback(session: Session, ref: str, *, yes: bool, rehears
         confirm_by_typing_name(name, f"Type {name} to roll back", "nothing was changed")
     skip = {} if rehearse else {"rehearse": False}  # older servers reject this field
     # Use the upgrade's ID, because `ref` may resolve to a different task by the time the user confirms.
-    return post_and_show_progress(
+    rollback: api.TaskDocument = post_and_show_progress(
         client, name, "rollback", body={"confirm": name, **skip}, task=rollback_data["task_id"]
     )
+    return rollback
 
 
 def finalize_upgrade(session: Session, ref: str, *, as_json: bool) -> None:

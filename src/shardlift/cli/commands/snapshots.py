@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
@@ -33,6 +33,9 @@ from shardlift.model import SnapshotState
 from shardlift.model.snapshot import VerificationStatus
 from shardlift.summary.wording import to_sentence
 
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
+
 app = typer.Typer(no_args_is_help=True)
 
 SnapshotRef = Annotated[str, typer.Argument(help="Snapshot name or ID.", autocompletion=complete_snapshot_name)]
@@ -40,6 +43,7 @@ SnapshotRef = Annotated[str, typer.Argument(help="Snapshot name or ID.", autocom
 _POLL_INTERVAL_S = 1.0
 _UPGRADE_DOCS = "shardlift docs snapshots#during-an-upgrade"
 _FINAL_STATUSES = {"ok": "SUCCESS", "trouble": "FAILED"}
+_RestorePath = tuple[Literal["clusters"], str, Literal["snapshots"], str, Literal["restore"]]
 _STATE_LABELS: Mapping[str, str] = {SnapshotState.RUNNING: "in progress", SnapshotState.SUCCESS: "complete"}
 _VERIFICATIONS: Mapping[str, str] = {
     VerificationStatus.FAILED: ", failed verification",
@@ -143,7 +147,7 @@ def restore(
 ) -> None:
     """Restore indices, and any missing aliases, templates, pipelines and scripts. Exits with code 1 if it fails."""
     client = get_api_client(context)
-    path = ("clusters", cluster, "snapshots", snapshot, "restore")
+    path: _RestorePath = ("clusters", cluster, "snapshots", snapshot, "restore")
     options = {"replace": replace, "global_state": global_state, "feature_states": feature_states}
     body: Document = {"into": into, "indices": indices, "rename": rename}
     body |= {name: value for name, value in options.items() if value}  # an older server rejects these fields
@@ -159,7 +163,7 @@ def restore(
     _report_restore(client, started, no_wait=no_wait, as_json=as_json)
 
 
-def _report_restore(client: NativeApiClient, started: Document, *, no_wait: bool, as_json: bool) -> None:
+def _report_restore(client: NativeApiClient, started: api.BegunDocument, *, no_wait: bool, as_json: bool) -> None:
     """Follow a restore that the engine has accepted. What it has replaced is printed even if that fails."""
     summary = None
     failure: ShardliftError | None = None
@@ -219,7 +223,9 @@ def rotate(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False)
     output.command(command("shardlift snapshot create {}", cluster)).print()
 
 
-def _post_confirmed_restore(client: NativeApiClient, path: tuple[str, ...], body: Document, target: str) -> Document:
+def _post_confirmed_restore(
+    client: NativeApiClient, path: _RestorePath, body: Document, target: str
+) -> api.BegunDocument:
     print_notice("taking a safety snapshot of what is still readable")
     try:
         return client.post(*path, body=body | {"confirm": target})
@@ -235,14 +241,14 @@ def _confirm_restore(consequence: str, cluster: str) -> None:
     confirm_by_typing_name(cluster, f"Type {cluster} to continue", "nothing was changed")
 
 
-def _get_listed_snapshot(wanted: Document, listed: list[Document]) -> Document:
+def _get_listed_snapshot(wanted: api.SnapshotDocument, listed: list[api.SnapshotDocument]) -> api.SnapshotDocument:
     for snapshot in listed:
         if snapshot["snapshot_id"] == wanted["snapshot_id"]:
             return snapshot
     raise NotFoundError(f"another client deleted snapshot {wanted['name']} meanwhile", remedy="take a new snapshot")
 
 
-def _print_snapshot_result(snapshot: Document, cluster: str) -> None:
+def _print_snapshot_result(snapshot: api.SnapshotDocument, cluster: str) -> None:
     output = OutputBuffer(make_stdout_console())
     name = snapshot["name"]
     state = snapshot["state"]
@@ -269,16 +275,16 @@ def _print_snapshot_result(snapshot: Document, cluster: str) -> None:
     output.print()
 
 
-def _has_failed_verification(snapshot: Document) -> bool:
+def _has_failed_verification(snapshot: api.SnapshotDocument) -> bool:
     return bool(snapshot.get("verification") == VerificationStatus.FAILED)
 
 
-def _needs_new_version(snapshot: Document) -> bool:
+def _needs_new_version(snapshot: api.SnapshotDocument) -> bool:
     """Return whether to show the required version. An unsafe snapshot does not count for any version."""
     return bool(snapshot.get("required_version")) and not snapshot.get("unsafe")
 
 
-def _format_snapshot_state(snapshot: Document) -> str:
+def _format_snapshot_state(snapshot: api.SnapshotDocument) -> str:
     missing = f"{snapshot['failed_shards']} of {pluralize(snapshot['shards'], 'shard')} missing"
     label = _STATE_LABELS.get(snapshot["state"], snapshot["state"].lower())
     label += ", unsafe after rollback" if snapshot.get("unsafe") else ""

@@ -27,18 +27,17 @@ def status(
     """Show the status of all clusters, most urgent first, or of one cluster and its nodes."""
     session = get_cli_session(context)
     client = session.get_client()
-    response = (
-        client.get("status", all=everything or as_json)
-        if cluster is None
-        else client.get("clusters", cluster, "status")
-    )
+    if cluster is not None:
+        cluster_status = client.get("clusters", cluster, "status")
+        if as_json:
+            print_json(cluster_status)
+        else:
+            print_cluster_status(cluster_status, everything=everything)
+        return
+    overview = client.get("status", all=everything or as_json)
     if as_json:
-        print_json(response)
-    elif cluster is None:
-        print_status_overview(response)
-        for entry in (candidate for candidate in response["clusters"] if candidate["now"].get("interrupted")):
-            print_notice(
-                format_watch_hint(session, command("shardlift task watch {}", entry["name"]), entry["cluster_id"])
-            )
-    else:
-        print_cluster_status(response, everything=everything)
+        print_json(overview)
+        return
+    print_status_overview(overview)
+    for entry in (candidate for candidate in overview["clusters"] if candidate["now"].get("interrupted")):
+        print_notice(format_watch_hint(session, command("shardlift task watch {}", entry["name"]), entry["cluster_id"]))

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
 from shardlift.cli.commands.reports import save_task_report
 from shardlift.cli.commands.rollback import confirm_and_start_rollback, finalize_upgrade
-from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.client import NativeApiClient
+from shardlift.cli.connection.fallbacks import NO_SUMMARY, as_status
 from shardlift.cli.connection.lookups import find_pending_upgrade, find_upgrade_path
 from shardlift.cli.connection.session import Session, format_watch_hint, get_api_client, get_cli_session
 from shardlift.cli.display.layout import OutputBuffer
@@ -35,6 +36,9 @@ from shardlift.errors import NotFoundError, ShardliftError, UsageError
 from shardlift.messages.quoting import command
 from shardlift.model import TaskStatus, UpgradePathStatus
 from shardlift.summary.phase import Phase
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -91,7 +95,7 @@ def show(
         print_cluster_status(client.get("clusters", task, "status"), everything=verbose)
         raise typer.Exit(error.exit_code) from None  # a script can still tell that there is no task
     later = path if path is not None and is_path_newer_than_task(path, task_info) else None
-    status = task_info if as_json else _fetch_task_status(client, task_info)
+    status = as_status(task_info) if as_json else _fetch_task_status(client, task_info)
     if as_json:
         is_pending = later is not None and later["status"] == UpgradePathStatus.RUNNING
         print_json(task_info | {"pending_upgrade": later if is_pending else None})
@@ -104,11 +108,11 @@ def show(
         warn_if_no_server(get_cli_session(context), status)
 
 
-def _is_in_progress(task: Document) -> bool:
+def _is_in_progress(task: api.TaskDocument) -> bool:
     return task["status"] == TaskStatus.RUNNING and not (task["paused"] and task["at_rest"])
 
 
-def _fetch_task_status(client: NativeApiClient, task: Document) -> Document:
+def _fetch_task_status(client: NativeApiClient, task: api.TaskDocument) -> api.Status:
     """Fetch the task's status, or return `task` unchanged if the request fails.
 
     Errors are suppressed because the command may already have changed the task, and must not appear to have failed.
@@ -116,8 +120,8 @@ def _fetch_task_status(client: NativeApiClient, task: Document) -> Document:
     with suppress(ShardliftError):
         return client.get("tasks", task["task_id"], "status")
     with suppress(ShardliftError):  # older servers provide only the summary, if anything
-        return client.get("tasks", task["task_id"], summary=True)
-    return task
+        return as_status(client.get("tasks", task["task_id"], summary=True))
+    return as_status(task)
 
 
 @app.command("watch")
@@ -332,7 +336,9 @@ def finalize(context: typer.Context, task: TaskId, as_json: AsJson = False) -> N
     finalize_upgrade(get_cli_session(context), task, as_json=as_json)
 
 
-def _control_pending_upgrade(session: Session, ref: str, action: str, *, watch: bool, as_json: bool) -> int:
+def _control_pending_upgrade(
+    session: Session, ref: str, action: Literal["abort", "resume"], *, watch: bool, as_json: bool
+) -> int:
     """Abort or resume an upgrade that has no task yet, and return the exit code."""
     client = session.get_client()
     path = client.post("clusters", ref, "route", action)
@@ -345,13 +351,16 @@ def _control_pending_upgrade(session: Session, ref: str, action: str, *, watch: 
         outcome = follow_current_task(session, ref, can_prompt=not as_json)
         code = outcome.report(as_json=as_json)
         return 0 if action == "abort" and not outcome.left_early else code
-    print_upgrade_path(client, add_task_fields(path, None), as_json=as_json)
+    if as_json:
+        print_json(add_task_fields(path, None))
+    else:
+        print_upgrade_path(client, path, as_json=False)
     if is_running:
         print_notice(format_watch_hint(session, format_path_watch_command(path, ref), path["cluster_id"]))
     return 0
 
 
-def show_or_watch_task(session: Session, task: Document, *, watch: bool, as_json: bool, first: str = "") -> int:
+def show_or_watch_task(session: Session, task: api.TaskDocument, *, watch: bool, as_json: bool, first: str = "") -> int:
     """Report that the task has started, or watch it until it ends. Return the exit code.
 
     `first` is an opening sentence that names the action taken, such as "Resumed."
@@ -364,20 +373,20 @@ def show_or_watch_task(session: Session, task: Document, *, watch: bool, as_json
 
 
 def _print_action_result(
-    session: Session, task: Document, *, as_json: bool, first: str = "", hint: bool = True
+    session: Session, task: api.TaskDocument, *, as_json: bool, first: str = "", hint: bool = True
 ) -> None:
     show_started_task(session, task, as_json=as_json, first=first, hint=hint).report(as_json=as_json)
 
 
 def show_started_task(
-    session: Session, task: Document, *, as_json: bool, first: str = "", new: bool = False, hint: bool = True
+    session: Session, task: api.TaskDocument, *, as_json: bool, first: str = "", new: bool = False, hint: bool = True
 ) -> CommandResult:
     """Print a task's current status and next steps. For a `new` task, also print its description and ID."""
-    status = task if as_json and session.has_server() else _fetch_task_status(session.get_client(), task)
+    status = as_status(task) if as_json and session.has_server() else _fetch_task_status(session.get_client(), task)
     if as_json and status.get("interrupted"):  # the response to a request does not know that nothing runs the task
         task = task | {"interrupted": True, "summary": status["summary"]}
     if not as_json:
-        if not first and (status.get("summary") or {}).get("state") == "trouble":
+        if not first and (status.get("summary") or NO_SUMMARY).get("state") == "trouble":
             first = "Accepted."  # the summary describes the problem and does not acknowledge the request
         output = add_task_summary(OutputBuffer(make_stdout_console()), task, status, first)
         if new:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -27,6 +27,9 @@ from shardlift.messages.remedy import advise, list_findings
 from shardlift.model import Finding, TaskStatus
 from shardlift.model.requests import UpgradeKind
 from shardlift.model.upgrade_command import format_upgrade_command
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -88,7 +91,7 @@ def resolve_upgrade_kind(client: NativeApiClient, refs: Sequence[str], body: Doc
     return UpgradeKind(cluster.get("upgrade_kind") or _infer_kind_for_older_server(client, cluster, body))
 
 
-def _infer_kind_for_older_server(client: NativeApiClient, cluster: Document, body: Document) -> UpgradeKind:
+def _infer_kind_for_older_server(client: NativeApiClient, cluster: api.ClusterDocument, body: Document) -> UpgradeKind:
     if body["snapshot"]:
         return UpgradeKind.GROUP
     if body["via"]:
@@ -101,9 +104,10 @@ def _infer_kind_for_older_server(client: NativeApiClient, cluster: Document, bod
     return UpgradeKind.PATH if hops > 1 else UpgradeKind.TASK
 
 
-def check_upgrade_path(client: NativeApiClient, ref: str, body: Document) -> Document:
+def check_upgrade_path(client: NativeApiClient, ref: str, body: Document) -> api.UpgradePathReportDocument:
     print_notice(f"looking for an upgrade path to {body['image']} ...")
-    return post_and_show_progress(client, ref, "route", "checks", body=body)
+    report: api.UpgradePathReportDocument = post_and_show_progress(client, ref, "route", "checks", body=body)
+    return report
 
 
 def start_upgrade_path(
@@ -127,7 +131,9 @@ def start_upgrade_path(
     if not yes and not _confirm_upgrade_path(report, as_json=as_json):
         raise typer.Exit(_report_missing_confirmation(ref, body, report, as_json=as_json))
     pull_upgrade_image(client, ref, hops[0]["image_id"])
-    started = post_and_show_progress(client, ref, "route", body=body, announce=partial(announce_progress, session, ref))
+    started: api.StartedPathDocument = post_and_show_progress(
+        client, ref, "route", body=body, announce=partial(announce_progress, session, ref)
+    )
     announce_snapshot_warnings(session, started)
     if watch:
         outcome = follow_upgrade_path(session, ref, can_prompt=not as_json, is_new=True)
@@ -140,14 +146,16 @@ def start_upgrade_path(
     return CommandResult(0, started)
 
 
-def _confirm_upgrade_path(report: Document, *, as_json: bool) -> bool:
+def _confirm_upgrade_path(report: api.UpgradePathReportDocument, *, as_json: bool) -> bool:
     """Prompt the user to confirm the hops. Return False if the session is not interactive."""
     if as_json or not is_interactive():
         return False
     return typer.confirm(f"Run these {len(report['hops'])} hops in order?", default=False, err=True)
 
 
-def _report_missing_confirmation(ref: str, body: Document, report: Document, *, as_json: bool) -> int:
+def _report_missing_confirmation(
+    ref: str, body: Document, report: api.UpgradePathReportDocument, *, as_json: bool
+) -> int:
     begin = format_upgrade_command(ref, body, "--yes")
     remedy = advise("to run them without a prompt, use `{}`", begin)
     message = f"this requires an upgrade path of {len(report['hops'])} hops; nothing was started"
@@ -159,7 +167,7 @@ def _report_missing_confirmation(ref: str, body: Document, report: Document, *, 
     return RefusedError.exit_code
 
 
-def describe_upgrade_path(document: Document) -> str:
+def describe_upgrade_path(document: api.UpgradePathDocument) -> str:
     """Describe an upgrade path in one line, such as "hop 2 of 3 to opensearch:3.4.0, RUNNING: waiting for ..."."""
     hops = document["hops"]
     last = hops[-1]["to"] or hops[-1]["image_id"]

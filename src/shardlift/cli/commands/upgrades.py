@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -25,6 +25,7 @@ from shardlift.cli.commands.upgrade_paths import (
 )
 from shardlift.cli.commands.url_check import check_url
 from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.fallbacks import NO_SUMMARY
 from shardlift.cli.connection.session import Session, get_api_client, get_cli_session, make_preparation_timeout_error
 from shardlift.cli.display.activities import post_and_show_progress
 from shardlift.cli.display.announcements import (
@@ -76,6 +77,9 @@ from shardlift.model.requests import RULE_FLAGS, UpgradeKind
 from shardlift.model.upgrade_command import format_upgrade_command
 from shardlift.planning.full_restart_options import validate_full_restart_options
 from shardlift.summary.rebuilds import STOP_DASHBOARDS
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 ClusterOrUrl = Annotated[
     str,
@@ -207,7 +211,9 @@ def check(
         canary=canary, gate=gate, window=window, by_hand=False, host_command=None, downtime=downtime
     )
     body |= {"rehearse": rehearse, "policy": policy, "snapshot": snapshot}
-    result = post_and_show_progress(client, cluster, "checks", body=_strip_upgrade_path_fields(body))
+    result: api.UpgradeCheckAnswer = post_and_show_progress(
+        client, cluster, "checks", body=_strip_upgrade_path_fields(body)
+    )
     path_body = body | {"image": to or result["image_id"]}
     has_path = (to or via) and resolve_upgrade_kind(
         client, [cluster], path_body | {"snapshot": False}
@@ -215,7 +221,7 @@ def check(
     path = check_upgrade_path(client, cluster, path_body) if has_path else None
     result["ok"] = result["ok"] and (path is None or path["ok"])
     if as_json:
-        print_json(result | {"route": path})
+        print_json({**result, "route": path})
     else:
         _print_check_result(client, cluster, body, result, path)
     if report is not None:
@@ -242,7 +248,11 @@ def _strip_upgrade_path_fields(body: Document) -> Document:
 
 
 def _print_check_result(
-    client: NativeApiClient, ref: str, body: Document, result: Document, path: Document | None
+    client: NativeApiClient,
+    ref: str,
+    body: Document,
+    result: api.UpgradeCheckAnswer,
+    path: api.UpgradePathReportDocument | None,
 ) -> None:
     """Print a check result, followed by the command that starts the upgrade.
 
@@ -251,7 +261,7 @@ def _print_check_result(
     cluster = client.get("clusters", ref, states=False)
     shown = path or result
     output = render_check_report(shown, cluster["name"])
-    state = (shown.get("summary") or {}).get("state")
+    state = (shown.get("summary") or NO_SUMMARY).get("state")
     if not result["ok"] and (shown["ok"] or state == "ok"):
         reason = "the target requires more than one upgrade" if path else "there is nothing to upgrade"
         output.text(f"The exit code is 3, because {reason}.")
@@ -407,7 +417,9 @@ def _start_upgrade(
     if can_hold(yes=yes, as_json=as_json):
         _hold_before_task(session, ref, body)
     pull_upgrade_image(client, ref, body["image"])
-    task = post_and_show_progress(client, ref, "upgrade", body=body, announce=partial(announce_progress, session, ref))
+    task: api.StartedTaskDocument = post_and_show_progress(
+        client, ref, "upgrade", body=body, announce=partial(announce_progress, session, ref)
+    )
     announce_task(session, task, ref)
     announce_snapshot_warnings(session, task)
     if watch:
@@ -418,14 +430,16 @@ def _start_upgrade(
 def _hold_before_task(session: Session, ref: str, body: Document) -> None:
     """Show the warnings of a separate check, because a server starts the task as soon as its own check has passed."""
     try:
-        report = post_and_show_progress(session.get_client(), ref, "checks", body=body | {"rehearse": None})
+        report: api.UpgradeCheckAnswer = post_and_show_progress(
+            session.get_client(), ref, "checks", body=body | {"rehearse": None}
+        )
     except (RefusedError, BusyError):  # the request to start reports the same
         return
     if report["ok"]:
         hold_for_warnings(session, report, announce_warnings(session, report["findings"], ref))
 
 
-def _find_current_task(client: NativeApiClient, document: Document) -> Document | None:
+def _find_current_task(client: NativeApiClient, document: Mapping[str, Any]) -> api.TaskDocument | None:
     """Return the newest task of an upgrade path or an upgrade group.
 
     Return None if no task has started yet, or if `document` describes something else.

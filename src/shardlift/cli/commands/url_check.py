@@ -6,6 +6,7 @@ import re
 import shlex
 from collections.abc import Mapping
 from pathlib import Path
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from shardlift.cli.commands.check_report import merge_upgrade_path, write_report
@@ -15,6 +16,9 @@ from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import print_json
 from shardlift.errors import RefusedError
 from shardlift.messages.quoting import command
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 Options = Mapping[str, object]
 
@@ -43,7 +47,9 @@ def check_url(
     return 0 if result["ok"] else RefusedError.exit_code
 
 
-def _suggest_adoption(output: OutputBuffer, result: Document, url: str, credentials: Options, trust: Options) -> None:
+def _suggest_adoption(
+    output: OutputBuffer, result: api.ExistingAnswer, url: str, credentials: Options, trust: Options
+) -> None:
     """Suggest a `cluster adopt` command for a cluster that runs in containers or on this machine.
 
     The command reuses the credential options of the check.

@@ -11,7 +11,7 @@ from concurrent.futures import Future, wait
 from http import HTTPStatus
 from http.client import HTTPException
 from threading import Thread
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, cast
 from urllib.error import HTTPError, URLError
 from urllib.parse import quote, urlencode, urlsplit
 from urllib.request import BaseHandler, HTTPRedirectHandler, HTTPSHandler, ProxyHandler, Request, build_opener
@@ -20,7 +20,11 @@ from shardlift.cli.connection.deadline import CommandDeadline
 from shardlift.errors import ShardliftError, UsageError, deserialize_error
 from shardlift.messages.remedy import advise
 
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
+
 Document = dict[str, Any]
+"""JSON without a declared shape, such as a request body. `responses.pyi` has the types of the responses."""
 
 _TIMEOUT_S = 60.0  # for connecting, and for each read of the response
 _LONG_TIMEOUT_S = 1800.0  # for mutating requests, some of which return only after all checks have run
@@ -61,7 +65,7 @@ class NativeApiClient:
         self._application = application
         self._deadline = deadline or CommandDeadline()
 
-    def get(self, *path: str, **query: object) -> Document:
+    def _get(self, *path: str, **query: object) -> Document:
         """Fetch the document at `/api/v1/PATH`. Query parameters that are None are omitted."""
         if isinstance(wait_s := query.get("wait_s"), int) and wait_s:  # a long poll
             query["wait_s"] = math.ceil(self._deadline.limit_wait(wait_s))
@@ -72,10 +76,10 @@ class NativeApiClient:
                 self.sleep(pause_s)
         return self._send_request("GET", path, query, None)
 
-    def post(self, *path: str, body: Mapping[str, object] | None = None, **query: object) -> Document:
+    def _post(self, *path: str, body: Mapping[str, object] | None = None, **query: object) -> Document:
         return self._send_request("POST", path, query, body)
 
-    def post_with_progress(self, *path: str, body: Mapping[str, object], on_poll: Callable[[], None]) -> Document:
+    def post_with_progress(self, *path: str, body: Mapping[str, object], on_poll: Callable[[], None]) -> Any:
         """Send a POST request that may take minutes, calling `on_poll` every second until it returns."""
 
         def poll() -> None:
@@ -86,20 +90,27 @@ class NativeApiClient:
             *self._application.send_with_progress(_build_request_path(path, {}), json.dumps(body).encode(), poll)
         )
 
-    def put(self, *path: str, body: Mapping[str, object]) -> Document:
+    def _put(self, *path: str, body: Mapping[str, object]) -> Document:
         return self._send_request("PUT", path, {}, body)
 
-    def patch(self, *path: str, body: Mapping[str, object]) -> Document:
+    def _patch(self, *path: str, body: Mapping[str, object]) -> Document:
         return self._send_request("PATCH", path, {}, body)
 
-    def delete(self, *path: str, **query: object) -> Document:
+    def _delete(self, *path: str, **query: object) -> Document:
         return self._send_request("DELETE", path, query, None)
 
-    def fetch_all(self, *path: str, page_size: int = _PAGE_SIZE, **query: object) -> list[Document]:
+    # The type of each response follows from the request's path.
+    get = cast("api.Get", _get)
+    post = cast("api.Post", _post)
+    put = cast("api.Put", _put)
+    patch = cast("api.Patch", _patch)
+    delete = cast("api.Delete", _delete)
+
+    def fetch_all(self, *path: str, page_size: int = _PAGE_SIZE, **query: object) -> list[Any]:
         """Fetch all items of a paginated list. The last path segment names the response field that holds them."""
         items: list[Document] = []
         while True:  # ends with the last page
-            page = self.get(*path, **query, start=len(items) + 1, limit=page_size)
+            page = self._get(*path, **query, start=len(items) + 1, limit=page_size)
             page_items = page.get(path[-1])
             total = page.get("total")
             if not isinstance(page_items, list) or not isinstance(total, int):

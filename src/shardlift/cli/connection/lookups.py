@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
-from shardlift.cli.connection.client import Document, NativeApiClient
+from typing import TYPE_CHECKING
+
+from shardlift.cli.connection.client import NativeApiClient
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.model import TaskStatus, UpgradePathStatus
 
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
-def find_upgrade_path(client: NativeApiClient, ref: str) -> Document | None:
+
+def find_upgrade_path(client: NativeApiClient, ref: str) -> api.UpgradePathDocument | None:
     """Return the latest upgrade path of a cluster. None if it has none, or if `ref` does not identify a cluster."""
     try:
         return client.get("clusters", ref, "route")
@@ -15,7 +20,7 @@ def find_upgrade_path(client: NativeApiClient, ref: str) -> Document | None:
         return None
 
 
-def find_pending_upgrade(client: NativeApiClient, ref: str) -> Document | None:
+def find_pending_upgrade(client: NativeApiClient, ref: str) -> api.UpgradePathDocument | None:
     """Return the running upgrade path of the cluster `ref`, if it has not started its first task yet.
 
     An unfinished task, such as a restart, takes precedence.

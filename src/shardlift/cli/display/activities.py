@@ -5,8 +5,9 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext, suppress
+from typing import TYPE_CHECKING, Any
 
-from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.client import NativeApiClient
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stderr_console
 from shardlift.cli.display.screen import (
@@ -20,6 +21,9 @@ from shardlift.cli.display.screen import (
 from shardlift.errors import ShardliftError
 from shardlift.messages.formatting import format_duration, pluralize
 
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
+
 HEARTBEAT_S = 60.0  # the longest silence in a log before the first node
 _MAX_LIVE_ROWS = 10
 _SPINNER_DELAY_S = 1.0  # fast requests need no spinner
@@ -31,8 +35,8 @@ def post_and_show_progress(
     *path: str,
     body: Mapping[str, object],
     task: str = "",
-    announce: Callable[[Document], object] | None = None,
-) -> Document:
+    announce: Callable[[api.ActivityList], object] | None = None,
+) -> Any:
     """Post to a cluster or one of its tasks, showing host activity until the response arrives.
 
     `announce` receives the request's progress, to print its stages and warnings.
@@ -66,10 +70,10 @@ class ActivityView:
         self.logs = logs
         self._cluster = cluster
         self._started_s = self._logged_s = time.monotonic()
-        self._last: list[Document] = []
+        self._last: list[api.ActivityDocument] = []
         self._logged: set[tuple[int, bool]] = set()
 
-    def show(self, activities: list[Document]) -> None:
+    def show(self, activities: list[api.ActivityDocument]) -> None:
         self._last = activities or self._last  # the list is empty just before the response arrives
         for number, activity in enumerate(activities if self.logs else ()):
             if (number, activity["ended"]) not in self._logged:

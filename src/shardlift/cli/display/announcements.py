@@ -6,7 +6,7 @@ import math
 import sys
 import time
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from shardlift.cli.connection.session import Session
 from shardlift.cli.display.findings import add_findings
@@ -19,10 +19,17 @@ from shardlift.errors import RefusedError
 from shardlift.messages.formatting import collapse_findings, merge_repeated_findings, pluralize
 from shardlift.model.finding import Severity, Timing
 
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
+
 _HOLD_S = 60
 _KEY_POLL_S = 0.1
 
 FindingDocument = Mapping[str, Any]
+_CheckOrStart: TypeAlias = (
+    "api.UpgradeCheckAnswer | api.GroupCheckDocument | api.StartedTaskDocument | api.StartedPathDocument "
+    "| api.StartedGroupDocument"
+)
 
 
 def select_new_warnings(session: Session, findings: Iterable[FindingDocument]) -> list[FindingDocument]:
@@ -50,7 +57,7 @@ def announce_warnings(session: Session, findings: Iterable[FindingDocument], clu
     return new
 
 
-def announce_snapshot_warnings(session: Session, response: Mapping[str, Any]) -> bool:
+def announce_snapshot_warnings(session: Session, response: _CheckOrStart) -> bool:
     """Warn about clusters without a snapshot, and return whether there is one. Older servers omit these warnings."""
     warnings = response.get("snapshot_warnings", ())
     for warning in warnings:
@@ -72,7 +79,7 @@ def announce_stages(session: Session, stages: Iterable[str]) -> None:
                 print_log_line(line)
 
 
-def announce_task(session: Session, task: Mapping[str, Any], cluster: str) -> None:
+def announce_task(session: Session, task: api.TaskDocument, cluster: str) -> None:
     """Print what remains to be said about a task that has just started. The next hop has its own stages."""
     announce_stages(session, task.get("stages", ()))
     session.shown_stages.clear()
@@ -84,7 +91,7 @@ def can_hold(*, yes: bool, as_json: bool) -> bool:
     return not (yes or as_json) and is_interactive() and sys.stdout.isatty() and can_redraw()
 
 
-def hold_for_warnings(session: Session, check: Mapping[str, Any], warnings: Iterable[FindingDocument]) -> None:
+def hold_for_warnings(session: Session, check: _CheckOrStart, warnings: Iterable[FindingDocument]) -> None:
     """Give the operator time to act on the warnings of a check that are due first, or on a missing snapshot.
 
     Raises RefusedError if they cancel. An older server sends no timing, so nothing is due.
@@ -107,7 +114,7 @@ def hold_for_warnings(session: Session, check: Mapping[str, Any], warnings: Iter
             session.get_client().sleep(_KEY_POLL_S)
 
 
-def announce_progress(session: Session, cluster: str, progress: Mapping[str, Any]) -> None:
+def announce_progress(session: Session, cluster: str, progress: api.ActivityList) -> None:
     """Print the stages and warnings of a request that has no response yet."""
     announce_stages(session, progress.get("stages", ()))
     announce_warnings(session, progress.get("findings", ()), cluster)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, cast
 
-from shardlift.cli.connection.client import Document
+from shardlift.cli.connection.fallbacks import NO_SUMMARY
 from shardlift.cli.display.findings import add_findings, add_remedy
-from shardlift.cli.display.forecast import add_plan
+from shardlift.cli.display.forecast import Check, add_plan
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console
 from shardlift.messages.formatting import format_names, format_release, format_size, pluralize
@@ -14,22 +15,31 @@ from shardlift.messages.quoting import command
 from shardlift.messages.remedy import advise, list_findings
 from shardlift.summary.rebuilds import describe_missing_snapshots
 
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
+
 
 def render_check_report(
-    report: Document, cluster: str, *, reindex: bool = False, is_upgrade: bool = True
+    report: api.CheckAnswer | api.UpgradePathReportDocument,
+    cluster: str,
+    *,
+    reindex: bool = False,
+    is_upgrade: bool = True,
 ) -> OutputBuffer:
     """Render the check result of a single task or of a multi-hop upgrade path.
 
     The output contains the verdict, findings, plan and summary facts. Set `reindex` if Shardlift will rebuild old
     indices between hops. Results from older servers lack the summary and the list of rules.
     """
-    summary = report.get("summary") or {}
-    hops = report.get("hops") or [report]
+    summary = report.get("summary") or NO_SUMMARY
+    path_hops = cast("api.UpgradePathReportDocument", report)["hops"] if "hops" in report else []
+    hops: Sequence[Check] = path_hops or [cast("api.CheckAnswer", report)]
+    extras = cast("api.ExistingAnswer", report)  # only some results have these fields
     state = summary.get("state", "ok") if report["ok"] or summary.get("state") == "ok" else "block"
-    output = OutputBuffer(make_stdout_console()).add_headline(state, format_check_verdict(report))
+    output = OutputBuffer(make_stdout_console()).add_headline(state, format_check_verdict(summary, ok=report["ok"]))
     if summary.get("detail"):
         add_remedy(output, summary["detail"], summary.get("detail_commands"), indent=2)
-    for refusal in report.get("refused", ()):
+    for refusal in extras.get("refused", ()):
         output.text(refusal, indent=2, lead="Not read: ", hanging_indent=4)
     if report["ok"] or state != "ok":  # otherwise the verdict already reports that all nodes run the target
         action_rules = {step["rule"] for step in summary.get("steps", ())}
@@ -40,10 +50,10 @@ def render_check_report(
             action_rules=action_rules,
             by_timing=is_upgrade,
         )
-    _add_file_changes(output, report.get("file_changes", ()))
-    if "hops" in report:
-        _add_upgrade_path_section(output, hops, cluster, reindex=reindex)
-    add_plan(output, hops[0], "Plan of hop 1" if "hops" in report else "Plan")
+    _add_file_changes(output, extras.get("file_changes", ()))
+    if path_hops:
+        _add_upgrade_path_section(output, path_hops, cluster, reindex=reindex)
+    add_plan(output, hops[0], "Plan of hop 1" if path_hops else "Plan")
     output.add_blank_line().add_fields(format_summary_facts(summary)).add_blank_line()
     _add_passed_check_count(output, hops)
     for page in dict.fromkeys(filter(None, (hop.get("read_first") for hop in hops))):
@@ -51,19 +61,19 @@ def render_check_report(
     return output
 
 
-def format_check_verdict(report: Document) -> str:
+def format_check_verdict(summary: api.SummaryDocument | None, *, ok: bool) -> str:
     """Return a check's verdict as one sentence. Older servers report only whether it passed."""
-    if summary := report.get("summary"):
+    if summary:
         return f"{summary['sentence']}."
-    return "All checks passed." if report["ok"] else "A check failed."
+    return "All checks passed." if ok else "A check failed."
 
 
-def format_summary_facts(summary: Document) -> dict[str, str]:
+def format_summary_facts(summary: api.SummaryDocument) -> dict[str, str]:
     """Return a summary's facts as a mapping from label to text."""
     return {fact["label"]: ". ".join(filter(None, (fact["answer"], fact["why"]))) for fact in summary.get("facts", ())}
 
 
-def _add_file_changes(output: OutputBuffer, changes: Iterable[Document]) -> None:
+def _add_file_changes(output: OutputBuffer, changes: Iterable[api.FileChangeDocument]) -> None:
     for change in changes:
         nodes = ", ".join(change["nodes"])
         host = change.get("new_host")
@@ -73,16 +83,18 @@ def _add_file_changes(output: OutputBuffer, changes: Iterable[Document]) -> None
             output.command(line)
 
 
-def _add_upgrade_path_section(output: OutputBuffer, hops: Sequence[Document], cluster: str, *, reindex: bool) -> None:
+def _add_upgrade_path_section(
+    output: OutputBuffer, hops: Sequence[api.HopReportDocument], cluster: str, *, reindex: bool
+) -> None:
     each = "a full-cluster restart" if hops[0].get("downtime") else "a rolling upgrade"
     output.add_blank_line().text(f"Upgrade path: {pluralize(len(hops), 'hop')}, each {each}", style="bold")
     for number, hop in enumerate(hops, 1):
         source = format_release(hop["from"])
         target = format_release(hop["to"])
         amounts = [
-            f"{format_size(hop[field])} to {verb}"
-            for field, verb in (("bytes_to_copy", "move"), ("download_bytes", "download"))
-            if hop[field]
+            f"{format_size(size)} to {verb}"
+            for size, verb in ((hop["bytes_to_copy"], "move"), (hop["download_bytes"], "download"))
+            if size
         ]
         rules = sorted({finding["rule"] for finding in hop["findings"] if finding["severity"] == "block"})
         blocked = [f"blocked by {format_names(rules)}"] if rules else []
@@ -114,7 +126,7 @@ def _add_upgrade_path_section(output: OutputBuffer, hops: Sequence[Document], cl
                 output.text(warning, indent=5)
 
 
-def _add_passed_check_count(output: OutputBuffer, hops: Sequence[Document]) -> None:
+def _add_passed_check_count(output: OutputBuffer, hops: Sequence[Check]) -> None:
     reported_rules = {finding["rule"] for hop in hops for finding in hop["findings"]}
     if hops[0].get("forecast") and (passed := len(set(hops[0].get("rules_held", ())) - reported_rules)):
         other = "other " if reported_rules else ""

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from shardlift.cli.connection.client import Document
+from typing import TYPE_CHECKING
+
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console
 from shardlift.messages.formatting import format_names, format_release, pluralize
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 _STATES = {
     "running": "cannot join its cluster",
@@ -22,7 +26,7 @@ _RECOVERY_HEADLINES = {
 }
 
 
-def print_diagnosis(diagnosis: Document) -> None:
+def print_diagnosis(diagnosis: api.DiagnosisDocument) -> None:
     output = OutputBuffer(make_stdout_console())
     running = [node for node in diagnosis["nodes"] if node["way_out"] == "none"]
     for node in diagnosis["nodes"]:
@@ -43,7 +47,7 @@ def print_diagnosis(diagnosis: Document) -> None:
     output.print()
 
 
-def _add_node(output: OutputBuffer, node: Document) -> None:
+def _add_node(output: OutputBuffer, node: api.NodeDiagnosisDocument) -> None:
     state = _STATES.get(node["state"], f"is {node['state']}")
     restarts = f" ({pluralize(node['restarts'], 'restart')})" if node["restarts"] else ""
     recovery = _RECOVERY_HEADLINES.get(node["way_out"], "").format(
@@ -70,7 +74,7 @@ def _add_node(output: OutputBuffer, node: Document) -> None:
     output.add_fields(fields, indent=2).add_blank_line()
 
 
-def _add_step(output: OutputBuffer, number: int, step: Document) -> None:
+def _add_step(output: OutputBuffer, number: int, step: api.RecoveryStepDocument) -> None:
     where = f"On {step['host']}: " if step["host"] else ""
     label, style = ("", "") if step["commands"] else ("MANUAL STEP. ", "bold yellow")
     output.add_blank_line().text(f"{label}{where}{step['text']}.", lead=f"{number:2}. ", style=style)
@@ -80,19 +84,19 @@ def _add_step(output: OutputBuffer, number: int, step: Document) -> None:
         output.command(line, indent=4)
 
 
-def _format_name(node: Document) -> str:
+def _format_name(node: api.NodeDiagnosisDocument) -> str:
     service = " on ".join(filter(None, (node["service"], node["host"])))
     name = node.get("node")  # an older server omits it
     return f"{name} ({service})" if name and name != service else service
 
 
-def _format_data_release(node: Document) -> str:
+def _format_data_release(node: api.NodeDiagnosisDocument) -> str:
     if node["written_by"] is None:
         return "unknown"
     return format_release(node["written_by"]) + " or earlier" * bool(node["is_upper_bound"])
 
 
-def _format_compatible_releases(node: Document) -> str:
+def _format_compatible_releases(node: api.NodeDiagnosisDocument) -> str:
     """List the compatible releases that matter for the recovery."""
     relevant = {node["written_by"], node["installed"], node["target"]}
     return ", ".join(format_release(release) for release in node["compatible"] if release in relevant) or "unknown"

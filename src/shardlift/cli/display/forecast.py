@@ -4,23 +4,29 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import groupby
+from typing import TYPE_CHECKING, TypeAlias, cast
 
 from shardlift.cli.connection.client import Document
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.messages.formatting import format_names, format_size, pluralize
 
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
+
 _MAX_UNGROUPED_NODES = 12
 _MIN_GROUP_SIZE = 3  # fewest nodes that share a line
+Check: TypeAlias = "api.CheckAnswer | api.HopReportDocument"
+
 _TARGETS_MAX = 2
 _GROUPING_FIELDS = ("canary", "repair", "elected", "drained", "fresh_data")
 
 
-def add_plan(output: OutputBuffer, check: Document, title: str = "Plan") -> OutputBuffer:
+def add_plan(output: OutputBuffer, check: Check, title: str = "Plan") -> OutputBuffer:
     """Add the planned actions for each node, from the check result of a task or hop.
 
     A result with blocking findings has no `plan` field, so less detail is shown.
     """
-    if restart := check.get("downtime_forecast"):
+    if restart := cast("api.CheckAnswer", check).get("downtime_forecast"):  # a hop has none
         return _add_full_restart_plan(output, [node["name"] for node in restart["nodes"]], f"{title} with --downtime")
     forecast = check.get("forecast")
     plan = check["plan"]
@@ -29,8 +35,8 @@ def add_plan(output: OutputBuffer, check: Document, title: str = "Plan") -> Outp
     planned = {node["name"]: node for batch in (plan["batches"] if plan else ()) for node in batch}
     if check.get("downtime"):
         return _add_full_restart_plan(output, [node["name"] for node in forecast["nodes"]], title)
-    nodes = [
-        planned.get(node["name"], {}) | node | {"elected": node["name"] == check.get("elected_master")}
+    nodes: list[Document] = [
+        {**planned.get(node["name"], {}), **node, "elected": node["name"] == check.get("elected_master")}
         for node in forecast["nodes"]
     ]
     groups = list(_group_similar_nodes(nodes))
@@ -130,15 +136,15 @@ def _format_target_nodes(group: Sequence[Document]) -> str:
     return " and ".join(names) if len(names) <= _TARGETS_MAX else f"{len(names) + group[0]['other_targets']} nodes"
 
 
-def _iter_plan_notes(forecast: Document, nodes: Sequence[Document], *, folded: bool) -> Iterator[str]:
+def _iter_plan_notes(forecast: api.ForecastDocument, nodes: Sequence[Document], *, folded: bool) -> Iterator[str]:
     if first := next((node for node in nodes if node.get("spare_zone")), None):
         yield f"The temporary master {first['spare']} runs in {first['spare_zone']}. It joins first and leaves last."
     if forecast["waiting"]:
         yield f"{pluralize(forecast['waiting'], 'copy', 'copies')} will remain unassigned at the end."
-    known = [peak for peak in forecast["peaks"] if peak["total_bytes"]]
+    known = [(peak, total) for peak in forecast["peaks"] if (total := peak["total_bytes"])]
     if forecast["size_bytes"] and known:
-        fullest = max(known, key=lambda peak: peak["used_bytes"] / peak["total_bytes"])
-        share = fullest["used_bytes"] / fullest["total_bytes"] * 100
-        yield f"Peak disk usage is {share:.0f}% of {format_size(fullest['total_bytes'])}, on {fullest['node']}."
+        fullest, total_bytes = max(known, key=lambda pair: pair[0]["used_bytes"] / pair[1])
+        share = fullest["used_bytes"] / total_bytes * 100
+        yield f"Peak disk usage is {share:.0f}% of {format_size(total_bytes)}, on {fullest['node']}."
     if folded:
         yield "Use --json to list every node."

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
+from typing import TYPE_CHECKING, Any
 
-from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.client import NativeApiClient
 from shardlift.cli.connection.lookups import find_pending_upgrade
 from shardlift.cli.connection.session import Session
 from shardlift.cli.display.hangup import HangupHandler
@@ -23,6 +24,9 @@ from shardlift.model import SubStep, TaskStatus
 from shardlift.model.job import JobKind
 from shardlift.model.wait import OPERATOR_WAITS
 from shardlift.summary.phase import Absence
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 _UNATTENDED_POLL_S = 0.5
 
@@ -81,12 +85,16 @@ def _continue_unattended(session: Session, cluster_id: str) -> None:
         client.sleep(_UNATTENDED_POLL_S)
 
 
-def _can_progress_unattended(task: Document) -> bool:
+def _can_progress_unattended(task: api.TaskDocument) -> bool:
     return task["status"] == TaskStatus.RUNNING and not (task["waits"] and task["waits"]["kind"] in OPERATOR_WAITS)
 
 
 def report_interruption(
-    session: Session, cluster_id: str | None, watch_command: str, abort_command: str, read: Callable[[], Document]
+    session: Session,
+    cluster_id: str | None,
+    watch_command: str,
+    abort_command: str,
+    read: Callable[[], Mapping[str, Any]],
 ) -> CommandResult:
     """Report the state of an interrupted task, with the commands to continue and abort it.
 
@@ -96,7 +104,7 @@ def report_interruption(
     is_timeout = session.deadline.has_expired
     error = session.deadline.make_error() if is_timeout else InterruptedCommandError("the command was interrupted")
     print_notice(f"{error.message}; " + state if is_timeout else state)
-    document: Document = {}
+    document: Mapping[str, Any] = {}
     with suppress(ShardliftError, KeyboardInterrupt):
         document = read()
     session.has_reported_interruption = True
@@ -175,12 +183,12 @@ def _has_stopped_nodes(client: NativeApiClient, cluster_id: str) -> bool:
     return False
 
 
-def _fetch_latest_task(client: NativeApiClient, cluster_id: str) -> list[Document]:
-    tasks: list[Document] = client.get("clusters", cluster_id, "tasks", limit=1)["tasks"]
+def _fetch_latest_task(client: NativeApiClient, cluster_id: str) -> list[api.ListedTask]:
+    tasks: list[api.ListedTask] = client.get("clusters", cluster_id, "tasks", limit=1)["tasks"]
     return tasks
 
 
-def _list_stopped_nodes(client: NativeApiClient, task: Document) -> list[str]:
+def _list_stopped_nodes(client: NativeApiClient, task: api.TaskDocument) -> list[str]:
     """Return the nodes that the task has stopped and will restart automatically."""
     if not _can_progress_unattended(task):
         return []
@@ -190,7 +198,7 @@ def _list_stopped_nodes(client: NativeApiClient, task: Document) -> list[str]:
     return stopped or _list_previously_stopped_nodes(client, task)
 
 
-def _list_previously_stopped_nodes(client: NativeApiClient, task: Document) -> list[str]:
+def _list_previously_stopped_nodes(client: NativeApiClient, task: api.TaskDocument) -> list[str]:
     """Return the nodes that are down although the task has not recorded them as stopped.
 
     This happens if a Shardlift process was killed after stopping a node, and the shutdown sub-step is being retried.
@@ -201,7 +209,7 @@ def _list_previously_stopped_nodes(client: NativeApiClient, task: Document) -> l
     return [node["name"] for node in nodes if node["name"] in due and node["version"] is None]
 
 
-def _list_nodes_awaiting_rollback(rollback: Document) -> list[str]:
+def _list_nodes_awaiting_rollback(rollback: api.TaskDocument) -> list[str]:
     """Return the nodes that are waiting for an automatic rollback to restart them.
 
     The failed upgrade stopped every node, so all nodes are returned until the rollback has succeeded.
@@ -209,7 +217,7 @@ def _list_nodes_awaiting_rollback(rollback: Document) -> list[str]:
     return [name for batch in rollback["batches"] for name in batch] if rollback["status"] != TaskStatus.SUCCESS else []
 
 
-def _list_possibly_down_nodes(task: Document) -> list[str]:
+def _list_possibly_down_nodes(task: api.TaskDocument) -> list[str]:
     if task.get("automatic"):
         return _list_nodes_awaiting_rollback(task)
     return [name for name, absence in task["away_nodes"].items() if absence != Absence.JOINING]

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import time
 from contextlib import nullcontext
+from typing import TYPE_CHECKING
 
-from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.client import NativeApiClient
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import print_notice
 from shardlift.cli.display.screen import (
@@ -21,11 +22,14 @@ from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.formatting import format_duration, format_size
 from shardlift.model.values.releases import normalize_release
 
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
+
 _WAIT_S = 1
 _LINES_MAX = 4  # progress log lines per stage
 
 
-def wait_for_operation(client: NativeApiClient, operation: Document) -> Document:
+def wait_for_operation(client: NativeApiClient, operation: api.OperationDocument) -> api.OperationDocument:
     """Wait for an operation while showing its stages and progress. Raises the operation's error if it fails."""
     redraws = can_redraw()
     logged = ("", 0)
@@ -45,7 +49,7 @@ def wait_for_operation(client: NativeApiClient, operation: Document) -> Document
 
 
 def wait_for_operation_or_abort(
-    client: NativeApiClient, operation: Document, stopping: str, stopped: str = "", unfinished: str = ""
+    client: NativeApiClient, operation: api.OperationDocument, stopping: str, stopped: str = "", unfinished: str = ""
 ) -> None:
     """Wait for an operation, and abort it on Ctrl-C.
 
@@ -62,7 +66,7 @@ def wait_for_operation_or_abort(
         raise
 
 
-def _draw_progress(output: OutputBuffer, operation: Document, started_s: float) -> None:
+def _draw_progress(output: OutputBuffer, operation: api.OperationDocument, started_s: float) -> None:
     part, amount = _measure_progress(operation)
     label = f"{operation['stage']}: {amount}" if amount and part is None else operation["stage"]
     add_status_row(
@@ -72,21 +76,17 @@ def _draw_progress(output: OutputBuffer, operation: Document, started_s: float) 
         add_progress_bar(output, part, amount)
 
 
-def _measure_progress(operation: Document) -> tuple[float | None, str]:
+def _measure_progress(operation: api.OperationDocument) -> tuple[float | None, str]:
     """Return the completed fraction (None if the total is unknown) and a text such as "3 of 10 queries"."""
-    unit = next(
-        (
-            candidate
-            for candidate in ("bytes", "documents", "queries")
-            if operation.get(f"done_{candidate}") is not None
-        ),
-        None,
+    counters = (
+        ("bytes", operation.get("done_bytes"), operation.get("total_bytes")),
+        ("documents", operation.get("done_documents"), operation.get("total_documents")),
+        ("queries", operation.get("done_queries"), operation.get("total_queries")),
     )
-    if unit is None:
+    unit, done, total = next((counter for counter in counters if counter[1] is not None), counters[0])
+    if done is None:
         return None, ""
     in_bytes = unit == "bytes"
-    done = operation[f"done_{unit}"]
-    total = operation[f"total_{unit}"]
     amount = " of ".join(
         format_size(value) if in_bytes else f"{value:,}" for value in ((done, total) if total else (done,))
     )

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import Any
 
 from shardlift.cli.connection.client import Document
 from shardlift.cli.display.output import print_json
@@ -21,20 +23,20 @@ class CommandResult:
     """
 
     code: int
-    document: Document | None = None
+    document: Mapping[str, Any] | None = None
     left_early: bool = False
     error: Document | None = None
 
     def report(self, *, as_json: bool) -> int:
         """Print the document if --json was given, and return the exit code."""
         if as_json and self.document is not None:
-            print_json(self.document | (self.error or {}))
+            print_json({**self.document, **(self.error or {})})
         return self.code
 
 
-def add_task_fields(document: Document, task: Document | None) -> Document:
+def add_task_fields(document: Mapping[str, Any], task: Mapping[str, Any] | None) -> Document:
     """Return the document with any missing `TASK_FIELDS` copied from the task.
 
     These fields are part of the documented JSON output, so they are set to None if there is no task.
     """
-    return document | {name: (task or {}).get(name) for name in TASK_FIELDS if name not in document}
+    return dict(document) | {name: (task or {}).get(name) for name in TASK_FIELDS if name not in document}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from contextlib import nullcontext
 from dataclasses import fields
+from typing import TYPE_CHECKING
 
 from shardlift.cli.connection.client import Document, NativeApiClient
 from shardlift.cli.display.findings import add_remedy
@@ -31,12 +32,15 @@ from shardlift.summary.restore_summary import (
     summarize_restore,
 )
 
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
+
 _POLL_INTERVAL_S = 1.0
 _LINES_MAX = 4  # progress log lines
 _FINISHED_SHOWN = 3
 
 
-def wait_for_restore(client: NativeApiClient, started: Document) -> RestoreSummary:
+def wait_for_restore(client: NativeApiClient, started: api.BegunDocument) -> RestoreSummary:
     """Show a restore's progress until no shard is pending. Raises NotFoundError if an index is deleted."""
     summary = _fetch_restore_summary(client, started)
     logged = -1
@@ -63,7 +67,7 @@ def wait_for_restore(client: NativeApiClient, started: Document) -> RestoreSumma
     return summary
 
 
-def _fetch_restore_summary(client: NativeApiClient, started: Document) -> RestoreSummary:
+def _fetch_restore_summary(client: NativeApiClient, started: api.BegunDocument) -> RestoreSummary:
     response = client.get("clusters", started["cluster_id"], "restores")
     names = started["indices"].values()
     if gone := sorted({*names} - {*response["indices"]}):
@@ -82,15 +86,17 @@ def _fetch_restore_summary(client: NativeApiClient, started: Document) -> Restor
     return summarize_restore(started["snapshot"], started["cluster"], indices, started["total_bytes"])
 
 
-def _parse_index_restores(restore: Document) -> list[IndexRestore]:
+def _parse_index_restores(restore: api.RestoreDocument) -> list[IndexRestore]:
     known = {field.name for field in fields(IndexRestore)}
-    return [
-        IndexRestore(snapshot=restore["snapshot"], **{key: value for key, value in index.items() if key in known})
-        for index in restore["indices"]
+    indices: list[Document] = [
+        {key: value for key, value in index.items() if key in known} for index in restore["indices"]
     ]
+    return [IndexRestore(snapshot=restore["snapshot"], **index) for index in indices]
 
 
-def print_restore_result(started: Document, summary: RestoreSummary | None, *, offer_undo: bool = False) -> None:
+def print_restore_result(
+    started: api.BegunDocument, summary: RestoreSummary | None, *, offer_undo: bool = False
+) -> None:
     """Print the result of `snapshot restore`. The summary is None with --no-wait. Older servers send fewer fields."""
     output = OutputBuffer(make_stdout_console())
     cluster = started["cluster"]
@@ -113,7 +119,7 @@ def print_restore_result(started: Document, summary: RestoreSummary | None, *, o
     output.print()
 
 
-def _build_undo_command(started: Document) -> str:
+def _build_undo_command(started: api.BegunDocument) -> str:
     """Return the command that undoes a restore by restoring the safety snapshot.
 
     Return an empty string if the safety snapshot contains nothing that was replaced.
@@ -132,7 +138,7 @@ def _build_undo_command(started: Document) -> str:
     return command("shardlift snapshot restore" + " {}" * len(words), *words)
 
 
-def _build_headline(started: Document, summary: RestoreSummary | None) -> tuple[str, str]:
+def _build_headline(started: api.BegunDocument, summary: RestoreSummary | None) -> tuple[str, str]:
     cluster = started["cluster"]
     snapshot = quote_name(started["snapshot"])
     names = started["indices"]
@@ -145,7 +151,7 @@ def _build_headline(started: Document, summary: RestoreSummary | None) -> tuple[
     return summary.state, sentence
 
 
-def _describe_aliases(started: Document) -> str:
+def _describe_aliases(started: api.BegunDocument) -> str:
     if started["aliases"]:
         return "as in the snapshot"
     if any(old != new for old, new in started["indices"].items()):
@@ -155,7 +161,7 @@ def _describe_aliases(started: Document) -> str:
     return "see below" if any(entry["kind"] == "alias" for entry in started.get("missing", ())) else "not restored"
 
 
-def _build_result_fields(started: Document) -> dict[str, object]:
+def _build_result_fields(started: api.BegunDocument) -> dict[str, object]:
     indices = started["indices"]
     size_bytes = started["total_bytes"]
     left_out = started["left_out"]
@@ -175,7 +181,7 @@ def _build_result_fields(started: Document) -> dict[str, object]:
     }
 
 
-def print_restore_statuses(cluster: str, restores: list[Document]) -> None:
+def print_restore_statuses(cluster: str, restores: list[api.RestoreDocument]) -> None:
     """Print all unfinished restores, and the newest finished ones."""
     output = OutputBuffer(make_stdout_console())
     finished = [entry for entry in restores if entry["status"] == "SUCCESS"]

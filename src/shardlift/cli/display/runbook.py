@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from shardlift.cli.connection.client import Document
+from typing import TYPE_CHECKING
+
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console, print_json
 from shardlift.messages.quoting import quote_name
 from shardlift.messages.scripts import is_script
 
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
-def print_runbook(runbook: Document, *, as_json: bool) -> None:
+
+def print_runbook(runbook: api.RunbookAnswer, *, as_json: bool) -> None:
     """Print an upgrade's requests and commands under one heading per node, for a change request or manual use."""
     if as_json:
         print_json(runbook)

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from rich.text import Text
 
-from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import Session, format_watch_hint
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console, print_notice
@@ -18,12 +18,15 @@ from shardlift.errors import BusyError, ShardliftError
 from shardlift.messages.quoting import command, to_printable
 from shardlift.messages.remedy import advise
 
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
+
 NODES_MAX = 20  # above this, similar nodes share a line
 _MAX_SIMILAR_ROWS = 3
 _COLUMNS = ("NODE", "ZONE", "ROLES", "VERSION", "HEAP", "DISK", "NOW")
 
 
-def print_status_overview(status: Document) -> None:
+def print_status_overview(status: api.AllStatus) -> None:
     """Print one line for each cluster in the status response."""
     output = OutputBuffer(make_stdout_console()).text(f"{status['sentence']}.", style="bold").add_blank_line()
     names = Counter(entry["name"] for entry in status["clusters"])
@@ -50,7 +53,7 @@ def print_status_overview(status: Document) -> None:
     output.print()
 
 
-def print_cluster_status(status: Document, *, everything: bool) -> None:
+def print_cluster_status(status: api.Status, *, everything: bool) -> None:
     """Print a cluster's summary, facts, nodes and next steps."""
     output = (
         add_summary(OutputBuffer(make_stdout_console()), status["summary"])
@@ -72,7 +75,7 @@ def print_cluster_status(status: Document, *, everything: bool) -> None:
     add_next_steps(output.add_blank_line(), status["summary"], status).print()
 
 
-def warn_if_no_server(session: Session, task: Document) -> None:
+def warn_if_no_server(session: Session, task: api.TaskDocument | api.Status) -> None:
     """Print the command that continues the task if no server is running.
 
     A task keeps its RUNNING status after its terminal closes, even if no process is running it.
@@ -102,9 +105,9 @@ def explain_busy_cluster(session: Session, error: BusyError) -> None:
             )
 
 
-def _group_similar_nodes(nodes: Sequence[Document]) -> list[list[Document]]:
+def _group_similar_nodes(nodes: Sequence[api.NodeLineDocument]) -> list[list[api.NodeLineDocument]]:
     """Group similar nodes into rows, with unusual nodes first. Small groups keep one row per node."""
-    similar: dict[object, list[Document]] = {}
+    similar: dict[object, list[api.NodeLineDocument]] = {}
     for node in nodes:
         similar.setdefault((node["roles"], node["version"], node["now"]), []).append(node)
     groups = [
@@ -115,11 +118,13 @@ def _group_similar_nodes(nodes: Sequence[Document]) -> list[list[Document]]:
     return sorted(groups, key=lambda group: (group[0]["state"] is None, len(group) > 1))
 
 
-def _should_list_individually(group: Sequence[Document]) -> bool:
+def _should_list_individually(group: Sequence[api.NodeLineDocument]) -> bool:
     return len(group) <= (_MAX_SIMILAR_ROWS if group[0]["state"] is None else NODES_MAX // 2)
 
 
-def _build_node_row(output: OutputBuffer, group: Sequence[Document], *, show_zone: bool) -> tuple[object, ...]:
+def _build_node_row(
+    output: OutputBuffer, group: Sequence[api.NodeLineDocument], *, show_zone: bool
+) -> tuple[object, ...]:
     first = group[0]
     zones = sorted({node["zone"] for node in group})
     return (

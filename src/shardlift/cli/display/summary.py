@@ -2,28 +2,36 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING
 
-from shardlift.cli.connection.client import Document
+from shardlift.cli.connection.fallbacks import NO_TASK
 from shardlift.cli.display.findings import add_remedy
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.task_references import shorten_task_reference
 from shardlift.messages.formatting import format_release
 from shardlift.messages.remedy import Remedy
 
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
-def add_summary(output: OutputBuffer, summary: Document, first: str = "") -> OutputBuffer:
+
+def add_summary(output: OutputBuffer, summary: api.SummaryDocument, first: str = "") -> OutputBuffer:
     """Add a summary's headline and detail, with `first` as an optional opening sentence."""
     output.add_headline(summary["state"], f"{first} {summary['sentence']}.".lstrip())
     return output.text(get_summary_detail(summary), indent=2) if summary["detail"] else output
 
 
-def get_summary_detail(summary: Document) -> Remedy:
+def get_summary_detail(summary: api.SummaryDocument) -> Remedy:
     return Remedy(summary["detail"], summary.get("detail_commands", ()))
 
 
 def add_next_steps(
-    output: OutputBuffer, summary: Document | None, task: Document, *, excluded: str = ""
+    output: OutputBuffer,
+    summary: api.SummaryDocument | None,
+    task: api.TaskDocument | api.Status,
+    *,
+    excluded: str = "",
 ) -> OutputBuffer:
     """Add the operator's next steps, with each command on its own line.
 
@@ -38,6 +46,16 @@ def add_next_steps(
             output.add_blank_line().text(f"Command {number}:")
         output.command(line)
     steps = [candidate for candidate in summary["steps"] if not excluded or candidate["command"] != excluded]
+    add_steps(output, steps, task)
+    for action in summary["actions"]:
+        if (action["main"] or action["kind"] == "reject") and action["command"]:  # a canary also offers rejection
+            output.text(f"{action['label']}:").command(shorten_task_reference(action["command"], task))
+    return add_aftermath(add_rollback_options(output, summary, task), summary)
+
+
+def add_steps(
+    output: OutputBuffer, steps: Sequence[api.NextStepDocument], task: api.TaskDocument | api.Status = NO_TASK
+) -> None:
     for number, step in enumerate(steps, 1):
         lead = f"{number}. " if len(steps) > 1 else ""
         commands = list(filter(None, (step["command"], *(candidate["command"] for candidate in step["actions"]))))
@@ -46,13 +64,9 @@ def add_next_steps(
             output.text(Remedy(step["text"], step.get("commands", ())), indent=len(lead) or 2)
         for line in commands:
             output.command(shorten_task_reference(line, task), indent=len(lead) + 2)
-    for action in summary["actions"]:
-        if (action["main"] or action["kind"] == "reject") and action["command"]:  # a canary also offers rejection
-            output.text(f"{action['label']}:").command(shorten_task_reference(action["command"], task))
-    return add_aftermath(add_rollback_options(output, summary, task), summary)
 
 
-def add_aftermath(output: OutputBuffer, summary: Document) -> OutputBuffer:
+def add_aftermath(output: OutputBuffer, summary: api.SummaryDocument) -> OutputBuffer:
     """Add the way back through a snapshot, and what is left to do. Older servers send neither."""
     if step := summary.get("last_resort"):
         add_remedy(output.add_blank_line(), f"{step['title']}: {step['text']}", step["commands"], indent=0)
@@ -64,7 +78,9 @@ def add_aftermath(output: OutputBuffer, summary: Document) -> OutputBuffer:
     return output
 
 
-def add_rollback_options(output: OutputBuffer, summary: Document, task: Document) -> OutputBuffer:
+def add_rollback_options(
+    output: OutputBuffer, summary: api.SummaryDocument, task: api.TaskDocument | api.Status
+) -> OutputBuffer:
     """Add the rollback and finalize commands, if the hosts still have rollback data."""
     for step in summary.get("way_back", ()):
         output.add_blank_line().text(f"{step['title']}. {step['text']}")
@@ -73,11 +89,11 @@ def add_rollback_options(output: OutputBuffer, summary: Document, task: Document
     return output
 
 
-def convert_facts_to_fields(facts: Iterable[Document]) -> dict[str, object]:
+def convert_facts_to_fields(facts: Iterable[api.FactDocument]) -> dict[str, object]:
     """Convert summary facts to a mapping from lowercase label to text."""
     return {fact["label"].lower(): ", ".join(filter(None, (fact["answer"], fact["why"]))) for fact in facts}
 
 
-def format_cluster_release(cluster: Document) -> str:
+def format_cluster_release(cluster: api.ClusterDocument) -> str:
     """Return the cluster's engine and version, such as "OpenSearch 3.8.0"."""
     return format_release(f"{cluster['engine']}:{cluster['version']}")

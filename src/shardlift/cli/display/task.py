@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
+from typing import TYPE_CHECKING
 
 from rich.cells import cell_len
 from rich.text import Text
 
-from shardlift.cli.connection.client import Document
+from shardlift.cli.connection.fallbacks import NO_NODE_LINE
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console, print_table
 from shardlift.cli.display.status import NODES_MAX
@@ -21,13 +22,16 @@ from shardlift.model.wait import CHECK_STAGE
 from shardlift.summary.phase import PHASE_LABELS
 from shardlift.summary.wording import NOUNS
 
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
+
 _GATE_OPTIONS = {"on_breach", "wait_timeout_s"}  # control what a breached gate does; all other keys are limits
 _CONTEXT_NODES = 3  # in a large cluster, the number of nodes shown before and after the current ones
 _SHORT_ID_LENGTH = 8
-_MARKS = {StepStatus.SUCCESS: "ok", StepStatus.RUNNING: "running", StepStatus.FAILED: "trouble"}
+_MARKS: dict[str, str] = {StepStatus.SUCCESS: "ok", StepStatus.RUNNING: "running", StepStatus.FAILED: "trouble"}
 
 
-def print_tasks(tasks: Sequence[Document], versions: Mapping[str, str]) -> None:
+def print_tasks(tasks: Sequence[api.ListedTask], versions: Mapping[str, str]) -> None:
     """Print one line per task, with full IDs if stdout is a pipe. `versions` maps image IDs to versions."""
     shown = _SHORT_ID_LENGTH if make_stdout_console().is_terminal else None
     undone = {task.get("undoes"): _format_rollback_state(task) for task in reversed(tasks)}
@@ -43,17 +47,17 @@ def print_tasks(tasks: Sequence[Document], versions: Mapping[str, str]) -> None:
     print_table(columns, rows, empty="this cluster has no tasks yet", drop=("STEP", "NODES"))
 
 
-def _format_hop(place: Document | None) -> str:
+def _format_hop(place: api.HopPlace | None) -> str:
     return f"{place['hop']}/{place['hops_total']}" if place and place["hops_total"] > 1 else ""
 
 
-def _format_task_title(task: Document, versions: Mapping[str, str]) -> str:
+def _format_task_title(task: api.TaskDocument, versions: Mapping[str, str]) -> str:
     noun = next((label for kind, label in NOUNS.items() if kind == task["kind"]), "task")
     to = versions.get(task["image_id"]) if task["kind"] in {TaskKind.UPGRADING, TaskKind.ROLLING_BACK} else None
     return f"{noun} to {to}" if to else noun
 
 
-def _format_rollback_state(undo_task: Document) -> str:
+def _format_rollback_state(undo_task: api.TaskDocument) -> str:
     """Return the state label of an upgrade, such as "rolled back", given the task that undoes it.
 
     Return an empty string if a manual rollback has not succeeded yet.
@@ -64,13 +68,13 @@ def _format_rollback_state(undo_task: Document) -> str:
     return label if undo_task["status"] == TaskStatus.SUCCESS else "failed" if undo_task.get("automatic") else ""
 
 
-def _format_task_state(task: Document) -> str:
+def _format_task_state(task: api.TaskDocument) -> str:
     if task.get("interrupted"):
         return "interrupted"
     return PHASE_LABELS.get(task.get("phase", ""), task["status"].lower().replace("_", " "))
 
 
-def add_task_summary(output: OutputBuffer, task: Document, status: Document, first: str = "") -> OutputBuffer:
+def add_task_summary(output: OutputBuffer, task: api.TaskDocument, status: api.Status, first: str = "") -> OutputBuffer:
     """Add a task's summary and warnings, or just its state if the server is too old to send a summary."""
     if status.get("summary"):
         add_summary(output, status["summary"], first)
@@ -80,7 +84,7 @@ def add_task_summary(output: OutputBuffer, task: Document, status: Document, fir
     return output.text(f"The {_format_task_title(task, {})}: {_format_task_state(task)}.", style="bold")
 
 
-def print_task(task: Document, status: Document, *, verbose: bool) -> None:
+def print_task(task: api.TaskDocument, status: api.Status, *, verbose: bool) -> None:
     """Print a task's summary, facts, nodes and next steps."""
     output = add_task_summary(OutputBuffer(make_stdout_console()), task, status).add_blank_line()
     moved = task["bytes_moved"]
@@ -96,7 +100,7 @@ def print_task(task: Document, status: Document, *, verbose: bool) -> None:
     }
     output.add_fields(convert_facts_to_fields(status.get("facts", ())) | extra_fields, indent=2).add_blank_line()
     lines = {node["name"]: node for node in status.get("nodes", ())}
-    _add_nodes(output, task | {"interrupted": status.get("interrupted", False)}, lines, verbose=verbose)
+    _add_nodes(output, {**task, "interrupted": status.get("interrupted", False)}, lines, verbose=verbose)
     add_next_steps(output.add_blank_line(), status.get("summary"), status).print()
 
 
@@ -105,20 +109,23 @@ def _split_stage(line: str) -> tuple[str, str]:
     return name.lower(), result
 
 
-def describe_task_policy(policy: Document) -> str:
+def describe_task_policy(policy: api.PolicyDocument) -> str:
     """Describe a policy's canary, downtime, gates and maintenance windows. Empty if it has none."""
-    gates = [f"{name}={limit:g}" for name, limit in (policy["gates"] or {}).items() if name not in _GATE_OPTIONS]
+    options = policy["gates"] or {}
+    gates = [f"{name}={limit:g}" for name, limit in options.items() if name not in _GATE_OPTIONS]
     parts = (
         "canary" if policy["canary"] else "",
         "all nodes stop together" if policy.get("downtime") else "",
-        f"gates {', '.join(gates)}, on_breach={policy['gates']['on_breach']}" if gates else "",
+        f"gates {', '.join(gates)}, on_breach={options['on_breach']}" if gates else "",
         f"maintenance window {' or '.join(policy['windows'])}" if policy["windows"] else "",
     )
     return "; ".join(filter(None, parts))
 
 
-def _add_nodes(output: OutputBuffer, task: Document, lines: Mapping[str, Document], *, verbose: bool) -> None:
-    steps: dict[str, list[Document]] = {}
+def _add_nodes(
+    output: OutputBuffer, task: api.TaskDocument, lines: Mapping[str, api.NodeLineDocument], *, verbose: bool
+) -> None:
+    steps: dict[str, list[api.StepDocument]] = {}
     for row in task["steps"]:
         steps.setdefault(row["node"], []).append(row)
     names = list(steps)
@@ -134,7 +141,7 @@ def _add_nodes(output: OutputBuffer, task: Document, lines: Mapping[str, Documen
     opened = 0
     for name in names[first:last]:
         started = [row for row in steps[name] if row["status"] != StepStatus.WAITING]
-        state, label = _describe_node(task, steps[name], started, lines.get(name, {}))
+        state, label = _describe_node(task, steps[name], started, lines.get(name, NO_NODE_LINE))
         padded = to_printable(name) + " " * (width - cell_len(to_printable(name)) + 2)
         output.text(label, indent=2, lead=Text.assemble(output.get_status_symbol(state), " ", padded))
         if (
@@ -152,7 +159,9 @@ def _add_nodes(output: OutputBuffer, task: Document, lines: Mapping[str, Documen
         )
 
 
-def _add_script_output(output: OutputBuffer, task: Document, started: Sequence[Document], *, verbose: bool) -> None:
+def _add_script_output(
+    output: OutputBuffer, task: api.TaskDocument, started: Sequence[api.StepDocument], *, verbose: bool
+) -> None:
     """Add the result of a restart's script and reboot and, if `verbose`, the end of the script's output."""
     for row in started:
         if (result := describe_host_work(task, row)) and not verbose:
@@ -163,7 +172,10 @@ def _add_script_output(output: OutputBuffer, task: Document, started: Sequence[D
 
 
 def _describe_node(
-    task: Document, rows: Sequence[Document], started: Sequence[Document], line: Document
+    task: api.TaskDocument,
+    rows: Sequence[api.StepDocument],
+    started: Sequence[api.StepDocument],
+    line: api.NodeLineDocument,
 ) -> tuple[str, str]:
     """Return a node's display state and status text."""
     if all(row["status"] == StepStatus.SUCCESS for row in rows):
@@ -175,7 +187,9 @@ def _describe_node(
     return (line.get("state") or "running" if started else "later"), line.get("now", "")
 
 
-def _build_step_row(output: OutputBuffer, task: Document, row: Document, *, verbose: bool) -> tuple[object, ...]:
+def _build_step_row(
+    output: OutputBuffer, task: api.TaskDocument, row: api.StepDocument, *, verbose: bool
+) -> tuple[object, ...]:
     if task["interrupted"] and row["status"] == StepStatus.RUNNING:
         return (
             Text.assemble(output.get_status_symbol("needs_operator"), " ", to_printable(row["name"])),

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import time
+from typing import TYPE_CHECKING
 
-from shardlift.cli.connection.client import Document
 from shardlift.cli.display.screen import print_log_line
 from shardlift.cli.display.task_tracker import TaskTracker, describe_host_work, format_elapsed_time, is_step_done
 from shardlift.messages.formatting import format_size, pluralize
@@ -13,6 +13,9 @@ from shardlift.model import StepStatus, SubStep, WaitAction, WaitKind, build_wai
 from shardlift.model.sub_step import STOPPING
 from shardlift.model.wait import ABSENT_NODES, CANARY_PROBLEM, CanaryProblem
 from shardlift.summary.wording import format_count
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 _STOP_HEARTBEAT_INTERVAL_S = 20  # a stop usually takes a few seconds
 _HEARTBEAT_INTERVAL_S = 120  # after this long without output, log what the task is waiting for
@@ -40,7 +43,9 @@ class TaskLog:
     def print_header(self) -> None:
         task = self._tracker.task
         live = self._tracker.live
-        subject = f"{self._tracker.summarized_task['cluster_name']}: {live['title']}" if live else "the task"
+        subject = (
+            f"{self._tracker.summarized_task['cluster_name']}: {live['title']}" if live.get("title") else "the task"
+        )
         how = "started" if self._is_new else f"is at {len(self._done)} of {pluralize(task['nodes_total'], 'node')}"
         print_log_line(f"{subject} {how}, task {task['task_id']} (times in UTC)")
 
@@ -57,7 +62,7 @@ class TaskLog:
         if self._tracker.is_running:
             self._log_task_state(self._tracker.task)
 
-    def _log_sub_step(self, row: Document) -> None:
+    def _log_sub_step(self, row: api.StepDocument) -> None:
         name = f"{row['order']} {row['name']}"
         reason = row["progress"].get("waiting_for")
         if row["progress"].get("kind") == WaitKind.HOST and row["progress"].get("commands"):
@@ -69,7 +74,7 @@ class TaskLog:
             if reason:
                 self._log_once(row, reason, f"{name}: waiting for {reason}")
 
-    def _describe_event(self, row: Document) -> str:
+    def _describe_event(self, row: api.StepDocument) -> str:
         order = row["order"]
         progress = row["progress"]
         if row["status"] == StepStatus.FAILED:
@@ -84,7 +89,7 @@ class TaskLog:
             return f"waiting for {progress['waiting_for']}" if progress.get("waiting_for") else ""
         return self._describe_result(row) if is_step_done(row) else ""
 
-    def _describe_result(self, row: Document) -> str:
+    def _describe_result(self, row: api.StepDocument) -> str:
         tracker = self._tracker
         order = row["order"]
         if host_work := describe_host_work(tracker.task, row):
@@ -101,14 +106,14 @@ class TaskLog:
         how = "was killed after the stop timeout" if row["evidence"].get("killed") else "stopped"
         return how if order == SubStep.NODE_SHUTDOWN else ""
 
-    def _log_once(self, row: Document, description: str, message: str) -> None:
+    def _log_once(self, row: api.StepDocument, description: str, message: str) -> None:
         logged = self._logged_events.setdefault(row["node"], set())
         key = (row["order"], row["attempts"], row["status"], description)
         if key not in logged:
             logged.add(key)
             self._log_line(f"{row['node']}: {message}")
 
-    def _log_task_state(self, task: Document) -> None:
+    def _log_task_state(self, task: api.TaskDocument) -> None:
         wait = task.get("waits")
         state = ""
         commands = tuple[str, ...]()
@@ -141,5 +146,5 @@ class TaskLog:
         print_log_line(message, command)
 
 
-def _get_heartbeat_interval_s(wait: Document) -> float:
+def _get_heartbeat_interval_s(wait: api.WaitDocument) -> float:
     return _STOP_HEARTBEAT_INTERVAL_S if STOPPING in wait["evidence"] else _HEARTBEAT_INTERVAL_S

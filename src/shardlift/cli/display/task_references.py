@@ -8,13 +8,16 @@ read.
 from __future__ import annotations
 
 import shlex
+from typing import TYPE_CHECKING
 
-from shardlift.cli.connection.client import Document
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 
-def shorten_task_reference(text: str, task: Document) -> str:
+def shorten_task_reference(text: str, task: api.TaskDocument | api.Status) -> str:
     """Replace the task ID in a command or text with the task's shortest unambiguous reference.
 
     Only a task fetched with `summary=True` has such a reference. Otherwise the ID is kept.
     """
-    return text.replace(task["task_id"], shlex.quote(task["ref"])) if task.get("ref") else text
+    task_id, ref = task.get("task_id"), task.get("ref")
+    return text.replace(task_id, shlex.quote(ref)) if task_id and ref else text

@@ -8,13 +8,18 @@ from __future__ import annotations
 import math
 import time
 from datetime import UTC, datetime
+from typing import TYPE_CHECKING
 
-from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.client import NativeApiClient
+from shardlift.cli.connection.fallbacks import NO_LIVE, NO_SUMMARY, NO_WAIT
 from shardlift.errors import ShardliftError
 from shardlift.messages.formatting import format_duration
 from shardlift.model import StepStatus, SubStep, TaskStatus
 from shardlift.model.task import WORK_DONE_AT
 from shardlift.model.wait import OPERATOR_WAITS
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 WAIT_S = 10
 _SUMMARY_S = 5
@@ -32,23 +37,23 @@ class TaskTracker:
     older servers never provide them. All attributes may be read from another thread.
     """
 
-    def __init__(self, task: Document) -> None:
+    def __init__(self, task: api.TaskDocument) -> None:
         self.task = task
         self.summarized_task = task  # the last state that came with a summary
-        self.nodes: dict[str, list[Document]] = {}
+        self.nodes: dict[str, list[api.StepDocument]] = {}
         for row in task["steps"]:
             self.nodes.setdefault(row["node"], []).append(row)
-        self._changed: list[Document] = []
-        self._summary_key = self._get_summary_key() if self.summary else None
-        self._summary_s = time.monotonic() if self.summary else -math.inf
+        self._changed: list[api.StepDocument] = []
+        self._summary_key = self._get_summary_key() if task.get("summary") else None
+        self._summary_s = time.monotonic() if task.get("summary") else -math.inf
 
     @property
-    def summary(self) -> Document:
-        return self.summarized_task.get("summary") or {}
+    def summary(self) -> api.SummaryDocument:
+        return self.summarized_task.get("summary") or NO_SUMMARY
 
     @property
-    def live(self) -> Document:
-        return self.summarized_task.get("live") or {}
+    def live(self) -> api.LiveDocument:
+        return self.summarized_task.get("live") or NO_LIVE
 
     @property
     def is_running(self) -> bool:
@@ -57,19 +62,19 @@ class TaskTracker:
     @property
     def operator_wait_kind(self) -> str:
         """The kind of operator action that the task is waiting for, or an empty string."""
-        kind: str = (self.task.get("waits") or {}).get("kind", "")
+        kind: str = (self.task.get("waits") or NO_WAIT).get("kind", "")
         return kind if kind in OPERATOR_WAITS else ""
 
-    def get_full_task(self) -> Document:
+    def get_full_task(self) -> api.TaskDocument:
         """Return the task with all its sub-steps."""
-        return self.task | {"steps": [row for rows in self.nodes.values() for row in rows]}
+        return {**self.task, "steps": [row for rows in self.nodes.values() for row in rows]}
 
-    def pop_changed_steps(self) -> list[Document]:
+    def pop_changed_steps(self) -> list[api.StepDocument]:
         """Return the sub-steps that have changed since the last call."""
         changed, self._changed = self._changed, []
         return changed
 
-    def update(self, task: Document) -> None:
+    def update(self, task: api.TaskDocument) -> None:
         """Merge a newer task state, which may omit unchanged sub-steps."""
         for row in task["steps"]:
             rows = self.nodes[row["node"]]
@@ -106,14 +111,14 @@ class TaskTracker:
         try:
             task = self._fetch_changes(client, wait_s=0, summary=True)
         except ShardliftError:
-            self.summarized_task = self.summarized_task | {"summary": None}
+            self.summarized_task = {**self.summarized_task, "summary": None}
         else:
             self.summarized_task = task
             self.update(task)
         # The server reads the task before the cluster, so the summary is at least as new as the task.
         self._summary_key, self._summary_s = self._get_summary_key(), time.monotonic()
 
-    def _fetch_changes(self, client: NativeApiClient, **query: object) -> Document:
+    def _fetch_changes(self, client: NativeApiClient, **query: object) -> api.TaskDocument:
         return client.get(
             "tasks", self.task["task_id"], after_revision=self.task["revision"], changed_only=True, **query
         )
@@ -124,7 +129,7 @@ class TaskTracker:
         The first element groups the fields that trigger an immediate refresh when they change.
         """
         task = self.task
-        wait_reason = task["waits"]["reason"] if self.operator_wait_kind else ""
+        wait_reason = (task["waits"] or NO_WAIT)["reason"] if self.operator_wait_kind else ""
         urgent = (task["status"], wait_reason, task.get("paused"), task["aborting"])
         return urgent, task.get("phase"), task["nodes_completed"], task.get("away_nodes")
 
@@ -140,7 +145,7 @@ class TaskTracker:
         return format_elapsed_time(rows[0]["begin"], rows[-1]["end"])
 
 
-def is_step_done(row: Document) -> bool:
+def is_step_done(row: api.StepDocument) -> bool:
     """Return whether a sub-step has completed.
 
     The status alone is not enough, because a task's last sub-step stays RUNNING until the task ends.
@@ -158,7 +163,7 @@ def format_elapsed_time(begin: str | None, end: str | None) -> str:
     return format_duration((last - datetime.fromisoformat(begin)).total_seconds())
 
 
-def describe_host_work(task: Document, row: Document) -> str:
+def describe_host_work(task: api.TaskDocument, row: api.StepDocument) -> str:
     """Return the result of a restart's script and reboot if `row` is that finished sub-step, or an empty string."""
     policy = task.get("policy", {})
     is_done = row["order"] == SubStep.NODE_REPLACEMENT and row["status"] == StepStatus.SUCCESS

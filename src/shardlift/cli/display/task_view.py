@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from rich.cells import cell_len
 from rich.text import Text
 
-from shardlift.cli.connection.client import Document
+from shardlift.cli.connection.fallbacks import NO_TASK, NO_WAIT
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.screen import add_progress_bar, add_status_row, get_max_view_height, get_spinner_frame
-from shardlift.cli.display.summary import add_next_steps, get_summary_detail
+from shardlift.cli.display.summary import add_next_steps, add_steps, get_summary_detail
 from shardlift.cli.display.task_tracker import TaskTracker, format_elapsed_time, is_step_done
 from shardlift.messages.formatting import format_size, pluralize
 from shardlift.messages.quoting import to_printable
@@ -19,6 +20,9 @@ from shardlift.messages.scripts import is_script
 from shardlift.model import StepStatus, SubStep, TaskStatus, Wait, WaitAction, WaitKind
 from shardlift.model.wait import CANARY_PROBLEM, DO_NOT_APPROVE, CanaryProblem
 from shardlift.summary.phase import Phase
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 APPROVE_PROMPT = "Or press y to approve it."
 _PROMPTS = {
@@ -49,7 +53,7 @@ class TaskView:
     @property
     def key_bindings(self) -> dict[str, WaitAction]:
         """The action for each key while the canary is waiting. One that is down cannot be approved with a key."""
-        wait = self.tracker.task.get("waits") or {}
+        wait = self.tracker.task.get("waits") or NO_WAIT
         is_down = wait.get("evidence", {}).get(CANARY_PROBLEM) in {CanaryProblem.DOWN, CanaryProblem.UNRESPONSIVE}
         is_down |= self.tracker.summary.get("detail", "").startswith(DO_NOT_APPROVE)  # before the task has noticed it
         keys = {} if is_down else {"y": WaitAction.APPROVE}
@@ -84,7 +88,7 @@ class TaskView:
         add_progress_bar(output, part, ": ".join(filter(None, (self.hop_label, live.get("title")))))
         output.add_blank_line()
         add_cluster_health(below, live)
-        if summary and summary["state"] != "running":
+        if summary.get("state", "running") != "running":
             self._add_wait_details(below, get_max_view_height(output) - len(output.lines) - len(below.lines) - 5)
         if self.is_prompting and self.prompt_text:
             below.add_blank_line().text(self.prompt_text, style="bold")
@@ -178,7 +182,7 @@ class TaskView:
         return get_spinner_frame(output), step, format_elapsed_time(current["begin"], None)
 
 
-def add_cluster_health(output: OutputBuffer, live: Document) -> None:
+def add_cluster_health(output: OutputBuffer, live: api.LiveDocument) -> None:
     output.add_fields({"cluster": live.get("health"), "clients": live.get("clients")}, indent=2)
 
 
@@ -202,18 +206,19 @@ def add_result_details(output: OutputBuffer, tracker: TaskTracker, retry: str, a
     task = tracker.task
     summary = tracker.summary
     live = tracker.live
-    notes = live["notes"] if live and summary else task["fail_message"]
+    has_details = all((live, summary))  # an older server sends neither
+    notes = live["notes"] if has_details else task["fail_message"]
     if task["status"] == TaskStatus.SUCCESS:
         output.add_fields(
             {
-                "cluster": live["health"] if live and summary.get("state") == "trouble" else "",
+                "cluster": live["health"] if has_details and summary.get("state") == "trouble" else "",
                 "note": notes,
                 **_describe_patch_job(task),
             },
             indent=2,
         )
         reminders = [step for step in summary.get("steps", ()) if step.get("rule") == "others_in_order"]
-        add_next_steps(output, {"commands": (), "steps": reminders, "actions": ()}, {})
+        add_steps(output, reminders)
         return
     if summary.get("detail"):
         output.add_blank_line().text(get_summary_detail(summary), indent=2)
@@ -224,14 +229,14 @@ def add_result_details(output: OutputBuffer, tracker: TaskTracker, retry: str, a
         steps = [
             step for step in summary.get("steps", ()) if all(action["kind"] != "retry" for action in step["actions"])
         ]
-        add_next_steps(output.add_blank_line(), {"commands": (), "steps": steps, "actions": ()}, {})
+        add_steps(output.add_blank_line(), steps)
         output.add_blank_line().text("Then retry:" if steps else "Fix the cause, then retry:").command(retry)
         output.text("Or abort the task:").command(abort)
     elif summary.get("state") == "trouble":
-        add_next_steps(output.add_blank_line(), summary | {"way_back": ()}, {})
+        add_next_steps(output.add_blank_line(), {**summary, "way_back": []}, NO_TASK)
 
 
-def _describe_patch_job(task: Document) -> dict[str, str]:
+def _describe_patch_job(task: api.TaskDocument) -> dict[str, str]:
     """Return the fields that report the script and the reboots of a successful restart."""
     policy, hosts = task.get("policy", {}), pluralize(task["nodes_total"], "node")
     script = f"{policy.get('script')} succeeded for {hosts}; `task show --verbose` has its output"

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from shardlift.cli.connection.client import Document, NativeApiClient
+from typing import TYPE_CHECKING
+
+from shardlift.cli.connection.client import NativeApiClient
+from shardlift.cli.connection.fallbacks import NO_NOW, NO_WAIT
 from shardlift.cli.display.findings import add_remedy
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console, print_json
@@ -10,10 +13,13 @@ from shardlift.messages.formatting import format_release
 from shardlift.messages.quoting import command
 from shardlift.model import TaskStatus, UpgradePathStatus
 
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
+
 _HOPS = {"SUCCESS": ("ok", "done"), "RUNNING": ("running", "running"), "WAITING": ("later", "not started")}
 
 
-def print_upgrade_path(client: NativeApiClient, path: Document, *, as_json: bool) -> None:
+def print_upgrade_path(client: NativeApiClient, path: api.UpgradePathDocument, *, as_json: bool) -> None:
     """Print an upgrade path. While it is running, the headline is the cluster's summary, as in the web UI."""
     if as_json:
         print_json(path)
@@ -22,7 +28,7 @@ def print_upgrade_path(client: NativeApiClient, path: Document, *, as_json: bool
     has_task = any(hop["status"] == TaskStatus.RUNNING for hop in path["hops"])
     cluster = client.get("clusters", path["cluster_id"], states=is_running or has_task)
     output = OutputBuffer(make_stdout_console())
-    is_interrupted = (cluster.get("now") or {}).get("interrupted")
+    is_interrupted = (cluster.get("now") or NO_NOW).get("interrupted")
     if summary := (is_running or is_interrupted) and cluster.get("summary"):
         output.add_headline(summary["state"], f"{summary['sentence']}.")
     else:
@@ -36,16 +42,18 @@ def print_upgrade_path(client: NativeApiClient, path: Document, *, as_json: bool
     if len(rows) > 1:
         output.add_blank_line().add_table([""] * 4, rows, indent=2).add_blank_line()
     if is_running and path["waiting_for"] and not is_interrupted:
-        add_remedy(output, f"Waiting for {path['waiting_for']}", (path.get("waits") or {}).get("commands"), indent=0)
+        add_remedy(
+            output, f"Waiting for {path['waiting_for']}", (path.get("waits") or NO_WAIT).get("commands"), indent=0
+        )
     output.print()
 
 
-def format_path_watch_command(path: Document, ref: str) -> str:
+def format_path_watch_command(path: api.UpgradePathDocument, ref: str) -> str:
     """Return the command that follows an upgrade path. The task commands are enough for a single hop."""
     return command("shardlift route watch {}" if len(path["hops"]) > 1 else "shardlift task watch {}", ref)
 
 
-def _build_headline(path: Document, name: str) -> tuple[str, str]:
+def _build_headline(path: api.UpgradePathDocument, name: str) -> tuple[str, str]:
     target = _format_hop_target(path["hops"][-1])
     if path["status"] == UpgradePathStatus.SUCCESS:
         return "ok", f"{name} was upgraded to {target}."
@@ -63,5 +71,5 @@ def _build_headline(path: Document, name: str) -> tuple[str, str]:
     return "warn", f"{aborted}. No further hops will start."
 
 
-def _format_hop_target(hop: Document) -> str:
+def _format_hop_target(hop: api.HopDocument) -> str:
     return format_release(hop["to"] or hop["image_id"])

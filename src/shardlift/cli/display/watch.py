@@ -5,9 +5,12 @@ from __future__ import annotations
 import math
 import sys
 import time
+from collections.abc import Mapping
 from contextlib import nullcontext, suppress
+from typing import TYPE_CHECKING, Any
 
-from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.client import NativeApiClient
+from shardlift.cli.connection.fallbacks import NO_STATUS, NO_TASK
 from shardlift.cli.connection.lookups import find_upgrade_path
 from shardlift.cli.connection.session import Session, describe_runner, format_watch_hint
 from shardlift.cli.display.interruption import report_interruption, run_with_graceful_shutdown
@@ -26,6 +29,9 @@ from shardlift.errors import NotFoundError, ShardliftError
 from shardlift.messages.quoting import command
 from shardlift.model import TaskStatus, WaitAction, WaitKind
 from shardlift.model.wait import CanaryProblem
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 _KEY_POLL_S = 0.1
 _TASK_POLL_S = 2.0
@@ -91,7 +97,7 @@ def follow_task(
     return CommandResult(0 if tracker.task["status"] == TaskStatus.SUCCESS else 1, tracker.get_full_task())
 
 
-def _is_last_hop(client: NativeApiClient, task: Document) -> bool:
+def _is_last_hop(client: NativeApiClient, task: api.TaskDocument) -> bool:
     """Return whether the task is the last hop of an upgrade path.
 
     A command that runs the last hop must also complete the path, because an unfinished path blocks the next upgrade.
@@ -100,12 +106,12 @@ def _is_last_hop(client: NativeApiClient, task: Document) -> bool:
     return path is not None and path["hops"][-1]["task_id"] == task["task_id"]
 
 
-def report_waiting_canary(session: Session, tracker: TaskTracker, document: Document) -> CommandResult:
+def report_waiting_canary(session: Session, tracker: TaskTracker, document: Mapping[str, Any]) -> CommandResult:
     """Print the canary's state, unless the log output already has it. The command fails unless the canary is up.
 
     The task's own record is not enough, because no process may have been watching the canary.
     """
-    status: Document = {}
+    status = NO_STATUS
     with suppress(NotFoundError):  # an older server
         status = session.get_client().get("tasks", tracker.task["task_id"], "status")
     problem = status.get("connection_problem") or status.get("canary_problem")
@@ -221,7 +227,7 @@ class _Watcher:
             if rejects:  # may require a download
                 print_notice("Checking the cluster and preparing the old version for the canary ...")
             try:
-                tracker.update(self._client.post("tasks", tracker.task["task_id"], action))
+                tracker.update(self._client.post("tasks", tracker.task["task_id"], "reject" if rejects else "approve"))
             except ShardliftError as error:  # another user may have just ended the task
                 remedy = f"; {error.remedy}" if rejects and error.remedy else ""
                 print_notice(f"not {'rejected' if rejects else 'approved'}: {error.message}{remedy}")
@@ -269,7 +275,7 @@ def print_task_result(tracker: TaskTracker, hop: str = "", *, path_goes_on: bool
     )
     if not (path_goes_on and tracker.task["status"] == TaskStatus.SUCCESS):  # otherwise the path's wait shows this
         add_rollback_options(
-            output, tracker.summary, tracker.summarized_task if make_stderr_console().is_terminal else {}
+            output, tracker.summary, tracker.summarized_task if make_stderr_console().is_terminal else NO_TASK
         )
     add_aftermath(output, tracker.summary)
     output.print()

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
-from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.client import NativeApiClient
 from shardlift.cli.connection.lookups import find_upgrade_path
 from shardlift.cli.connection.session import Session
 from shardlift.cli.display.interruption import report_interruption
@@ -21,6 +22,9 @@ from shardlift.messages.formatting import format_release
 from shardlift.messages.quoting import command
 from shardlift.messages.remedy import advise
 from shardlift.model import TaskStatus, UpgradePathStatus
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 
 def follow_current_task(session: Session, ref: str, *, can_prompt: bool) -> CommandResult:
@@ -41,7 +45,7 @@ def follow_current_task(session: Session, ref: str, *, can_prompt: bool) -> Comm
     return follow_started_task(session, task, can_prompt=can_prompt)
 
 
-def _find_task(client: NativeApiClient, ref: str, path: Document | None) -> Document | None:
+def _find_task(client: NativeApiClient, ref: str, path: api.UpgradePathDocument | None) -> api.TaskDocument | None:
     """Fetch the task that `ref` identifies.
 
     Return None if the cluster has a running upgrade path that has not started its first task yet.
@@ -55,7 +59,7 @@ def _find_task(client: NativeApiClient, ref: str, path: Document | None) -> Docu
 
 
 def follow_started_task(
-    session: Session, task: Document, *, can_prompt: bool, since: int | None = None
+    session: Session, task: api.TaskDocument, *, can_prompt: bool, since: int | None = None
 ) -> CommandResult:
     """Follow a task that has already started.
 
@@ -71,7 +75,7 @@ def follow_started_task(
     return _to_task_result(client, outcome, 0, None)
 
 
-def is_path_newer_than_task(path: Document, task: Document | None) -> bool:
+def is_path_newer_than_task(path: api.UpgradePathDocument, task: api.TaskDocument | None) -> bool:
     """Return whether the upgrade path is more recent than the cluster's latest task.
 
     This is the case if the path has yet to start its next task, or was aborted before it started its first task.
@@ -79,17 +83,17 @@ def is_path_newer_than_task(path: Document, task: Document | None) -> bool:
     if task is not None and task["status"] == TaskStatus.RUNNING:
         return False
     if path["status"] != UpgradePathStatus.RUNNING:
-        return not path["hop"] and task is not None and task["created_at"] <= path["ended_at"]
+        return not path["hop"] and task is not None and task["created_at"] <= (path["ended_at"] or "")
     started = path["hops"][: path["hop"]]
     return path["hop"] < path["hops_total"] and all(hop["status"] == TaskStatus.SUCCESS for hop in started)
 
 
-def describe_pending_upgrade(path: Document, ref: str) -> str:
+def describe_pending_upgrade(path: api.UpgradePathDocument, ref: str) -> str:
     """Describe an upgrade path that is more recent than the cluster's latest task."""
     target = format_release(path["hops"][-1]["to"] or path["hops"][-1]["image_id"])
     if path["status"] != UpgradePathStatus.RUNNING:
         return f"The latest upgrade, to {target}, was aborted before its first task."
-    wait = f", and is waiting for {path['waits']['reason']}" if path.get("waits") else ""
+    wait = f", and is waiting for {waits['reason']}" if (waits := path.get("waits")) else ""
     return advise("An upgrade to {} is pending{}. To follow it, run `shardlift task watch {}`", target, wait, ref)
 
 
@@ -118,8 +122,8 @@ def follow_upgrade_path_in_group(
     """
     client = session.get_client()
     path = client.get("clusters", ref, "route")
-    if path["status"] == UpgradePathStatus.RUNNING and not path["hop"] and path.get("group_id"):
-        members = client.get("groups", path["group_id"])["clusters"]
+    if path["status"] == UpgradePathStatus.RUNNING and not path["hop"] and (group_id := path.get("group_id")):
+        members = client.get("groups", group_id)["clusters"]
         before = members[: [member["cluster_id"] for member in members].index(path["cluster_id"])]
         if outcome := follow_group_members(session, before, ref, can_prompt=can_prompt):
             return (
@@ -129,7 +133,7 @@ def follow_upgrade_path_in_group(
 
 
 def follow_group_members(
-    session: Session, members: Sequence[Document], last: str, *, can_prompt: bool
+    session: Session, members: Sequence[api.MemberDocument], last: str, *, can_prompt: bool
 ) -> CommandResult | None:
     """Follow each running upgrade path of a group in turn.
 
@@ -153,7 +157,7 @@ def follow_group_members(
     return None
 
 
-def _is_member_running(client: NativeApiClient, member: Document) -> bool:
+def _is_member_running(client: NativeApiClient, member: api.MemberDocument) -> bool:
     """Return whether a group member's upgrade path or one of its tasks is running.
 
     The task of an aborted path may still have to restart a node.
@@ -163,7 +167,7 @@ def _is_member_running(client: NativeApiClient, member: Document) -> bool:
     return runs and path["route_id"] == member["route"]["route_id"]
 
 
-def _resolve_cluster_reference(client: NativeApiClient, member: Document) -> str:
+def _resolve_cluster_reference(client: NativeApiClient, member: api.MemberDocument) -> str:
     """Return the cluster's name for printed commands, or its id if another project has the same name."""
     try:
         client.get("clusters", member["name"], states=False)

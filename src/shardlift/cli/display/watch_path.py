@@ -6,8 +6,10 @@ import math
 import time
 from contextlib import nullcontext
 from datetime import UTC, datetime
+from typing import TYPE_CHECKING, cast
 
-from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.client import NativeApiClient
+from shardlift.cli.connection.fallbacks import NO_LIVE, NO_PATH, NO_TASK, NO_WAIT
 from shardlift.cli.connection.session import Session, describe_runner, format_watch_hint
 from shardlift.cli.display.activities import HEARTBEAT_S
 from shardlift.cli.display.announcements import announce_stages, announce_task
@@ -39,6 +41,9 @@ from shardlift.messages.formatting import format_duration, format_timestamp, plu
 from shardlift.messages.quoting import command
 from shardlift.model import TaskStatus, UpgradePathStatus, WaitKind
 from shardlift.model.wait import OPERATOR_WAITS, STAGES
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
 
 _MAX_POLLS = 600  # a hop's checks can take minutes
 _POLL_INTERVAL_S = 1.0
@@ -97,12 +102,12 @@ def follow_upgrade_path(
 def print_upgrade_path_after_watch(client: NativeApiClient, outcome: CommandResult) -> None:
     """Print the upgrade path after watching it, unless the live view has already shown all hops."""
     if outcome.document and not outcome.left_early and not (can_redraw() and make_stdout_console().is_terminal):
-        print_upgrade_path(client, outcome.document, as_json=False)
+        print_upgrade_path(client, cast("api.UpgradePathDocument", outcome.document), as_json=False)
 
 
 def _follow_upgrade_path_tasks(
-    session: Session, path: Document, *, can_prompt: bool, is_new: bool, last_hop: int | None
-) -> Document:
+    session: Session, path: api.UpgradePathDocument, *, can_prompt: bool, is_new: bool, last_hop: int | None
+) -> api.UpgradePathDocument:
     """Follow the task of each hop in turn, and return the updated upgrade path.
 
     Stop when the path ends or needs an operator, or when hop number `last_hop` has finished.
@@ -119,25 +124,27 @@ def _follow_upgrade_path_tasks(
         shown += 1
         if shown == last_hop and shown < path["hops_total"]:
             session.stop_jobs()
-        tracker = TaskTracker(client.get("tasks", path["hops"][shown - 1]["task_id"], summary=True))
+        task_id = path["hops"][shown - 1]["task_id"]
+        assert task_id is not None, "this hop has started"
+        tracker = TaskTracker(client.get("tasks", task_id, summary=True))
         hop = f"hop {shown} of {path['hops_total']}" if path["hops_total"] > 1 else ""
         if shown > known:
-            announce_task(session, tracker.task, tracker.summarized_task.get("cluster_name", ""))
+            announce_task(session, tracker.task, tracker.summarized_task.get("cluster_name") or "")
         last = follow_task_and_recovery(session, tracker, 0 if shown > known else None, can_prompt=can_prompt, hop=hop)
         print_task_result(last, hop, path_goes_on=shown < path["hops_total"])
         path = client.get("clusters", path["cluster_id"], "route")
     return path
 
 
-def _is_next_hop_pending(path: Document, shown: int) -> bool:
+def _is_next_hop_pending(path: api.UpgradePathDocument, shown: int) -> bool:
     """Return whether the upgrade path is between two hops and can continue without an operator."""
-    needs_operator = path["waits"]["kind"] in OPERATOR_WAITS if path.get("waits") else path["waiting_for"] is not None
+    needs_operator = wait["kind"] in OPERATOR_WAITS if (wait := path.get("waits")) else path["waiting_for"] is not None
     return path["status"] == UpgradePathStatus.RUNNING and path["hop"] <= shown and not needs_operator
 
 
-def _request_new_check(client: NativeApiClient, path: Document) -> Document:
+def _request_new_check(client: NativeApiClient, path: api.UpgradePathDocument) -> api.UpgradePathDocument:
     """Request a new check of a blocked hop, since the operator may have fixed the cause."""
-    if (path.get("waits") or {}).get("kind") != WaitKind.HOP_BLOCKED or _is_recheck_due(path):
+    if (path.get("waits") or NO_WAIT).get("kind") != WaitKind.HOP_BLOCKED or _is_recheck_due(path):
         return path
     try:
         return client.post("clusters", path["cluster_id"], "route", "resume")
@@ -146,13 +153,13 @@ def _request_new_check(client: NativeApiClient, path: Document) -> Document:
         return path
 
 
-def _is_recheck_due(path: Document) -> bool:
+def _is_recheck_due(path: api.UpgradePathDocument) -> bool:
     """Return whether a blocked hop is due to be checked again, in which case its last result may be stale."""
-    blocked = (path.get("waits") or {}).get("kind") == WaitKind.HOP_BLOCKED
+    blocked = (path.get("waits") or NO_WAIT).get("kind") == WaitKind.HOP_BLOCKED
     return blocked and (path["look_at"] is None or datetime.fromisoformat(path["look_at"]) <= datetime.now(UTC))
 
 
-def _wait_for_recheck(client: NativeApiClient, path: Document) -> Document:
+def _wait_for_recheck(client: NativeApiClient, path: api.UpgradePathDocument) -> api.UpgradePathDocument:
     print_notice("checking the upgrade again ...")
     for _ in range(_MAX_POLLS):
         client.sleep(_POLL_INTERVAL_S)
@@ -161,19 +168,19 @@ def _wait_for_recheck(client: NativeApiClient, path: Document) -> Document:
     return path
 
 
-def _wait_for_next_upgrade_task(session: Session, path: Document, shown: int) -> Document:
+def _wait_for_next_upgrade_task(session: Session, path: api.UpgradePathDocument, shown: int) -> api.UpgradePathDocument:
     client = session.get_client()
     path = _wait_for_recheck(client, path) if _is_recheck_due(path) else path
     if not _is_next_hop_pending(path, shown):
         return path
-    summarized: Document = {}
+    summarized = NO_PATH
     last_reason = None
     summarized_s = -math.inf
     redraws = can_redraw()
     changed_s = logged_s = time.monotonic()
     with LiveDisplay(lambda output: _draw_upgrade_path(output, summarized, changed_s)) if redraws else nullcontext():
         while _is_next_hop_pending(path, shown):
-            announce_stages(session, (path.get("waits") or {}).get("evidence", {}).get(STAGES, ()))
+            announce_stages(session, (path.get("waits") or NO_WAIT).get("evidence", {}).get(STAGES, ()))
             if changed := path["waiting_for"] != last_reason:
                 last_reason, changed_s = path["waiting_for"], time.monotonic()
             if redraws and (changed or time.monotonic() > summarized_s + _PATH_SUMMARY_S):
@@ -192,13 +199,13 @@ def _wait_for_next_upgrade_task(session: Session, path: Document, shown: int) ->
     return path
 
 
-def _is_working(path: Document) -> bool:
+def _is_working(path: api.UpgradePathDocument) -> bool:
     """Return whether a stage is in progress. The wait for a window or another cluster can take days."""
-    wait = path.get("waits") or {}
+    wait = path.get("waits") or NO_WAIT
     return wait.get("kind") in {WaitKind.PREPARE, WaitKind.OTHER} and "window_opens" not in wait["evidence"]
 
 
-def _draw_upgrade_path(output: OutputBuffer, path: Document, since_s: float) -> None:
+def _draw_upgrade_path(output: OutputBuffer, path: api.UpgradePathDocument, since_s: float) -> None:
     if summary := path.get("summary"):
         output.add_headline(summary["state"], summary["sentence"])
         if path["hops_total"] > 1:
@@ -210,12 +217,12 @@ def _draw_upgrade_path(output: OutputBuffer, path: Document, since_s: float) -> 
             add_status_row(output.add_blank_line(), get_spinner_frame(output), "", summary["detail"], took)
         else:
             output.add_blank_line().text(get_summary_detail(summary), indent=2)
-        add_cluster_health(output.add_blank_line(), path["live"])
+        add_cluster_health(output.add_blank_line(), path["live"] or NO_LIVE)
     elif path.get("waiting_for"):
         output.add_headline("waiting", f"The upgrade is waiting for {path['waiting_for']}")
 
 
-def _print_upgrade_path_result(client: NativeApiClient, ref: str, path: Document) -> None:
+def _print_upgrade_path_result(client: NativeApiClient, ref: str, path: api.UpgradePathDocument) -> None:
     output = OutputBuffer(make_stderr_console())
     hops = path["hops"]
     done = sum(hop["status"] == TaskStatus.SUCCESS for hop in hops)
@@ -231,7 +238,7 @@ def _print_upgrade_path_result(client: NativeApiClient, ref: str, path: Document
     elif done == path["hop"]:  # a failed hop has already printed its next steps
         if summary := client.get("clusters", path["cluster_id"], "route", summary=True).get("summary"):
             add_or_log_headline(output, summary["state"], f"{summary['sentence']}.")
-            add_next_steps(output.text(get_summary_detail(summary), indent=2).add_blank_line(), summary, {})
+            add_next_steps(output.text(get_summary_detail(summary), indent=2).add_blank_line(), summary, NO_TASK)
         else:
             add_or_log_headline(output, "needs_operator", f"The upgrade is waiting for {path['waiting_for']}")
     output.print()
