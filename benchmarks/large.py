@@ -27,7 +27,7 @@ import psutil
 
 from shardlift.cli.connection.client import NativeApiClient
 from shardlift.cli.connection.local_server import find_local_server
-from shardlift.monitoring.monitor import STALE_S
+from shardlift.polling.monitor import STALE_S
 from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
 
 _INSTALLER = Path(__file__).parents[1] / "tools" / "earlier_release.py"

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from shardlift.background.notifications import iter_task_events
 from shardlift.errors import EngineError, ShardliftError
 from shardlift.model import Cluster
-from shardlift.monitoring.monitor import FRESH_S
+from shardlift.polling.monitor import FRESH_S
 from shardlift.service.service import Service
 from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.interceptors import Interceptor, NullInterceptor

@@ -63,7 +63,7 @@ async def build_loops(service: Service, runner: Runner, wanted: Loops) -> dict[s
         # These modules are slow to import, and CLI commands do not need them.
         from shardlift.background.audit_export import AuditExporter  # noqa: PLC0415
         from shardlift.background.notifications import Notifier  # noqa: PLC0415
-        from shardlift.monitoring.recorder import TimeSeriesRecorder  # noqa: PLC0415
+        from shardlift.polling.recorder import TimeSeriesRecorder  # noqa: PLC0415
 
         exporter = AuditExporter(service)
         await exporter.register_channels()

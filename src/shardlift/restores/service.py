@@ -95,6 +95,33 @@ class StartedRestore:
 
 
 @dataclass(frozen=True, slots=True)
+class _RestoreRequest:
+    """What to restore. `repository` is the source cluster's name for it, and `saved` has the snapshot's objects."""
+
+    source: Cluster
+    target: Cluster
+    repository: str
+    snapshot: ObservedSnapshot
+    saved: ClusterObjects | None
+    indices: str
+    renaming: RenamePattern
+    options: RestoreOptions
+
+
+@dataclass(frozen=True, slots=True)
+class _PlannedRestore:
+    """A plan, and the state of the target cluster that it is based on. `repository` is that cluster's name for it."""
+
+    plan: RestorePlan
+    repository: str
+    contents: SnapshotContents
+    existing_names: Mapping[str, NameKind]
+    streams: Mapping[str, Sequence[str]]
+    oldest: ObservedNode
+    warnings: list[str]
+
+
+@dataclass(frozen=True, slots=True)
 class SnapshotRestoreState:
     """The progress of the indices that a cluster has restored, or is restoring, from one snapshot."""
 
@@ -195,32 +222,16 @@ class RestoreService:
         )
         _require_finished_snapshot(snapshot, source)
         saved, warnings = await self._load_saved_objects(source, snapshot)
+        request = _RestoreRequest(source, target, repository, snapshot, saved, indices, renaming, options)
         async with lock_cluster(self._store, self._backend, self._hold_lease, target) as (engine, lease):
             changes = ChangeSender.from_journal(Journal(self._store.database, lease), engine)
             await changes.settle(_SUBJECT)
-            nodes, settings = await asyncio.gather(engine.fetch_nodes_with_load(), engine.fetch_settings(defaults=True))
-            nodes = nodes or await engine.fetch_all_nodes()  # raises if still no member responds
-            warnings += check_snapshot_version(snapshot, target.name, nodes)
-            if target.id != source.id:
-                repository = await _get_shared_repository(engine, snapshot, source, target)
-            contents = await engine.restores.fetch_contents(repository, snapshot.name)
-            existing_names = await engine.restores.list_names()
-            oldest = min(nodes, key=lambda node: node.release)
-            has_streams = NameKind.DATA_STREAM in existing_names.values()
-            streams = (await engine.objects.read(oldest.engine)).data_streams if has_streams else {}
-            features_only = oldest.engine is EngineKind.ELASTICSEARCH and oldest.version >= _FIRST_FEATURES_ONLY
-            context = RestoreContext(options, saved, streams, features_only)
-            try:
-                plan = plan_restore(contents, indices, renaming, existing_names, context)
-            except IncompleteSnapshotError as error:
-                error.remedy = (error.remedy or "") + await _suggest_complete_snapshot(
-                    engine, repository, error.indices, target.upgrade_periods, nodes
-                )
-                raise
-            require_restore_space(plan, target.name, nodes, settings)
+            planned = await _plan_on_target(engine, request)
+            plan, contents = planned.plan, planned.contents
+            warnings += planned.warnings
             clock = self._backend.get_clock(target, self._clock)
             overwrite = OverwriteGuard(
-                self._snapshots, clock, engine, lease, changes, target, plan, existing_names, streams
+                self._snapshots, clock, engine, lease, changes, target, plan, planned.existing_names, planned.streams
             )
             confirm = target.name if into and options.confirm == into else options.confirm
             safety = await overwrite.prepare(confirm, deadline, warnings)
@@ -228,9 +239,9 @@ class RestoreService:
                 *list_safety_snapshot_warnings(safety.snapshot),
                 *warn_about_unsaved_indices(safety.unsaved_indices),
             )
-            order = _build_restore_request(repository, snapshot.name, plan, renaming, contents)
+            order = _build_restore_request(planned.repository, snapshot.name, plan, renaming, contents)
             elsewhere = snapshot.foreign or saved is None or target.id != source.id
-            completion = RestoreFinisher(engine, lease, target, snapshot.name, saved, oldest, elsewhere)
+            completion = RestoreFinisher(engine, lease, target, snapshot.name, saved, planned.oldest, elsewhere)
 
             async def restore() -> StartedRestore:
                 safety_name = safety.snapshot.observed.name if safety.snapshot else None
@@ -471,3 +482,29 @@ def _group_by_snapshot(restored: Iterable[IndexRestore]) -> tuple[SnapshotRestor
 
 def _get_sort_key(restore: SnapshotRestoreState) -> tuple[bool, int]:
     return restore.status is RestoreStatus.SUCCESS, -max(index.started_at_ms for index in restore.indices)
+
+
+async def _plan_on_target(engine: Engine, request: _RestoreRequest) -> _PlannedRestore:
+    """Read the target cluster and the snapshot's contents, and decide what to restore. This changes nothing."""
+    source, target, repository, snapshot = request.source, request.target, request.repository, request.snapshot
+    nodes, settings = await asyncio.gather(engine.fetch_nodes_with_load(), engine.fetch_settings(defaults=True))
+    nodes = nodes or await engine.fetch_all_nodes()  # raises if still no member responds
+    warnings = check_snapshot_version(snapshot, target.name, nodes)
+    if target.id != source.id:
+        repository = await _get_shared_repository(engine, snapshot, source, target)
+    contents = await engine.restores.fetch_contents(repository, snapshot.name)
+    existing_names = await engine.restores.list_names()
+    oldest = min(nodes, key=lambda node: node.release)
+    has_streams = NameKind.DATA_STREAM in existing_names.values()
+    streams = (await engine.objects.read(oldest.engine)).data_streams if has_streams else {}
+    features_only = oldest.engine is EngineKind.ELASTICSEARCH and oldest.version >= _FIRST_FEATURES_ONLY
+    context = RestoreContext(request.options, request.saved, streams, features_only)
+    try:
+        plan = plan_restore(contents, request.indices, request.renaming, existing_names, context)
+    except IncompleteSnapshotError as error:
+        error.remedy = (error.remedy or "") + await _suggest_complete_snapshot(
+            engine, repository, error.indices, target.upgrade_periods, nodes
+        )
+        raise
+    require_restore_space(plan, target.name, nodes, settings)
+    return _PlannedRestore(plan, repository, contents, existing_names, streams, oldest, warnings)

@@ -19,10 +19,10 @@ from shardlift.jobs.operations import Operations
 from shardlift.model import (
     Task,
 )
-from shardlift.monitoring.membership import MembershipCache
-from shardlift.monitoring.monitor import Monitor
-from shardlift.monitoring.runner_detection import RunnerDetector
-from shardlift.monitoring.task_changes import TaskChangeFeed
+from shardlift.polling.membership import MembershipCache
+from shardlift.polling.monitor import Monitor
+from shardlift.polling.runner_detection import RunnerDetector
+from shardlift.polling.task_changes import TaskChangeFeed
 from shardlift.service.clusters.adoption import Adoption
 from shardlift.service.clusters.node_versions import NodeVersionTracker
 from shardlift.service.tasks.control import TaskControl

@@ -44,7 +44,10 @@ def _describe_way_back(task: Task, cluster: str, now: datetime) -> Step | None:
     title = "The way back after that" if task.plan.keeps else "The way back"
     if not backup.snapshots:
         listing = command("shardlift snapshot list {}", cluster)
-        advice = f"No known snapshot held the indices when the upgrade started. For one that {old} can restore, see `{listing}`"
+        advice = (
+            "No known snapshot held the indices when the upgrade started. "
+            f"For one that {old} can restore, see `{listing}`"
+        )
         return Step(title, as_message(advice), commands=(listing,))
     noun, pronoun = ("snapshot", "It") if len(backup.snapshots) == 1 else ("snapshots", "The oldest")
     age = backup.ended_at and format_rounded_duration((now - backup.ended_at).total_seconds())

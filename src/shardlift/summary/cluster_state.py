@@ -28,10 +28,10 @@ from shardlift.model.policy import get_next_window_start, is_window_open
 from shardlift.model.task import WITHOUT_DATA
 from shardlift.model.time_series import TimeSeries
 from shardlift.model.wait import CANARY_CHANGED_AT, CANARY_INCIDENTS, CANARY_PROCESS, CanaryProblem
-from shardlift.monitoring.monitor import ClusterReading
 from shardlift.planning.advice.connection import ACCESS_PROBLEMS
 from shardlift.planning.estimates.eta import Eta, compute_eta
 from shardlift.planning.snapshots import SnapshotCoverage
+from shardlift.polling.monitor import ClusterReading
 from shardlift.releases.packages import find_config_dir, find_systemd_unit
 from shardlift.summary.data import SummaryState
 from shardlift.summary.failure import find_first_failure

@@ -371,25 +371,48 @@ def summarize_upgrade_path(
 
     `final_target` is the target of its next hop, and `old` is the plan for the indices that are too old for it.
     """
-    cluster = cluster_state.cluster
     path = cluster_state.path
     assert path is not None, "checked by the caller"
+    if cluster_state.phase is not Phase.PATH_WAITS:
+        return _summarize_blocked_path(cluster_state, path, final_target, old, may_act=may_act, may_rebuild=may_rebuild)
+    facts = (
+        build_action_required_fact(cluster_state, may_act=may_act),
+        describe_client_impact(cluster_state),
+        _build_version_fact(cluster_state.cluster, final_target),
+    )
+    headline, detail = _describe_waiting_upgrade_path(
+        cluster_state, path, _describe_next_version(final_target), _describe_progress(path)
+    )
+    return Summary(SummaryState.WAITING, headline, detail, facts=facts)
+
+
+def _describe_next_version(image: Image | None) -> str:
+    return "its next version" if image is None else format_engine_version(image.engine, image.version)
+
+
+def _describe_progress(path: UpgradePath) -> str:
+    return f"Hop {path.begun} of {len(path.hops)} is done. " if path.begun else "No node has been changed. "
+
+
+def _build_version_fact(cluster: Cluster, image: Image | None) -> Fact:
+    return Fact("Version", f"{cluster.version} to {image.version if image else 'the next one'}")
+
+
+def _summarize_blocked_path(
+    cluster_state: ClusterState,
+    path: UpgradePath,
+    final_target: Image | None,
+    old: ReindexPlan | None,
+    *,
+    may_act: bool,
+    may_rebuild: bool,
+) -> Summary:
+    """Summarize an upgrade path whose next hop needs an operator."""
+    cluster = cluster_state.cluster
     wait = path.waits
     audience = "you" if may_act else "an operator"
-    target = (
-        "its next version" if final_target is None else format_engine_version(final_target.engine, final_target.version)
-    )
-    so_far = f"Hop {path.begun} of {len(path.hops)} is done. " if path.begun else "No node has been changed. "
-    version = Fact("Version", f"{cluster.version} to {final_target.version if final_target else 'the next one'}")
-    if cluster_state.phase is Phase.PATH_WAITS:
-        facts = (
-            build_action_required_fact(cluster_state, may_act=may_act),
-            describe_client_impact(cluster_state),
-            version,
-        )
-        return Summary(
-            SummaryState.WAITING, *_describe_waiting_upgrade_path(cluster_state, path, target, so_far), facts=facts
-        )
+    target, so_far = _describe_next_version(final_target), _describe_progress(path)
+    version = _build_version_fact(cluster, final_target)
     required_action = build_action_required_fact(
         cluster_state, may_act=may_act, answer="Yes", reason="The upgrade can wait indefinitely"
     )

@@ -20,9 +20,9 @@ from shardlift.model import (
     UpgradePathStatus,
 )
 from shardlift.model.downtime import find_downtime_end, is_in_downtime
-from shardlift.monitoring.monitor import FRESH_S, READ_WAIT_S, STALE_S, ClusterReading
 from shardlift.planning.paths.upgrade_path import find_reachable_releases
 from shardlift.planning.snapshots import SnapshotCoverage, summarize_snapshot_coverage
+from shardlift.polling.monitor import FRESH_S, READ_WAIT_S, STALE_S, ClusterReading
 from shardlift.service.service import Service
 from shardlift.service.tasks.upgrade_types import filter_upgrade_targets
 from shardlift.store.time_series import load_series

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from shardlift.access.audit import ACCEPTED, format_actor
 from shardlift.model import Cluster, ReindexPlan, Task, TaskKind
-from shardlift.monitoring.monitor import STALE_S, ClusterReading
+from shardlift.polling.monitor import STALE_S, ClusterReading
 from shardlift.service.service import Service
 from shardlift.store.audit import AuditRow
 from shardlift.summary.aftermath import add_aftermath

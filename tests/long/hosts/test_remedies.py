@@ -14,8 +14,8 @@ import pytest
 
 from shardlift.hosts.agent.systemd import AGENT
 from shardlift.model import Policy
-from shardlift.monitoring.monitor import ClusterReading
 from shardlift.planning.advice.manual_upgrade import describe_manual_restart
+from shardlift.polling.monitor import ClusterReading
 from tests.support.cli_process import ShardliftProcess, run_cli_command
 from tests.support.clusters.observations import NAMES, make_observed_node
 from tests.support.clusters.samples import START

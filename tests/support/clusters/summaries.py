@@ -12,7 +12,7 @@ from shardlift.model import (
     ObservedHealth,
     SubStep,
 )
-from shardlift.monitoring.monitor import ClusterReading
+from shardlift.polling.monitor import ClusterReading
 from shardlift.server.web.views.markup import sanitize_template_value
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import AuditRecord

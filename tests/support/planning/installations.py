@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from shardlift.model import ObservedNode
-from shardlift.monitoring.monitor import ClusterReading
+from shardlift.polling.monitor import ClusterReading
 from shardlift.summary.cluster_summary import summarize_cluster_problem
 from tests.support.clusters.observations import make_observed_node
 from tests.support.clusters.summaries import make_cluster_state

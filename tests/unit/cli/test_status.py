@@ -13,8 +13,8 @@ from shardlift.cli.connection.session import LocalConnection
 from shardlift.cli.display.status import print_cluster_status
 from shardlift.cli.display.task import print_task
 from shardlift.model import Gates, OutgoingCopies, Policy, SubStep, TaskKind, TaskStatus, Wait, WaitKind
-from shardlift.monitoring.monitor import ClusterReading
 from shardlift.planning.snapshots import SnapshotCoverage
+from shardlift.polling.monitor import ClusterReading
 from shardlift.server.native.schemas.summaries import SummaryDocument
 from shardlift.server.native.status import NodeLineDocument
 from shardlift.summary.cluster_state import ClusterState

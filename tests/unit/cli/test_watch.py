@@ -26,7 +26,7 @@ from shardlift.cli.display.task_tracker import TaskTracker
 from shardlift.cli.display.task_view import APPROVE_PROMPT, TaskView, add_result_details, describe_task_result
 from shardlift.cli.logging_setup import configure_cli_logs, configure_logs
 from shardlift.model import Health, ObservedHealth, StepStatus, SubStep, Task, TaskStatus, Wait, WaitKind
-from shardlift.monitoring.monitor import ClusterReading
+from shardlift.polling.monitor import ClusterReading
 from shardlift.server.native.schemas.summaries import LiveDocument, SummaryDocument
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.live_status import build_live_status

@@ -13,13 +13,13 @@ import pytest
 from shardlift.engine import calls, parsers
 from shardlift.engine_logs.failure_cause import find_rejected_jvm_option
 from shardlift.model import EngineKind, Policy, StepStatus, SubStep, TaskStatus, Version
-from shardlift.monitoring.monitor import ClusterReading
 from shardlift.planning.advice.manual_upgrade import (
     build_upgrade_command,
     describe_manual_restart,
     describe_manual_upgrade,
     describe_required_repository,
 )
+from shardlift.polling.monitor import ClusterReading
 from tests.support.clusters.observations import NEW, make_observed_node
 from tests.support.clusters.recorded_responses import apply_call_filter
 from tests.support.clusters.samples import START

@@ -68,3 +68,19 @@ def test_each_package_states_its_one_documented_subject() -> None:
         for file in ROOT.glob("src/shardlift/*/__init__.py")
     }
     assert [subject for subject in subjects.values() if len(subject.split()) > 8 or " and " in subject] == []
+
+
+def test_host_agent_page_lists_each_verb_once_with_an_existing_file() -> None:
+    shell = ROOT / "src/shardlift/hosts/agent/shell"
+    validation = (shell / "main.sh").read_text("utf-8").partition("case $verb in\n")[2].partition("esac")[0]
+    verbs = [verb for line in re.findall(r"^    ([a-z| -]+)\)", validation, re.MULTILINE) for verb in line.split(" | ")]
+    page = (ROOT / "docs/dev/host-agent.md").read_text("utf-8")
+    rows = re.findall(r"^\| (`[a-z`, -]+`) \| `(\w+\.sh)` \|", page, re.MULTILINE)
+    assert "discard" in verbs
+    assert sorted(verb.strip("`") for names, _ in rows for verb in names.split(", ")) == sorted(verbs)
+    assert [file for _, file in rows if not (shell / file).is_file()] == []
+
+
+def test_tools_page_lists_each_script() -> None:
+    page = (ROOT / "docs/dev/tools.md").read_text("utf-8")
+    assert [file.name for file in (ROOT / "tools").iterdir() if file.is_file() and f"`{file.name}`" not in page] == []

@@ -30,7 +30,8 @@ def test_response_types_are_up_to_date() -> None:
 
 
 def test_mypy_rejects_a_misspelled_optional_field(tmp_path: Path) -> None:
-    command = [sys.executable, "-m", "mypy", f"--cache-dir={tmp_path}", "-c", _PROGRAM]
+    (program := tmp_path / "program.py").write_text(_PROGRAM)
+    command = [sys.executable, "-m", "mypy", f"--cache-dir={tmp_path}", str(program)]
     output = subprocess.run(command, cwd=_ROOT, capture_output=True, text=True, check=False).stdout
     (error,) = (line for line in output.splitlines() if ": error: " in line)
     assert '"statsu"' in error

@@ -21,7 +21,7 @@ from shardlift.model import (
     ZoneChange,
     describe_partial_progress,
 )
-from shardlift.monitoring.membership import ClusterMembership
+from shardlift.polling.membership import ClusterMembership
 from shardlift.server.css import documents
 from shardlift.server.css.clusters import build_cluster_detail
 from tests.support.clusters.samples import START, make_cluster, make_image, make_task

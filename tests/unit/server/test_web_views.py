@@ -29,8 +29,8 @@ from shardlift.model import (
 from shardlift.model.finding import FindingTag
 from shardlift.model.interruption import FAILURE, Interruption
 from shardlift.model.time_series import LoadCounters, Point, TimeSeries
-from shardlift.monitoring.canary import CanaryComparison, select_logs_since_start
-from shardlift.monitoring.monitor import ClusterReading
+from shardlift.polling.canary import CanaryComparison, select_logs_since_start
+from shardlift.polling.monitor import ClusterReading
 from shardlift.server.web.live import diff_lines
 from shardlift.server.web.rendering import render_content
 from shardlift.server.web.views.action_menu import list_menu_actions

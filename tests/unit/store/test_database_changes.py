@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.monitoring.database_changes import DatabaseWatcher, SignedOutError
+from shardlift.polling.database_changes import DatabaseWatcher, SignedOutError
 from shardlift.store.changes import Subscription
 from tests.support.api.api_client import open_api
 

@@ -9,7 +9,7 @@ from shardlift.background.notifications import iter_task_events
 from shardlift.errors import ConnectionProblem
 from shardlift.model import Finding, Gates, Policy, Severity, SubStep, TaskStatus, Wait, WaitKind
 from shardlift.model.plan import PriorSnapshots
-from shardlift.monitoring.monitor import ClusterReading
+from shardlift.polling.monitor import ClusterReading
 from shardlift.server.web.views.history import describe_task_options
 from shardlift.summary.aftermath import add_aftermath
 from shardlift.summary.data import SummaryState

@@ -176,20 +176,7 @@ def check(
     client = get_api_client(context)
     body = _build_body(context, strategy, batch_size, via, ignore_rule) | ({} if to is None else {"image": to})
     if ":" in cluster:  # names never contain a colon, and users often omit https://
-        if rehearse:
-            raise UsageError(
-                "a rehearsal requires access to the hosts",
-                field="--rehearse",
-                value=cluster,
-                remedy=advise("run `shardlift cluster adopt NAME URL --ssh USER@`, then check NAME"),
-            )
-        if snapshot or gate or window:
-            raise UsageError(
-                "--snapshot, --gate and --window require an adopted cluster",
-                field="cluster",
-                value=cluster,
-                remedy=advise("run `shardlift cluster adopt NAME URL`, then check NAME"),
-            )
+        _refuse_options_for_url(cluster, rehearse=bool(rehearse), needs_adoption=bool(snapshot or gate or window))
         validate_full_restart_options(Policy(canary=bool(canary), downtime=downtime))
         access = build_cluster_access(
             cluster, user=user, password_file=password_file, api_key_file=api_key_file, token_file=token_file,
@@ -211,11 +198,36 @@ def check(
         canary=canary, gate=gate, window=window, by_hand=False, host_command=None, downtime=downtime
     )
     body |= {"rehearse": rehearse, "policy": policy, "snapshot": snapshot}
+    if code := _check_adopted_cluster(client, cluster, body, report, as_json=as_json):
+        raise typer.Exit(code)
+
+
+def _refuse_options_for_url(url: str, *, rehearse: bool, needs_adoption: bool) -> None:
+    if rehearse:
+        raise UsageError(
+            "a rehearsal requires access to the hosts",
+            field="--rehearse",
+            value=url,
+            remedy=advise("run `shardlift cluster adopt NAME URL --ssh USER@`, then check NAME"),
+        )
+    if needs_adoption:
+        raise UsageError(
+            "--snapshot, --gate and --window require an adopted cluster",
+            field="cluster",
+            value=url,
+            remedy=advise("run `shardlift cluster adopt NAME URL`, then check NAME"),
+        )
+
+
+def _check_adopted_cluster(
+    client: NativeApiClient, cluster: str, body: Document, report: Path | None, *, as_json: bool
+) -> int:
+    """Check an adopted cluster, print the result and return the exit code."""
     result: api.UpgradeCheckAnswer = post_and_show_progress(
         client, cluster, "checks", body=_strip_upgrade_path_fields(body)
     )
-    path_body = body | {"image": to or result["image_id"]}
-    has_path = (to or via) and resolve_upgrade_kind(
+    path_body = body | {"image": body.get("image") or result["image_id"]}
+    has_path = (body.get("image") or body["via"]) and resolve_upgrade_kind(
         client, [cluster], path_body | {"snapshot": False}
     ) is UpgradeKind.PATH
     path = check_upgrade_path(client, cluster, path_body) if has_path else None
@@ -225,9 +237,8 @@ def check(
     else:
         _print_check_result(client, cluster, body, result, path)
     if report is not None:
-        write_report(build_cluster_report(client, cluster, result, path) | {"policy": policy}, report)
-    if not result["ok"]:
-        raise typer.Exit(RefusedError.exit_code)
+        write_report(build_cluster_report(client, cluster, result, path) | {"policy": body["policy"]}, report)
+    return 0 if result["ok"] else RefusedError.exit_code
 
 
 def _build_body(

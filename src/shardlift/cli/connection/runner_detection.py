@@ -15,7 +15,7 @@ import socket
 from shardlift.cli.connection.local_server import find_local_server
 from shardlift.config.state_dir import PRIVATE_FILE_MODE
 from shardlift.model import Cluster
-from shardlift.monitoring.runner_detection import RunnerDetector
+from shardlift.polling.runner_detection import RunnerDetector
 from shardlift.processes.identity import read_process_start_token
 from shardlift.service.service import Service
 

@@ -15,7 +15,7 @@ from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.formatting import format_names
 from shardlift.model import Cluster, ClusterStatus, Image, Node, StepStatus, SubStep, Task, TaskKind, TaskStatus
 from shardlift.model.task import IMAGE_CHANGING_KINDS
-from shardlift.monitoring.membership import ClusterMembership
+from shardlift.polling.membership import ClusterMembership
 from shardlift.server.auth.callers import Caller, CssCluster, authorize_css_caller
 from shardlift.server.css.documents import CssDocument, format_css_time
 from shardlift.server.css.pages import find_catalog_image

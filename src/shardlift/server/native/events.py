@@ -21,7 +21,7 @@ from starlette.responses import StreamingResponse
 from shardlift.access.permissions import Permission, authorize_as
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.model import Task, TaskStatus
-from shardlift.monitoring.database_changes import SignedOutError
+from shardlift.polling.database_changes import SignedOutError
 from shardlift.server.auth.callers import Caller, ClusterCaller
 from shardlift.server.long_requests import get_stream_limiter
 from shardlift.server.native.access import CallerDep, ClusterDep, TaskDep

@@ -8,7 +8,7 @@ from fastapi import APIRouter, Query
 from pydantic import Field
 
 from shardlift.access.permissions import Permission, authorize_as, has_permission
-from shardlift.monitoring.monitor import STALE_S
+from shardlift.polling.monitor import STALE_S
 from shardlift.server.auth.callers import Caller
 from shardlift.server.native.access import CallerDep, ClusterDep, TaskDep, get_task_ref
 from shardlift.server.native.schemas.base import Document, Text

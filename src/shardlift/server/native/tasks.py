@@ -10,7 +10,7 @@ from pydantic import Field
 from shardlift.access.permissions import Permission, authorize_as
 from shardlift.model import Cluster, ClusterStatus, Task, TaskKind, TaskStatus
 from shardlift.model.requests import PolicyChange, UpgradeRequest
-from shardlift.monitoring.database_changes import SignedOutError
+from shardlift.polling.database_changes import SignedOutError
 from shardlift.server.auth.callers import Caller
 from shardlift.server.bodies import parse_native_body
 from shardlift.server.docs import build_body_spec

@@ -1,6 +1,6 @@
-# --- the end of a node's deprecation log. hosts/deprecation_log/ interprets it. This part needs only `as_engine`.
+# --- the end of a node's deprecation log. engine_logs/deprecations/ interprets it. This part needs only `as_engine`.
 
-DEPRECATION_LOG_BYTES=2000000 # as in hosts/deprecation_log/reading.py
+DEPRECATION_LOG_BYTES=2000000 # as in engine_logs/deprecations/reading.py
 
 list_open_files() { # of the process IDs on standard input. An open log is current, wherever the configuration puts it.
     local process

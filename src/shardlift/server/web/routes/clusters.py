@@ -16,7 +16,7 @@ from shardlift.jobs.operations import Progress
 from shardlift.messages.formatting import format_names
 from shardlift.model import Cluster, ObservedSnapshot, Snapshot, SnapshotState
 from shardlift.model.restore import RestoreReport
-from shardlift.monitoring.monitor import FRESH_S
+from shardlift.polling.monitor import FRESH_S
 from shardlift.restores.service import RestoreService, RestoreStatus, SnapshotRestoreState, parse_rename_template
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import register_live_route, serve_live_page

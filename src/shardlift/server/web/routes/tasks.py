@@ -19,8 +19,8 @@ from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.quoting import command
 from shardlift.model import Fault, FaultKind, Task, TaskKind, TaskStatus
 from shardlift.model.requests import PolicyChange
-from shardlift.monitoring.canary import LOG_LINES, compare_canary
-from shardlift.monitoring.monitor import FRESH_S
+from shardlift.polling.canary import LOG_LINES, compare_canary
+from shardlift.polling.monitor import FRESH_S
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import register_live_route, serve_live_page
 from shardlift.server.web.rendering import PageContent, make_download_response, render_content, render_full_page

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from shardlift.engine_logs.failure_cause import extract_logged_prefix
 from shardlift.model import ClusterSettings, Node, ObservedNode, parse_size_setting
-from shardlift.monitoring.canary import CanaryComparison
+from shardlift.polling.canary import CanaryComparison
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.state_loader import ClusterDetails
 from shardlift.summary.wording import as_quantity, format_ms, join_text

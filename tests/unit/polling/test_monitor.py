@@ -13,8 +13,8 @@ from sqlalchemy import update
 from shardlift.errors import EngineError
 from shardlift.model import ClusterSettings, Health
 from shardlift.model.time_series import POINTS_MAX, LoadCounters, Point, TimeSeries
-from shardlift.monitoring.monitor import ClusterReading, Monitor
-from shardlift.monitoring.recorder import TimeSeriesRecorder
+from shardlift.polling.monitor import ClusterReading, Monitor
+from shardlift.polling.recorder import TimeSeriesRecorder
 from shardlift.store.sqlite import open_database
 from shardlift.store.store import Store
 from shardlift.store.tables import step

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from shardlift.cache import Cache
 from shardlift.errors import NotFoundError
 from shardlift.model import Cluster, Task
-from shardlift.monitoring.database_changes import DatabaseWatcher
+from shardlift.polling.database_changes import DatabaseWatcher
 from shardlift.store.changes import Revisions, Subscription
 from shardlift.store.database import Database
 from shardlift.store.store import Store

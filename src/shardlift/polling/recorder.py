@@ -16,8 +16,8 @@ from shardlift.hosts.kinds import get_cluster_type
 from shardlift.model import Cluster, ClusterStatus, Task
 from shardlift.model.downtime import is_in_downtime
 from shardlift.model.time_series import STEP_S, LoadCounters, Point, TimeSeries
-from shardlift.monitoring.monitor import STALE_S, ClusterReading, Monitor
 from shardlift.planning.estimates.transfer_progress import count_bytes_moved
+from shardlift.polling.monitor import STALE_S, ClusterReading, Monitor
 from shardlift.store.store import Store
 from shardlift.store.time_series import load_series, write_series
 from shardlift.timing.clock import Clock
