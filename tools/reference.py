@@ -96,13 +96,16 @@ def rules() -> Iterator[str]:
     for rule in sorted(RULES, key=lambda item: item.id):
         *earlier, last = (label for label, stage in _STAGES.items() if stage in rule.stages)
         when = f"{', '.join(earlier)} and {last}" if earlier else last
-        text = f"{' '.join((rule.check.__doc__ or '').split())} *Checked {when}.*"
+        text = f"{inspect.getdoc(rule.check)} *Checked {when}.*"
         if rule.ignorable:
             text += f" *You can [ignore](#ignoring-a-rule) {rule.ignorable}.*"
         # Docstrings refer to the manual with a command. Convert those references to links.
-        text = re.sub(r"`shardlift docs ([\w-]+)#([\w-]+)`", r"[\1.md](\1.md#\2)", text)
+        text = re.sub(r"`shardlift\sdocs\s([\w-]+)#([\w-]+)`", r"[\1.md](\1.md#\2)", text)
+        text = re.sub(r"`shardlift\sdocs\s([\w-]+)`", r"[\1.md](\1.md)", text)
         yield f"### {rule.id}"
-        yield from wrap_paragraph(text)
+        # The first sentence states the requirement, and stays with the paragraph that explains it.
+        for paragraph in text.replace("\n\n", " ", 1).split("\n\n"):
+            yield from wrap_paragraph(paragraph)
 
 
 def known_issues() -> Iterator[str]:

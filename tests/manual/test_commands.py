@@ -56,6 +56,7 @@ def test_documented_make_targets_run_in_ci() -> None:
         for line in block.splitlines()
     ]
     assert lines
+    assert "test" in in_ci & {*re.findall(r"^make (\S+)", (ROOT / "README.md").read_text("utf-8"), re.MULTILINE)}
     assert [line for line in lines if line.split()[0] != "make" or line.split()[1] not in in_ci] == []
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+from tests.support.manual_scripts import parse_shell_blocks
+
 DOCS = Path(__file__).parents[2] / "docs"
 
 
@@ -25,5 +27,6 @@ def write_sample(page: str, name: str, text: str) -> None:
 
 
 def list_printed_commands(page: Path) -> list[str]:
-    """Return the arguments of each unindented `shardlift` command in a page, without its comment."""
-    return re.findall(r"(?m)^shardlift (.*?)(?: +#.*)?$", page.read_text("utf-8"))
+    """Return the arguments of each unindented `shardlift` command for a real cluster, without its comment."""
+    text = "".join(block.text for block in parse_shell_blocks(page) if block.is_skipped)
+    return re.findall(r"(?m)^shardlift (.*?)(?: +#.*)?$", text)

@@ -28,7 +28,7 @@ from trials.summaries.statements import find_contradictions, find_false_alarms, 
 if TYPE_CHECKING:
     from trials.trial import Trial
 
-_FAULT = re.compile(r" *[\d.]+ (FAULT|KILLED|network:|host:) ")
+_FAULT = re.compile(r"^ *[\d.]+ (FAULT|KILLED|network:|host:) ")
 _ALARMS = {"stalled", "failed"}
 _STORED_STATE = """SELECT (SELECT sum(revision) FROM task), (SELECT count(kept) FROM cluster),
     (SELECT group_concat(status || aborting || reindex || coalesce(waiting_for, '')) FROM job)"""

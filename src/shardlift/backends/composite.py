@@ -124,9 +124,9 @@ def open_home_service(settings: Settings, *, role: str = "cli") -> AbstractAsync
 
 def _is_downgrade(cluster: Cluster, ref: str) -> bool:
     """Return whether the reference is an older version of the cluster's engine, such as 2.11 for 2.19.4."""
-    if not (match := re.fullmatch(rf"(?:{cluster.engine}:)?(\d{{1,4}}(?:\.\d{{1,4}}){{0,2}})", ref)):
+    if not (match := re.fullmatch(r"\d{1,4}(?:\.\d{1,4}){0,2}", ref.removeprefix(f"{cluster.engine}:"))):
         return False
-    numbers = tuple(map(int, match[1].split(".")))
+    numbers = tuple(map(int, match[0].split(".")))
     running = (cluster.version.major, cluster.version.minor, cluster.version.patch)
     # Without an engine, a small number on Elasticsearch means OpenSearch.
     is_same_engine = ":" in ref or cluster.engine is EngineKind.OPENSEARCH or numbers[0] >= _FIRST_ELASTICSEARCH_MAJOR

@@ -289,7 +289,9 @@ def is_legacy_security_format(body: Json) -> bool:
     """Return whether the security configuration has the legacy format. Raises ValueError on an unknown response."""
     if "no handler found" in str(body.get("error")):  # the plugin is disabled, or this is OpenSearch 3
         return False
-    message = str(body.get("message") or body)
+    if isinstance(error := body.get("error"), dict):  # for example, while the plugin starts
+        raise ValueError(error.get("type"))  # noqa: TRY004
+    message = str(body["message"])
     if "already migrated" in message:
         return False
     if message in {"OK.", "Configuration is not valid."}:

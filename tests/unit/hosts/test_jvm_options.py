@@ -37,7 +37,7 @@ def get_lines(change: ConfigChange) -> list[str]:
 
 @pytest.mark.parametrize("old", [OLD, OS_2])
 def test_unmodified_file_is_replaced_by_new_defaults(old: str | EngineRelease) -> None:
-    """OpenSearch 3 does not start with version 2's `jvm.options`, which lacks the Java agent (trap 3)."""
+    """OpenSearch 3 does not start with version 2's `jvm.options`, which lacks the Java agent."""
     assert "-javaagent:" not in OLD
     change = translate_options(OLD, old)
     assert change.content.decode() == NEW
@@ -145,7 +145,7 @@ def test_customized_option_overrides_new_default(own: str, old: str, new: str, e
 def test_only_options_rejected_by_new_java_are_dropped(
     option: str, java: int, refused: bool, old: str | EngineRelease
 ) -> None:
-    """Drop a custom option, with a note, only if the target's Java version rejects it (trap 16)."""
+    """Drop a custom option, with a note, only if the target's Java version rejects it."""
     change = translate_options(f"{OLD}{option}\n", old, java=java)
     assert (option in get_lines(change)) != refused
     assert change.notes == ((f"Shardlift omits {option}, which Java {java} rejects",) if refused else ())

@@ -152,7 +152,7 @@ REMOVED_IN_OS_3 = get_removed_settings("opensearch:3.4.0") - get_removed_setting
 
 @pytest.mark.parametrize("name", sorted(REMOVED_IN_OS_3))
 def test_settings_removed_in_opensearch_3_are_dropped(name: str) -> None:
-    """Check every removed setting in both flat and nested YAML form (trap 4)."""
+    """Check every removed setting in both flat and nested YAML form."""
     section, _, key = name.rpartition(".")
     for text in (f"a: 1\n{name}: 7\n", f"a: 1\n{section}:\n  {key}: 7\n"):
         change = translate_to_os_3(text)
@@ -215,7 +215,7 @@ def test_elasticsearch_config_is_not_converted_to_opensearch(wording) -> None:
 
 
 def test_upgrade_to_elasticsearch_8_requires_explicit_security_setting(wording) -> None:
-    """Elasticsearch 8 enables security by default, and then requires TLS (trap 14)."""
+    """Elasticsearch 8 enables security by default, and then requires TLS."""
     with pytest.raises(DriverError) as caught:
         translate_settings(b"cluster.name: books\n", ES_7, ES_8)
     assert caught.value.message == wording

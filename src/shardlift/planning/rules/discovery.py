@@ -72,7 +72,7 @@ def bootstrap_over(rule_input: RuleInput) -> Iterator[Finding]:
 
     If that node ever starts with an empty data directory, it can form a separate cluster. If it is the node's only
     discovery setting, set `discovery.seed_hosts` first, or the node may not start again. The edit does not require a
-    restart. Without host access, the warning remains until the next one.
+    restart. Without host access, Shardlift sees only the running node's settings, so it warns until the node restarts.
     """
     if not _is_checked(rule_input):
         return

@@ -278,7 +278,7 @@ def target_starts(rule_input: RuleInput) -> Iterator[Finding]:
 
     This finds an incompatible mapping or index while all nodes are still running. The rule warns if a host cannot run
     the rehearsal, or only without the metadata; if the start takes longer than the unit allows; and about each
-    configuration line that Shardlift will change. See `shardlift docs hosts#rehearsal`.
+    configuration line that Shardlift will change. See `shardlift docs rehearsal`.
     """
     waiting = {node.name for node in rule_input.nodes_to_stop}
     nodes = defaultdict[Finding, list[str]](list)

@@ -29,11 +29,13 @@ _SECURE_BY_DEFAULT = 8
 def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
     """With host access: each node to be stopped can start again.
 
-    The rule blocks if the unit has no keystore password, or if a reboot would clear a variable that was only set with
-    `systemctl set-environment`. Before a reboot, it warns about a password file on tmpfs. Before a restart or a
-    replacement, it also blocks for a masked unit or an expired transport certificate. In those cases, it warns about
-    changed files that no rehearsal has tested, an unreachable host, and the host findings of `hosts_ready`. The rule
-    only warns if your script or a command in the unit could fix the cause before the start.
+    The rule blocks if the unit has no keystore password. Before a reboot, it blocks if that would clear a variable that
+    was only set with `systemctl set-environment`, and warns about a password file on tmpfs.
+
+    Before a restart or a replacement, it also blocks for a masked unit or an expired transport certificate. It then
+    warns about changed files that no rehearsal has tested, an unreachable host, and the host findings of `hosts_ready`.
+
+    The rule only warns if your script or a command in the unit could fix the cause before the start.
 
     It also blocks a task that empties a node if a file system is mounted inside the engine's data, or the host agent is
     too old. Before an upgrade with a canary, that is a warning, because only a rejection empties the node.

@@ -26,7 +26,7 @@ def node_restarts(rule_input: RuleInput) -> Iterator[Finding]:
 
     This finds a misspelled setting while all nodes are still running. The rule only warns if the rehearsal cannot run,
     or if the real start may end differently. A node that is down is not rehearsed. See `shardlift docs
-    hosts#restart-rehearsal`.
+    rehearsal#restart-rehearsal`.
     """
     nodes = defaultdict[Finding, list[str]](list)
     for node in rule_input.nodes_to_stop:
