@@ -143,11 +143,13 @@ class SummaryWatcher:
         return refusals
 
     def _copy_database(self, state: ClusterState) -> bool:
-        """Copy the database, and return whether the copy still has the summarized task."""
+        """Copy the database, and return whether the copy still has the summarized task and rollback data."""
         with closing(sqlite3.connect(self._trial.path)) as source, closing(sqlite3.connect(self._copy_path)) as copy:
             source.backup(copy)
             newest = copy.execute("SELECT id, revision FROM task ORDER BY sequence DESC").fetchone()
-        return bool(newest == (state.task and (state.task.id, state.task.revision)))
+            (has_rollback_data,) = copy.execute("SELECT count(kept) FROM cluster").fetchone()
+        is_same_task = newest == (state.task and (state.task.id, state.task.revision))
+        return is_same_task and bool(has_rollback_data) == (state.cluster.kept is not None)
 
 
 async def _request_action(service: Service, cluster: Cluster, action: SummaryAction) -> None:

@@ -26,3 +26,8 @@ def test_alarm_during_a_master_handover_is_found(tmp_path: Path, template: Path)
     with patch.object(ClusterState, "is_electing", property(lambda state: bool(state.expected_down_nodes))):
         (violation,) = run_trial(_HANDOVER_SEED, tmp_path, template).violations
     assert "has no elected master" in violation
+
+
+@pytest.mark.parametrize("seed", [4_000_079, 4_000_205], ids=["silent cluster with a stopped node", "just approved"])
+def test_summary_offers_only_what_is_possible(seed: int, tmp_path: Path, template: Path) -> None:
+    assert run_trial(seed, tmp_path, template).violations == ()
