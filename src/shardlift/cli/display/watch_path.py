@@ -206,6 +206,8 @@ def _is_working(path: api.UpgradePathDocument) -> bool:
 
 
 def _draw_upgrade_path(output: OutputBuffer, path: api.UpgradePathDocument, since_s: float) -> None:
+    if (hops := path.get("hops")) and hops[-1]["status"] == TaskStatus.SUCCESS:
+        return  # the result has been printed, and the path is about to end
     if summary := path.get("summary"):
         output.add_headline(summary["state"], summary["sentence"])
         if path["hops_total"] > 1:
