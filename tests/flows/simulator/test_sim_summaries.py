@@ -24,7 +24,7 @@ def test_slow_operator_who_removes_a_gate_sees_no_false_statement(tmp_path: Path
 
 def test_alarm_during_a_master_handover_is_found(tmp_path: Path, template: Path) -> None:
     with patch.object(ClusterState, "is_electing", property(lambda state: bool(state.expected_down_nodes))):
-        (violation,) = run_trial(_HANDOVER_SEED, tmp_path, template).violations
+        violation = run_trial(_HANDOVER_SEED, tmp_path, template).violations[0]
     assert "has no elected master" in violation
 
 

@@ -10,6 +10,7 @@ import asyncio
 import json
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import ANY
 
 import httpx
 import pytest
@@ -17,6 +18,7 @@ import pytest
 from shardlift.demo.client import ClientRequest, ClusterClient
 from shardlift.demo.environment import DemoEnvironment, fetch_node_versions, run_under_load
 from shardlift.model import Strategy
+from shardlift.model.claim import CLAIM_PREFIX
 from shardlift.service.home.profile import read_credentials
 from tests.support.engine.cluster import RATES, log_progress
 from tests.support.engine.sdk_upgrade import (
@@ -151,8 +153,9 @@ async def pause_then_abort_upgrade(environment: DemoEnvironment, server: Crashin
     assert get_step(paused, second, 0)["status"] == "WAITING"
     assert (await sdk.fetch_upgrade_detail()).status == "RUNNING", "the CSS API has no paused status"
     paused_settings = await fetch_cluster_settings(environment)
+    (claim,) = (name for name in paused_settings["persistent"] if name.startswith(CLAIM_PREFIX))
     # Rebalancing stays off while there are two versions.
-    assert paused_settings["persistent"] == {REBALANCE: "none", RECOVERIES: "64"}
+    assert paused_settings["persistent"] == {REBALANCE: "none", RECOVERIES: "64", claim: ANY}
     assert paused_settings["transient"] == OPERATOR_SETTINGS["transient"]
 
     before = await fetch_node_processes(environment)

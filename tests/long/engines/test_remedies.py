@@ -316,7 +316,8 @@ async def test_rolling_runbook_and_read_only_remedy_allow_upgrade() -> None:
         log_progress("---- index_compatible: read-only ----")
         for finding in (await managed.check_upgrade(last, Strategy.AUTO)).blocking:
             if finding.rule == "index_compatible":
-                await managed.request_engine(*extract_remedy_request(finding.remedy))
+                remedy = finding.remedy.replace("PUT INDEX/", f"PUT {finding.subject}/")
+                await managed.request_engine(*extract_remedy_request(remedy))
         assert "index_compatible" not in {
             entry.rule for entry in (await managed.check_upgrade(last, Strategy.AUTO)).findings
         }
@@ -442,10 +443,8 @@ async def verify_incompatible_index_remedy(managed: ManagedCluster) -> None:
     findings = await managed.assert_upgrade_blocked("opensearch:2.19.4", _DRAIN, {"index_compatible"})
     assert {finding.subject for finding in findings} == {"old", "shut"}
     assert all("6.8.23" in finding.evidence for finding in findings)
-    assert all(
-        "`shardlift reindex " in finding.remedy and f"DELETE {finding.subject}" in finding.remedy
-        for finding in findings
-    )
+    (remedy,) = {finding.remedy for finding in findings}
+    assert ("--reindex" in remedy, "delete those of your own indices" in remedy) == (True, True)
     # tests/long/engines/test_reindexing.py covers this command. Here, the index is copied manually.
     source = (await managed.request_engine("GET", "/old/_doc/1"))["_source"]
     await managed.request_engine(*build_create_index_request("new", replicas=1))

@@ -289,7 +289,7 @@ CASES = {
         engine=OPENSEARCH,
     ),
     "an index is too old": RemedyCase(
-        "hosts._advise_index_rebuild", "index_compatible", "bad", _PAIR, None, operation="far"
+        "old_indices.alternatives", "index_compatible", "bad", _PAIR, None, operation="far"
     ),
     "an old index is closed": RemedyCase(
         "obstacles._check_index_state",

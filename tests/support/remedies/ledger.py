@@ -81,7 +81,7 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     ),
     "cluster_state._suggest_fewer_replicas": VerifiedRemedy(1),
     "full_restart.no_transient_settings": VerifiedRemedy(1, _DOWNTIME),
-    "hosts._advise_index_rebuild": VerifiedRemedy(1, _RUNBOOK),
+    "old_indices.alternatives": VerifiedRemedy(1, _RUNBOOK),
     "archived_settings.no_archived_settings": VerifiedRemedy(3, _ARCHIVED),
     "archived_settings.format_archived_settings_removal": VerifiedRemedy(1, _ARCHIVED),
     "leftovers._find_write_blocks": VerifiedRemedy(2, f"{_EXISTING}test_remedies_remove_index_and_cluster_blocks"),

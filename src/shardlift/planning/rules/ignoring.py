@@ -33,7 +33,7 @@ def apply_ignored_rules(finding: Finding, rule_input: RuleInput) -> Finding:
     if finding.rule not in rule_input.ignore_rules:
         if obstacle or rule_input.kind not in _TASKS_WITH_OPTION:
             return finding
-        return _extend_remedy(finding, f"or, if this finding is wrong, use `--ignore-rule {finding.rule}`")
+        return _extend_remedy(finding, advise("or, if this finding is wrong, use `--ignore-rule {}`", finding.rule))
     if obstacle:
         return _extend_remedy(finding, f"`--ignore-rule` does not apply, because {obstacle}")
     return replace(finding, severity=Severity.WARN, reason=f"{finding.reason} (ignored)", tag=None, ignored_as=key)
