@@ -27,7 +27,7 @@ def test_pipeline_stops_at_canary_and_jobs_can_be_retried(books, fast_home: Path
     refused = run_script(f"{jobs['compare']} --json || true", fast_home, tmp_path)
     assert '"field": "cluster"' in refused, "its options are valid, but a simulated cluster has no hosts"
     for _ in range(2):
-        assert "The last usable snapshot is" in run_script(jobs["canary"], fast_home, tmp_path)
+        assert "The last usable snapshot, before-" in run_script(jobs["canary"], fast_home, tmp_path)
         assert get_versions(books) == ["2.19.4", "2.19.4", "3.4.0"]
     run_script(jobs["approve"], fast_home, tmp_path)
     for _ in range(2):
