@@ -116,7 +116,7 @@ def test_full_upgrade_workflow_in_browser(site: WebUiServer, context: BrowserCon
     click_button(page, "Retry")
     expect_headline(page, "books was upgraded to OpenSearch 3.4.0")
     assert (fetch_node_versions(site, "books"), page.title()) == (["3.4.0"] * 6, "✔ 6/6 books - Shardlift")
-    expect(page.locator("#rules")).to_contain_text("All unchanged")
+    expect(page.locator("#rules")).to_contain_text("All restored")
     assert "will retry" not in page.locator("#state").inner_text()
 
     with page.expect_download() as download:
