@@ -54,7 +54,7 @@ SEED_BY_PATH_BUG = {
     "no wait for a stalled database": (1_000_021, "database is locked"),
     "upgrade option is dropped": (1_000_073, "has the batch size 1"),
     "task does not prepare": (1_000_014, "without a good rehearsal"),
-    "write block is leaked": (1_000_457, "half-built indices are left"),
+    "write block is leaked": (1_001_028, "half-built indices are left"),
     "unanswered swap is undone": (1_250_001, "documents, and has 0"),
     "lifted write block is ignored": (1_250_003, "documents, and has"),
 }
