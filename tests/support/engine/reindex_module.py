@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import os
 import shutil
-import tempfile
 from pathlib import Path
-
-from jgo.maven import MavenContext
 
 from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind
 from tests.support.engine.cluster import clone_images_dir
+from tests.support.engine.secured import fetch_maven_artifact
 
 _CLASSES = {
     EngineKind.ELASTICSEARCH: "org.elasticsearch.reindex.ReindexPlugin",
@@ -40,15 +37,13 @@ def install_reindex_module(directory: Path, reference: str) -> None:
     engine, version = reference.split(":")
     module = directory / "modules" / "reindex"
     module.mkdir()
-    context = MavenContext(repo_cache=Path(tempfile.gettempdir()) / f"shardlift-test-maven-{os.getuid()}")
     engine_artifacts = (
         (f"org.{engine}.plugin", "reindex-client", version),
         (f"org.{engine}", f"{engine}-ssl-config", version),
         (f"org.{engine}.client", f"{engine}-rest-client", version),
     )
     for group, name, number in (*engine_artifacts, *_HTTP):
-        jar = context.project(group, name).at_version(number).artifact(packaging="jar").resolve()
-        shutil.copy(jar, module)
+        shutil.copy(fetch_maven_artifact(group, name, number, "jar"), module)
     lines = {
         "description": "reindex",
         "name": "reindex",

@@ -36,6 +36,7 @@ from shardlift.model import EngineKind
 from tests.support import needs
 from tests.support.engine.cluster import get_shared_images_dir
 from tests.support.fake_hosts.certificates import CertificateAuthority, make_client_ssl_context
+from tests.support.real_hosts.base import build_dir_once
 
 _ANALYSIS = Path(__file__).with_name("EmailAnalysis.java")
 _USER = "nobody"
@@ -83,8 +84,16 @@ class SecuredCluster:
 
 
 def fetch_maven_artifact(group: str, name: str, version: str, packaging: str) -> Path:
-    context = MavenContext(repo_cache=Path(tempfile.gettempdir()) / f"shardlift-test-maven-{os.getuid()}")
-    return Path(context.project(group, name).at_version(version).artifact(packaging=packaging).resolve())
+    """Return a cached artifact. jgo downloads in place, so other threads and later runs could see a partial file."""
+
+    def download(directory: Path) -> None:
+        release = MavenContext(repo_cache=directory, local_repos=[]).project(group, name).at_version(version)
+        Path(release.artifact(packaging=packaging).resolve()).rename(directory / file_name)
+
+    file_name = f"{name}-{version}.{packaging}"
+    cache = Path(tempfile.gettempdir()) / f"shardlift-test-maven-{os.getuid()}"
+    cache.mkdir(exist_ok=True)
+    return build_dir_once(cache / f"{group}-{file_name}", download) / file_name
 
 
 def unpack_engine_with_jdk(reference: str, directory: Path) -> Path:
