@@ -348,6 +348,9 @@ class Engine(Protocol):
         If its address is unknown, as for a spare node, it is checked through another node.
         """
 
+    async def is_security_starting(self, member: ObservedNode) -> bool:
+        """Return whether the node reports that its security plugin cannot authenticate users yet. Never raises."""
+
     async def is_listening(self, node: str) -> bool:
         """Return whether the node sends any HTTP response within 2 s, even an error. Never raises.
 

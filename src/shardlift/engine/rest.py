@@ -10,10 +10,12 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
+from http import HTTPStatus
 from itertools import chain
 from typing import Any, TypeVar
 
 from shardlift.engine import calls, explanations, parsers
+from shardlift.engine.authentication import find_api_prefix
 from shardlift.engine.calls import Call
 from shardlift.engine.cluster_objects import RestObjects
 from shardlift.engine.indices import RestIndices
@@ -24,7 +26,7 @@ from shardlift.engine.readiness import count_long_lived_searches, fetch_readines
 from shardlift.engine.restores import RestRestores
 from shardlift.engine.samples import RestSamples
 from shardlift.engine.snapshots import RestSnapshots
-from shardlift.engine.system_indices import RestSystemIndices
+from shardlift.engine.system_indices import SECURITY_HEALTH, RestSystemIndices
 from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError, SameNameError, UnresponsiveMemberError
 from shardlift.model import (
@@ -220,6 +222,16 @@ class RestEngine(RestSnapshots, Engine):
         except EngineError as error:
             return error.status in _STATUS_OK
         return True
+
+    async def is_security_starting(self, member: ObservedNode) -> bool:
+        if (prefix := find_api_prefix([member])) is None:
+            return False
+        call = replace(SECURITY_HEALTH, path=f"/{prefix}/_security/health")
+        try:
+            await self._transport.query_node(member.name, call, timeout_s=self._transport.timeout_s)
+        except EngineError as error:
+            return error.status == HTTPStatus.SERVICE_UNAVAILABLE
+        return False
 
     async def is_listening(self, node: str) -> bool:
         try:

@@ -93,11 +93,14 @@ class ClusterLoadBalancer:
                 await self.journal.mark_change_restored(change.id, "the cluster no longer has a traffic hook")
             return ()
         notes = []
-        members = {member.name for member in await self.engine.fetch_nodes()}
+        members = {member.name: member for member in await self.engine.fetch_nodes()}
         for name in dict.fromkeys(change.ours for change in changes):
             node = next((candidate for candidate in self.cluster.nodes if candidate.name == name), None)
             if node is None or name not in members or not await self.engine.is_reachable(name):
                 notes.append(f"{name} is down or not responding, and stays out of the load balancer until it is up")
+                continue
+            if await self.engine.is_security_starting(members[name]):
+                notes.append(f"{name} stays out of the load balancer until its security plugin has initialized")
                 continue
             try:
                 await self.restore_node(node)

@@ -20,6 +20,7 @@ class Ailments:
     `slow`: the members that miss the timeout for node information, but pass the master's checks.
     `isolated`: the hung nodes that still respond to HTTP, as after losing their connection to the other nodes.
     `masterless_status`: the response of a running node outside the cluster. It is 401 for Elasticsearch's native users.
+    `security_starting`: the members whose security plugin accepts only the admin certificate so far.
     `revoked`: the values of `Cluster.access` that the cluster rejects.
     `failed_logins`: how often a member has rejected them.
     `updates`: the number of writes to each index that have not changed its document count.
@@ -29,6 +30,7 @@ class Ailments:
     slow: set[str] = field(default_factory=set)
     isolated: set[str] = field(default_factory=set)
     masterless_status: int = HTTPStatus.SERVICE_UNAVAILABLE
+    security_starting: set[str] = field(default_factory=set)
     revoked: set[str | None] = field(default_factory=set)
     failed_logins: int = 0
     updates: Counter[str] = field(default_factory=Counter)

@@ -151,6 +151,9 @@ class _BaseSimEngine(Engine):
             return False  # The protocol does not allow this method to raise.
         return responds
 
+    async def is_security_starting(self, member: ObservedNode) -> bool:
+        return member.name in self._world.ailments.security_starting
+
     async def is_listening(self, node: str) -> bool:
         return await self.is_reachable(node) or self._world.nodes[node].is_responsive
 

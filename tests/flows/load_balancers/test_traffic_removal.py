@@ -64,6 +64,18 @@ async def test_nodes_leave_and_rejoin_load_balancer_one_at_a_time(lab: Simulatio
         assert steps[node, 11].desc == wording
 
 
+async def test_node_gets_no_traffic_until_its_security_plugin_has_initialized(lab: SimulationLab, wording) -> None:
+    node = (await submit_restart(lab, nodes=3)).total[0]
+    lab.world.ailments.security_starting.add(node)
+    task = await lab.run_tasks()
+    assert (task.status, lab.world.without_clients) == (TaskStatus.FAILED, {node})
+    assert task.fail_message == wording
+
+    lab.world.ailments.security_starting.clear()
+    await run_until_idle(lab)
+    assert lab.world.without_clients == set()
+
+
 async def test_externally_removed_node_is_not_added_back(lab: SimulationLab) -> None:
     lab.world.without_clients.add(lab.cluster.nodes[0].name)
     await submit_restart(lab)

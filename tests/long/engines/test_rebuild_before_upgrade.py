@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 from pathlib import Path
 
 import pytest
@@ -12,22 +11,13 @@ from shardlift.model.system_indices import DEFAULT_INIT
 from tests.support.engine import old_system_indices as old
 from tests.support.engine.secured import ADMIN
 from tests.support.real_hosts.books import HOSTS
-from tests.support.real_hosts.system_index_site import INDICES, TARGET, SystemIndexSite, run_site
+from tests.support.real_hosts.system_index_site import INDICES, TARGET, run_site
 from tests.support.terminal import run_in_terminal
 
 pytestmark = pytest.mark.timeout(3600)
 
 _SILENCE_S = 1800
 _USER_INDICES = ("films", "songs")
-
-
-def _wait_for_security_plugin(site: SystemIndexSite) -> None:
-    """Wait until the plugin accepts passwords. The admin certificate, which Shardlift uses here, works earlier."""
-    started_s = time.monotonic()
-    while site.books.request("GET", "/").status_code == 503:
-        assert time.monotonic() - started_s < _SILENCE_S
-        time.sleep(0.5)
-    print(f"passwords work after {time.monotonic() - started_s:.1f} s")
 
 
 def test_printed_prerequisites_and_command_are_enough(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -62,7 +52,7 @@ def test_printed_prerequisites_and_command_are_enough(tmp_path: Path, monkeypatc
         assert all(f"{stage}: " in screen for stage in ("Check", "Snapshot", "Rebuild", "Download", "Rehearsal"))
         assert "Restore the snapshot before-" in " ".join(screen.split())
         assert site.root.get("/_cat/nodes?h=version").text.split() == [TARGET]
-        _wait_for_security_plugin(site)
+        assert books.request("GET", "/").is_success, "passwords work later than the admin certificate"
         for index in INDICES:
             assert old.read_documents(site.root, index) == site.expected[index]["documents"]
         for index in _USER_INDICES:

@@ -16,7 +16,7 @@ from shardlift.engine.failures import extract_missing_privilege
 from shardlift.engine.rest import RestEngine
 from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError, UsageError
-from shardlift.model import Access
+from shardlift.model import Access, ObservedPlugin
 from shardlift.tls.contexts import create_default_tls_context
 from tests.support.clusters.engine_servers import (
     HANG,
@@ -30,6 +30,7 @@ from tests.support.clusters.engine_servers import (
     respond_with,
     serve_nodes,
 )
+from tests.support.clusters.observations import make_observed_node
 from tests.support.fake_hosts.certificates import NOW, CertificateAuthority, make_client_ssl_context
 
 pytestmark = pytest.mark.slow
@@ -192,6 +193,24 @@ async def test_liveness_check_depends_on_node_response(reply: FakeResponse, expe
         RestEngine(Transport(endpoints, request_timeout_s=10)) as engine,
     ):
         assert await engine.is_reachable("n1") is expected
+
+
+@pytest.mark.parametrize(
+    ("plugin", "status", "expected"),
+    [
+        ("opensearch-security", 503, True),
+        ("opensearch-security", 200, False),
+        ("opensearch-security", 400, False),  # the plugin is disabled
+        ("analysis-icu", 503, False),
+    ],
+)
+async def test_security_plugin_is_starting_while_it_returns_503(plugin: str, status: int, expected: bool) -> None:
+    member = make_observed_node("n1", plugins=(ObservedPlugin(plugin, "2.19.4.0"),))
+    async with (
+        serve_nodes(FakeNode(respond_with(FakeResponse(status, {}))), FakeNode(respond_with(OK))) as endpoints,
+        RestEngine(Transport(endpoints, request_timeout_s=10)) as engine,
+    ):
+        assert await engine.is_security_starting(member) is expected
 
 
 @pytest.mark.parametrize(

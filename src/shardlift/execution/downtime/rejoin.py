@@ -19,6 +19,7 @@ from shardlift.execution.nodes.missing_member import (
     require_no_cluster_uuid_mismatch,
 )
 from shardlift.execution.nodes.process_exit import make_engine_exit_error
+from shardlift.execution.nodes.security_wait import wait_for_security_plugin
 from shardlift.execution.nodes.versions import start_planned_version
 from shardlift.execution.steps.cluster_rejoin import require_node_matches_plan, restore_client_traffic
 from shardlift.messages.formatting import format_names, pluralize
@@ -69,6 +70,8 @@ class ClusterRejoinSteps:
         await _wait_for_state_recovery(ctx)
         notes = await ctx.undo_log.revert_changes(key=ALLOCATION_ENABLE)
         status = await _wait_for_primaries(ctx, emptied)
+        if member is not None:
+            await wait_for_security_plugin(ctx, member, emptied)
         hook_response = await restore_client_traffic(ctx) if member else None
         unrepaired = await self._repair(ctx) if self._repair and ctx.node.name == self._downtime.task.total[-1] else ()
         notes += unrepaired

@@ -24,6 +24,7 @@ from shardlift.execution.nodes.missing_member import (
     require_no_cluster_uuid_mismatch,
 )
 from shardlift.execution.nodes.process_exit import make_engine_exit_error
+from shardlift.execution.nodes.security_wait import wait_for_security_plugin
 from shardlift.execution.shards.missing_copies import UnassignedShardExplainer
 from shardlift.execution.undo_log import VOTING
 from shardlift.hosts.protocol import Provisioner
@@ -65,6 +66,7 @@ async def wait_for_cluster_rejoin(ctx: StepContext) -> StepResult:
     notes += [*await ctx.undo_log.revert_changes(key=EXCLUDE_ID), *await ctx.undo_log.revert_changes(key=EXCLUDE_NAME)]
     status = await _wait_until_stable(ctx, progress, notes)
     await ctx.count_recoveries(ctx.node.name if ctx.is_large_cluster else None)
+    await wait_for_security_plugin(ctx, member, progress)
     # Restore traffic last, so that the node does not serve requests while its copies are still recovering.
     hook_response = await restore_client_traffic(ctx)
     clients = f" It is receiving client traffic again: {hook_response}." if hook_response else ""
@@ -278,12 +280,13 @@ class _AbsentNodeTracker:
         gone = [name for name in missing if name not in ctx.also_down]
         is_patient = bool(gone) and await self._is_patient()
         self.awaited = gone if is_patient else []
+        member = members.details.get(ctx.node.name)
+        if is_patient and member and not await ctx.engine.is_security_starting(member):
+            await restore_client_traffic(ctx)  # the remaining nodes must not carry all requests
         if not gone:
             self._gone_since_s = None
         elif self._gone_since_s is None:
             self._gone_since_s = ctx.clock.elapsed_s()
-            if is_patient and ctx.node.name in members.details:  # the remaining nodes must not carry all requests
-                await restore_client_traffic(ctx)
         elif observed_s - self._gone_since_s >= (
             ctx.settings.safety_timeout_s if is_patient else _MISSING_NODE_TIMEOUT_S
         ):
