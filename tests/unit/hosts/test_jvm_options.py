@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from shardlift.hosts.configuration.change import ConfigChange
-from shardlift.hosts.configuration.jvm_options import merge_lines, translate_jvm_options
+from shardlift.hosts.configuration.jvm_options import translate_jvm_options
 from shardlift.model import EngineKind, Version
 from shardlift.releases.engine_release import EngineRelease
 
@@ -180,13 +180,6 @@ def test_option_matching_later_default_is_treated_as_custom() -> None:
     line = "-Dorg.apache.lucene.store.MMapDirectory.sharedArenaMaxPermits=1"
     assert "21-:-javaagent:agent/opensearch-agent.jar" in get_lines(translate_options(f"{OLD}{line}\n"))
     assert line in get_lines(translate_options(f"{OLD}{line}\n", new=OLD))
-
-
-def test_line_merge_preserves_user_changes() -> None:
-    merged = merge_lines(
-        "a = 1\n# für uns\nb = 2\n".encode("latin-1"), b"a = 1\nb = 1\nc = 1\n", b"a = 1\nb = 1\nd = 1\n"
-    )
-    assert merged == "a = 1\nd = 1\n# für uns\nb = 2\n".encode("latin-1")
 
 
 CUSTOM_LINES = (

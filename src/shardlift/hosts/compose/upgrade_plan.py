@@ -13,7 +13,8 @@ from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import SettingsChange, translate_node_settings
 from shardlift.hosts.compose.state import ServicePlan, Upgrade
 from shardlift.hosts.compose.version_edits import plan_final_edits
-from shardlift.hosts.configuration.jvm_options import JVM_OPTIONS_FILE, LOG4J_FILE, merge_defaults
+from shardlift.hosts.configuration.jvm_options import JVM_OPTIONS_FILE, merge_defaults
+from shardlift.hosts.configuration.log4j import LOG4J_FILE
 from shardlift.model import Image
 from shardlift.model.access import ComposeNode
 from shardlift.releases.engine_release import EngineRelease

@@ -6,24 +6,21 @@ These functions are pure, so the upgrade makes exactly the changes that the rehe
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Iterable
-from difflib import SequenceMatcher
-from itertools import pairwise
+from collections.abc import Iterable
 
 from shardlift.hosts.configuration.change import (
     ConfigChange,
     decode_config,
-    encode_config,
     redact_config,
     require_within_size_limit,
 )
+from shardlift.hosts.configuration.lines import interleave_lines, split_lines, strip_lines
+from shardlift.hosts.configuration.log4j import LOG4J_FILE, merge_logging_config
 from shardlift.releases.default_java_options import infer_default_jvm_options
 from shardlift.releases.engine_release import EngineRelease
 from shardlift.releases.removed_java_options import is_java_option_rejected
 
 JVM_OPTIONS_FILE = "jvm.options"
-LOG4J_FILE = "log4j2.properties"
-_LINE_END = re.compile("\r\n|\r|\n")  # as Java reads lines
 _JAVA_VERSION_PREFIX = re.compile(r"(\d{1,9})(-)?(\d{1,9})?:(?=-)")
 _HEAP = re.compile(r"-X?m[sx]\d|-XX:(?:(?:Initial|Min|Max)(?:HeapSize|RAMPercentage|RAMFraction)|MaxRAM)=")
 _FRACTION = re.compile(r"(-XX:(?:Initial|Min|Max)RAM)Fraction=([1-9]\d*)")
@@ -40,8 +37,10 @@ def merge_defaults(
     if new is not None and old is not None and name == JVM_OPTIONS_FILE:
         return translate_jvm_options(own, new, java, old)
     if new is not None and isinstance(old, bytes) and name == LOG4J_FILE and new != old:
-        require_within_size_limit(decode_config(own), name)
-        return ConfigChange.from_texts(name, decode_config(own), decode_config(merge_lines(own, old, new)), ())
+        text = decode_config(own)
+        require_within_size_limit(text, name)
+        merged = merge_logging_config(text, decode_config(old), decode_config(new))
+        return ConfigChange.from_texts(name, text, merged, ())
     return ConfigChange(own, "", ())
 
 
@@ -58,13 +57,13 @@ def translate_jvm_options(own: bytes, new: bytes, java: int, old: bytes | Engine
     """
     text = decode_config(own)
     require_within_size_limit(text, JVM_OPTIONS_FILE)
-    current_lines = _split_lines(text)
-    new_lines = _split_lines(decode_config(new))
+    current_lines = split_lines(text)
+    new_lines = split_lines(decode_config(new))
     if isinstance(old, bytes):
-        defaults = _strip_lines(_split_lines(decode_config(old)))
+        defaults = strip_lines(split_lines(decode_config(old)))
     else:
-        defaults = infer_default_jvm_options(old.engine, old.version, _strip_lines(current_lines))
-    known = defaults | _strip_lines(new_lines)
+        defaults = infer_default_jvm_options(old.engine, old.version, strip_lines(current_lines))
+    known = defaults | strip_lines(new_lines)
     refused = {line for line in current_lines if line.strip() not in known and _is_rejected(line, java)}
     deleted = _collect_option_names(defaults, java) - _collect_option_names(current_lines, java)
     notes = [_describe_rejected_option(line, java) for line in current_lines if line in refused]
@@ -79,60 +78,11 @@ def translate_jvm_options(own: bytes, new: bytes, java: int, old: bytes | Engine
     return ConfigChange.from_texts(
         JVM_OPTIONS_FILE,
         text,
-        _interleave_lines(
+        interleave_lines(
             current_lines, new_lines, kept, lambda line: not _collect_option_names([line], java) & unwanted
         ),
         notes,
     )
-
-
-def merge_lines(own: bytes, old: bytes, new: bytes) -> bytes:
-    """Three-way merge a file of independent lines: apply the changes between `old` and `own` to `new`."""
-    current_lines, before, new_lines = (_split_lines(decode_config(content)) for content in (own, old, new))
-    deleted = _strip_lines(before) - _strip_lines(current_lines)
-    kept = _strip_lines(current_lines) - _strip_lines(before)
-    return encode_config(_interleave_lines(current_lines, new_lines, kept, lambda line: line.strip() not in deleted))
-
-
-def _interleave_lines(
-    current_lines: list[str], new_lines: list[str], kept: Collection[str], wanted: Callable[[str], bool]
-) -> str:
-    """Merge the lines to keep from the current file into the new file, and return the text.
-
-    A line that the new file adds is included only if the `wanted` predicate accepts it. Each line in `kept` is placed
-    after the line that precedes it in the current file.
-    """
-    merged: list[str] = []
-    matcher = SequenceMatcher(
-        None, [line.strip() for line in current_lines], [line.strip() for line in new_lines], autojunk=False
-    )
-    for kind, first, last, new_first, new_last in matcher.get_opcodes():
-        if kind == "equal":
-            merged += current_lines[first:last]
-            continue
-        merged += [line for line in new_lines[new_first:new_last] if wanted(line)]
-        for before, line in pairwise(["#", *current_lines][first : last + 1]):
-            if line.strip() in kept:
-                if not before.strip() and merged and merged[-1].strip():
-                    merged.append("")
-                merged.append(line)
-        if (
-            merged
-            and merged[-1].strip() in kept
-            and not current_lines[last - 1].strip()
-            and "".join(current_lines[last : last + 1])
-        ):
-            merged.append("")
-    return "".join(f"{line}\n" for line in merged)
-
-
-def _split_lines(text: str) -> list[str]:
-    lines = _LINE_END.split(text)
-    return lines if lines[-1] else lines[:-1]
-
-
-def _strip_lines(lines: Iterable[str]) -> frozenset[str]:
-    return frozenset(line.strip() for line in lines)
 
 
 def _strip_version_prefix(line: str) -> str:

@@ -7,7 +7,8 @@ from collections.abc import Collection
 from functools import partial
 
 from shardlift.hosts.configuration.change import ConfigChange
-from shardlift.hosts.configuration.jvm_options import JVM_OPTIONS_FILE, LOG4J_FILE, merge_defaults
+from shardlift.hosts.configuration.jvm_options import JVM_OPTIONS_FILE, merge_defaults
+from shardlift.hosts.configuration.log4j import LOG4J_FILE
 from shardlift.hosts.configuration.translation import translate_settings
 from shardlift.hosts.ssh.unit_access import UnitAccess, to_release
 from shardlift.model import HostReport, Image, Node, Version

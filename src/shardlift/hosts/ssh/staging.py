@@ -11,7 +11,8 @@ from shardlift.errors import DriverError
 from shardlift.hosts.activity import track_activity
 from shardlift.hosts.agent.compatibility import OutdatedAgentError
 from shardlift.hosts.agent.systemd import PART_BYTES
-from shardlift.hosts.configuration.jvm_options import JVM_OPTIONS_FILE, LOG4J_FILE
+from shardlift.hosts.configuration.jvm_options import JVM_OPTIONS_FILE
+from shardlift.hosts.configuration.log4j import LOG4J_FILE
 from shardlift.hosts.protocol import (
     HostUnreachableError,
 )
