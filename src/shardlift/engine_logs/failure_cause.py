@@ -44,6 +44,7 @@ _BOOTSTRAP_PREAMBLE = re.compile(
     r" You must address the points described in the following \[\d{1,3}\] lines before starting Elasticsearch\."
     r"(?: For more information see \[[^\] ]{1,200}\];?)?"
 )
+_MANUAL_LINK = re.compile(r"; for more information see \[[^\] ]{1,200}\]")
 # The first path of a list is enough. A node can have thousands of shards, and the line may be truncated.
 _SHARD_PATHS = re.compile(r"(but has (?:shard data|index metadata): \[[^,\]]{1,300}), [^\]]*\]?")
 _BOOTSTRAP_FAILURE = re.compile(r"ERROR: \[\d{1,3}\] bootstrap checks failed")  # printed without a level or a trace
@@ -116,6 +117,8 @@ def sanitize_log_text(cause: str) -> str:
     """Reduce log text to one short, printable line with passwords masked, and warn about destructive advice."""
     line = " ".join(mask_passwords(strip_warnings(cause)[:_LINE_MAX]).split())
     line = to_printable(_BOOTSTRAP_PREAMBLE.sub("", line))
+    if len(line) > _LENGTH_MAX:
+        line = _MANUAL_LINK.sub("", line)
     if len(line) > _LENGTH_MAX:  # engines often end a message with its remedy
         line = line[: _LENGTH_MAX - _END_LENGTH - len(_GAP)] + _GAP + line[-_END_LENGTH:]
     return add_warnings(line, full_text=cause)

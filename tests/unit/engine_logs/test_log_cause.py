@@ -130,7 +130,7 @@ def test_cause_is_one_short_printable_line() -> None:
     assert len(cause) <= 400
 
 
-def test_preamble_does_not_displace_failed_bootstrap_check() -> None:
+def test_preamble_and_link_do_not_displace_failed_bootstrap_check() -> None:
     check = (
         "bootstrap check failure [1] of [1]: the default discovery settings are unsuitable for production use; at "
         "least one of [discovery.seed_hosts, discovery.seed_providers, cluster.initial_master_nodes] must be configured"
@@ -142,7 +142,10 @@ def test_preamble_does_not_displace_failed_bootstrap_check() -> None:
             "starting Elasticsearch. For more information see "
             "[https://www.elastic.co/guide/en/elasticsearch/reference/8.19/bootstrap-checks.html]"
         ),
-        check,
+        (
+            f"{check}; for more information see [https://www.elastic.co/docs/deploy-manage/deploy/self-managed/"
+            "bootstrap-checks?version=9.2#bootstrap-checks-discovery-configuration]"
+        ),
     ]
     assert check in find_cause(log)
 
