@@ -15,6 +15,7 @@ from shardlift.hosts.agent.systemd import HostAgent, JobState, build_agent_scrip
 from shardlift.hosts.ssh.commands import SshHosts
 from shardlift.model import SshAccess
 from tests.support.real_hosts.early_packages import SECURITY_FILES, build_early_packages
+from tests.support.real_hosts.fake_release import BUNDLED_PLUGIN
 from tests.support.real_hosts.packages import (
     ELASTICSEARCH_7,
     build_elasticsearch_7_debs,
@@ -113,7 +114,7 @@ async def test_removed_plugin_stays_removed_in_engine_owned_installation(host: P
     host.install_manually("deb", "opensearch", "2.11.1", build_early_packages().name)
     host.run(f"rm -r {_HOME}/plugins/opensearch-security")
     await host.install("opensearch", "2.13.0")
-    assert await host.agent.list_plugins("opensearch.service") == ()
+    assert [plugin.name for plugin in await host.agent.list_plugins("opensearch.service")] == [BUNDLED_PLUGIN]
 
 
 async def test_root_owned_plugin_is_upgraded_in_engine_owned_installation(host: PackageHost) -> None:

@@ -72,7 +72,7 @@ def test_remedies_fix_unit_that_would_not_start(
     rack.run_with_editor(
         "h1",
         extract_shell_commands(remedy)[0],
-        *remedy.rpartition("then ")[2].replace("=FILE", "=/etc/opensearch.secret").split(),
+        *remedy.rpartition("then ")[2].partition("; or")[0].replace("=FILE", "=/etc/opensearch.secret").split(),
     )
     assert fetch_remedies(fast_home, "KEYSTORE_PASS", *reboot) == []
 

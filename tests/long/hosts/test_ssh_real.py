@@ -24,6 +24,8 @@ async def connect(rack: Rack) -> AsyncIterator[Connect]:
     opened: list[SshHosts] = []
 
     def connect(name: str, **login: str) -> Host:
+        if name not in rack.list_running_hosts():  # an earlier test may have used fewer hosts
+            rack.boot(name)
         opened.append(SshHosts(SshAccess(**login), config=str(rack.home / "ssh_config")))
         return opened[-1].get_host(name)
 

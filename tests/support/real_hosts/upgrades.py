@@ -97,6 +97,13 @@ def run_blocked_command(home: Path, *arguments: str) -> str:
     return run_cli_command(home, *arguments, code=3, timeout_s=UPGRADE_TIMEOUT_S)
 
 
+def delete_trust_store_copy(rack: Rack, host: str) -> None:
+    """Assert that the host has a copy of the old trust store, and delete it with the directories that become empty."""
+    copies = rack.run(host, f"sudo find {REPLACED} -path '*/jdk/lib/security/cacerts' -print -delete").split()
+    assert len(copies) == 1
+    rack.run(host, f"sudo find {REPLACED} -type d -empty -delete")
+
+
 async def wait_for_host_cleanup(rack: Rack, hosts: Sequence[str] = HOSTS, *, recovered: bool = False) -> None:
     """Wait until Shardlift has removed all its files from the hosts, which happens after a task ends.
 
@@ -230,6 +237,9 @@ async def upgrade_and_verify(
             task = json.loads(await asyncio.to_thread(run_cli_command, home, *arguments))
             task = await approve_and_wait(home, server, task["task_id"])
             assert task["status"] == "SUCCESS", f"{task['fail_message']}\n{fetch_engine_logs(books)}"
+            for name in books.hosts:
+                if inspection[name]["kind"] == "archive":  # without the original archive, the store may be modified
+                    await asyncio.to_thread(delete_trust_store_copy, rack, name)
             await wait_for_host_cleanup(rack, books.hosts)
     finally:
         if not server.is_dead:
