@@ -60,6 +60,11 @@ def test_deleted_appender_gets_no_new_properties_or_references():
     assert merge(LOGGER, new=new) == LOGGER
 
 
+def test_appender_of_different_type_gets_new_layout_but_no_new_policy():
+    own, new = OLD.replace("RollingFile", "File", 1), NEW + "appender.json.policies.type = Policies\n"
+    assert merge(own, new=new) == NEW.replace("RollingFile", "File")
+
+
 def test_line_endings_and_spacing_are_not_changes():
     assert merge(OLD.replace(" = ", "=").replace("\n", "\r\n")) == NEW
 

@@ -39,14 +39,20 @@ def _select_own_keys(own: _Properties, old: _Properties, new: _Properties) -> se
     """Return the properties that stay as in the operator's file, including those that stay absent."""
     keys = {*own, *old, *new}
     changed = {key for key in keys if own.get(key) != old.get(key)}
-    # An edited component stays whole if either side has added it, removed it or changed its type.
-    conflicts = {
-        component
-        for key in changed
-        for component in _list_prefixes(key)
-        if len({_get_identity(file, component) for file in (own, old, new)}) > 1
-    }
+    edited = {component for key in changed for component in _list_prefixes(key)}
+
+    # An edited component stays whole if the vendor has added it, removed it or changed its type.
+    conflicts = {component for component in edited if _get_identity(old, component) != _get_identity(new, component)}
     own_keys = changed | _select_members(keys, conflicts)
+
+    # If the operator has deleted a component or changed its type, it gets no new attributes or child components.
+    replaced = {component for component in edited if _get_identity(old, component) != _get_identity(own, component)}
+    own_keys |= {
+        key
+        for key in new.keys() - own.keys()
+        for component in _list_prefixes(key)
+        if component in replaced and _get_identity(own, key[: len(component) + 1]) is None
+    }
 
     # An appender that the vendor has removed stays in use if the operator has edited it or refers to it.
     own_references, new_appenders = _find_references(own), _find_appenders(new)
