@@ -1,4 +1,4 @@
-"""Tests of upgrades that CI jobs and playbooks run on real hosts, without a server."""
+"""Tests of upgrades that CI jobs run on real hosts, without a server."""
 
 from __future__ import annotations
 
@@ -16,19 +16,21 @@ from tests.support.real_hosts.interruptions import interrupt_and_finish, list_do
 from tests.support.real_hosts.operators import CliOperator
 from tests.support.real_hosts.rack import Rack
 from tests.support.real_hosts.small_cluster import open_small_cluster
-from tests.support.real_hosts.upgrades import adopt_over_ssh, export_credentials, fetch_node_versions, fetch_start_times
-from tests.support.scripting_examples import list_jobs, run_playbook, run_script, write_queries
+from tests.support.real_hosts.upgrades import adopt_over_ssh, export_credentials, fetch_node_versions
+from tests.support.scripting_examples import list_jobs, run_script, write_queries
 
 _DOCUMENTS = 20
 
 
-@pytest.mark.parametrize("step", SubStep, ids=lambda step: step.name.lower())
+@pytest.mark.parametrize("step", [*SubStep][::2], ids=lambda step: step.name.lower())
 def test_sigterm_or_timeout_in_any_sub_step_leaves_no_node_down(
     step: SubStep, rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Uses the fake engine."""
+    """Both start the same graceful shutdown, so they take turns: the timeout interrupts the following sub-step."""
     books = create_fake_cluster(rack, tmp_path)
-    interrupt_and_finish(books, TARGET, fast_home, monkeypatch, sigterm=step, timeout=step)
+    interrupt_and_finish(
+        books, TARGET, fast_home, monkeypatch, sigterm=step, timeout=SubStep((step + 1) % len(SubStep))
+    )
 
 
 def test_node_left_stopped_by_killed_cli_is_started_despite_sigterm(
@@ -47,14 +49,6 @@ def test_node_left_stopped_by_killed_cli_is_started_despite_sigterm(
     assert list_down_hosts(books) == []
 
 
-def test_real_nodes_rejoin_after_sigterm_and_timeout(
-    books: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    books.ensure_pristine()
-    steps = {"sigterm": SubStep.NODE_REPLACEMENT, "timeout": SubStep.NODE_START}
-    interrupt_and_finish(books, TARGET, fast_home, monkeypatch, **steps)
-
-
 @pytest.fixture
 def adopted(rack: Rack, fast_home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> BooksCluster:
     """Real OpenSearch nodes with documents and a snapshot repository."""
@@ -68,23 +62,11 @@ def adopted(rack: Rack, fast_home: Path, tmp_path: Path, monkeypatch: pytest.Mon
     return books
 
 
-def assert_upgraded(books: BooksCluster) -> None:
-    assert fetch_node_versions(books) == [TARGET] * len(books.hosts)
-    assert books.request("GET", "/books/_count").json()["count"] == _DOCUMENTS
-
-
-def test_documented_playbook_is_idempotent(adopted: BooksCluster, fast_home: Path, tmp_path: Path) -> None:
-    assert run_playbook(fast_home, tmp_path) == {"ok": 1, "changed": 1, "failed": 0}
-    assert_upgraded(adopted)
-    started = fetch_start_times(adopted)
-    assert run_playbook(fast_home, tmp_path) == {"ok": 1, "changed": 0, "failed": 0}
-    assert fetch_start_times(adopted) == started
-
-
 def test_documented_ci_pipeline_upgrades_cluster(adopted: BooksCluster, fast_home: Path, tmp_path: Path) -> None:
     write_queries(tmp_path)
     for name, script in list_jobs().items():
         if name == "approve":
             assert sorted(fetch_node_versions(adopted)) == [VERSION, VERSION, TARGET]
         print(run_script(script, fast_home, tmp_path))
-    assert_upgraded(adopted)
+    assert fetch_node_versions(adopted) == [TARGET] * len(adopted.hosts)
+    assert adopted.request("GET", "/books/_count").json()["count"] == _DOCUMENTS

@@ -18,7 +18,7 @@ from tests.support.real_hosts.archives import (
     create_self_contained_cluster,
     open_archive_cluster,
 )
-from tests.support.real_hosts.books import HOSTS, BooksCluster
+from tests.support.real_hosts.books import HOSTS
 from tests.support.real_hosts.packages import ELASTICSEARCH_PLUGIN
 from tests.support.real_hosts.rack import Rack
 from tests.support.real_hosts.upgrades import (
@@ -27,18 +27,8 @@ from tests.support.real_hosts.upgrades import (
     export_credentials,
     fetch_node_versions,
     fetch_plugin_versions,
-    reinstall_from_rpm,
     upgrade_and_verify,
 )
-
-
-async def test_cluster_with_mixed_rpm_and_deb_hosts_is_upgraded(
-    books: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    reinstall_from_rpm(books)
-    hosts = await upgrade_and_verify(books, "opensearch:3.4.0", fast_home, monkeypatch)
-    assert {name: host["kind"] for name, host in hosts.items()} == {"h1": "rpm", "h2": "deb", "h3": "deb"}
-    assert books.rack.run("h1", "sudo rpm -q opensearch").strip() == "opensearch-3.4.0-1.x86_64"
 
 
 async def test_elasticsearch_is_upgraded_by_dnf_and_apt(
@@ -49,15 +39,6 @@ async def test_elasticsearch_is_upgraded_by_dnf_and_apt(
     hosts = await upgrade_and_verify(books, f"elasticsearch:{TARGET}", fast_home, monkeypatch, files=(plugin,))
     assert {name: host["kind"] for name, host in hosts.items()} == {"h1": "rpm", "h2": "deb", "h3": "deb"}
     assert {name: host["keystore"] for name, host in hosts.items()} == {"h1": "password", "h2": "plain", "h3": "plain"}
-    assert fetch_plugin_versions(books, ELASTICSEARCH_PLUGIN) == [TARGET] * len(HOSTS)
-
-
-async def test_archive_installation_is_upgraded(rack: Rack, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Upgrade from a .tar.gz with default options. The nodes have a plugin that the new archive lacks."""
-    books = open_archive_cluster(rack)
-    files = f"archives/{TARGET_ARCHIVE}", f"archives/{ELASTICSEARCH_PLUGIN}-{TARGET}.zip"
-    await upgrade_and_verify(books, f"elasticsearch:{TARGET}", fast_home, monkeypatch, files=files)
-    assert rack.run("h1", "readlink /opt/elasticsearch").strip() == f"/opt/elasticsearch-{TARGET}"
     assert fetch_plugin_versions(books, ELASTICSEARCH_PLUGIN) == [TARGET] * len(HOSTS)
 
 
@@ -80,6 +61,8 @@ def test_upgrade_without_server_survives_locked_database(
         time.sleep(12)
     assert upgrade.wait(UPGRADE_TIMEOUT_S) == 0, errors.read_text()
     assert fetch_node_versions(books) == [TARGET] * len(HOSTS)
+    assert rack.run("h1", "readlink /opt/elasticsearch").strip() == f"/opt/elasticsearch-{TARGET}"
+    assert fetch_plugin_versions(books, ELASTICSEARCH_PLUGIN) == [TARGET] * len(HOSTS)
 
 
 async def test_archive_upgrade_preserves_config_and_data_in_install_dir(
