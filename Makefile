@@ -21,7 +21,7 @@ UV := $(BIN)/python tools/uv.py pip install --quiet --python $(LOWEST)/bin/pytho
 CORES := $(shell nproc 2>/dev/null || echo 2)
 
 # A long suite omits the tests that have passed on this commit. A part starts no further test after PART_S seconds.
-LONG_SUITES := lowest newest-unit trials alerts engines moves hops adopted workers repeats hosts compose old-compose clients
+LONG_SUITES := lowest newest-unit trials engines moves hops adopted workers repeats hosts compose old-compose clients
 RESUME = --resume $@
 PART_S := 600
 BENCHMARKS := api check check-url compare compose deprecation-log downtime emulator hosts large many-hosts moves pages slow-master workers
@@ -84,7 +84,7 @@ test-flows: $(STAMP)
 test-docs: $(STAMP)
 	@$(PYTEST) tests/manual -n $$(($(CORES) + 1)) --dist worksteal $(COSTS) $(ARGS)
 
-# tests with real programs: an index rebuild, PostgreSQL, attacks, the wheel, and test-page
+# tests with real programs: an index rebuild, PostgreSQL, attacks, API fuzzing, alert rules, the wheel, and test-page
 test-real: $(STAMP)
 	@$(PROGRAMS) git openssl postgresql chromium
 	@echo "== test-real: the first run downloads the engines"
@@ -150,13 +150,9 @@ test-newest-unit: setup-newest
 test-repeats: $(STAMP)
 	@$(PYTEST) tests/real/hosts -m long -n 2 --dist worksteal --timeout 3600 $(RESUME) $(ARGS)
 
-# injected bugs, API fuzzing, and crashes with local nodes
+# injected bugs, and crashes with local nodes
 test-trials: $(STAMP)
 	@$(PYTEST) tests/long/trials -n auto $(RESUME) $(ARGS)
-
-# each alert fires in its own state of a simulated upgrade, and only then
-test-alerts: $(STAMP)
-	@$(PYTEST) tests/long/alerts -n auto $(RESUME) $(ARGS)
 
 # real nodes under faults: snapshots, remedies, pauses, rebuilt indices
 test-engines: $(STAMP)
@@ -181,10 +177,11 @@ test-workers: $(STAMP)
 	@$(PROGRAMS) postgresql
 	@$(PYTEST) tests/long/workers -n 0 -s $(RESUME) $(ARGS)
 
+# Each of three workers has its own hosts. The tests of one file can share them, and so stay with one worker.
 # real hosts under faults, with systemd, SSH, apt, dnf and archives; needs root
 test-hosts: bundle
 	@$(PROGRAMS) chromium
-	@$(PYTEST) tests/long/hosts -n 0 --timeout 3600 $(RESUME) $(ARGS)
+	@$(PYTEST) tests/long/hosts -n 3 --dist loadfile --timeout 3600 $(RESUME) $(ARGS)
 
 # Compose projects with both engines, under faults, and each refusal; needs root
 test-compose: $(STAMP)

@@ -1,4 +1,4 @@
-"""Tests for the Prometheus metrics. See tests/long/alerts for tests that trigger each alert rule."""
+"""Tests for the Prometheus metrics. See tests/real/test_alerts.py for tests that trigger each alert rule."""
 
 from __future__ import annotations
 

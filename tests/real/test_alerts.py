@@ -27,7 +27,7 @@ from tests.support.clusters.worlds import NEW, SimulationLab, trigger_once
 from trials.virtual_time import EPOCH
 
 VIRTUAL_TIME = True
-RULES = Path(__file__).parents[3] / "deploy/prometheus/alerts.yml"
+RULES = Path(__file__).parents[2] / "deploy/prometheus/alerts.yml"
 SCRAPE_INTERVAL_MIN = 4  # Prometheus treats a sample as stale after 5 minutes
 HOUR_MIN = 60
 
@@ -101,7 +101,7 @@ def ensure_promtool() -> str:
 
     The package is only extracted, because installing it would start a Prometheus server.
     """
-    directory = Path(__file__).parents[3] / ".cache" / "promtool"
+    directory = Path(__file__).parents[2] / ".cache" / "promtool"
     tool = directory / "usr/bin/promtool"
     if not tool.exists():
         directory.mkdir(parents=True, exist_ok=True)
