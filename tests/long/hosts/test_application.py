@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import threading
 from functools import partial
 from pathlib import Path
 
@@ -61,21 +62,28 @@ def test_application_works_during_canary_rejection_and_rolling_upgrade(
     app.install()
     register_repository(books, tmp_path.name)
     grant_printed_roles(books, fast_home, UPGRADE_ACCOUNT[0])
+    rollover_lock = threading.Lock()  # until a rollover responds, searches miss the shard of its new index
+
+    def check_application() -> None:
+        with rollover_lock:
+            app.check_features(rollover=False)
+
     with (
         start_operator_session(books, fast_home, monkeypatch) as operator,
         repeat_in_background(partial(store_dropped_setting, books), 3),
     ):
-        with repeat_in_background(partial(app.check_features, rollover=False), 1) as checks:
+        with repeat_in_background(check_application, 1) as checks:
             operator.upgrade_canary(TARGET, "--no-rehearse")
             operator.run("task", "reject", "books", "--watch")
         assert (fetch_node_versions(books), len(checks) > 5) == ([VERSION] * len(HOSTS), True)
         app.check_features()
 
         operator.run("snapshot", "create", "books")
-        with repeat_in_background(partial(app.check_features, rollover=False), 1) as checks:
+        with repeat_in_background(check_application, 1) as checks:
             start_upgrade_with_sdk(fast_home)
             operator.wait_for(lambda task: task["nodes_completed"] or task["status"] != "RUNNING")
-            app.request_as_user(f"POST {EVENTS}/_rollover")
+            with rollover_lock:
+                app.request_as_user(f"POST {EVENTS}/_rollover")
             task = operator.wait_for(lambda task: task["status"] != "RUNNING")
     assert (task["status"], f"{DROPPED}=true" in task["fail_message"]) == ("SUCCESS", True), task["fail_message"]
     assert (fetch_node_versions(books), len(checks) > 20) == ([TARGET] * len(HOSTS), True)

@@ -165,7 +165,8 @@ class BooksCluster:
     def wait_until_ready(self) -> None:
         """Wait until the cluster is in its initial state and all systemd units are active."""
         deadline_s = time.monotonic() + _GREEN_TIMEOUT_S
-        while not self.is_pristine():
+        # A new Elasticsearch cluster is already green while it installs its templates. That backlog blocks a task.
+        while not self.is_pristine() or self.request("GET", "/_cluster/health").json().get("number_of_pending_tasks"):
             if time.monotonic() > deadline_s:
                 log = self.rack.run(HOSTS[0], f"sudo tail -n 30 /var/log/{self.engine}/books.log")
                 raise RuntimeError(
