@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 # Endpoints whose modules are missing from the engines' test archives.
-IN_X_PACK_6 = ("/_ml", "/_xpack")  # the vendor's distribution of Elasticsearch 6.8 serves these
+IN_X_PACK_6 = ("/_license", "/_ml", "/_xpack")  # the vendor's distribution of Elasticsearch 6.8 serves these
 NOT_IN_THE_ARCHIVES = ("/_ssl", "/_migration", "/_nodes/shutdown", "/_plugins", *IN_X_PACK_6)
 
 
