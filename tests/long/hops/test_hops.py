@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from shardlift.demo.client import ClientRequest, ClusterClient
-from shardlift.demo.environment import run_under_load
+from shardlift.demo.environment import fetch_images, run_under_load
 from shardlift.demo.sample_data import INDICES
 from shardlift.demo.server import read_log_tail, run_demo_server
 from shardlift.errors import RefusedError
@@ -28,13 +28,16 @@ from tests.support.engine.loaded_cluster import (
     run_loaded_cluster,
     upgrade_under_load,
 )
+from tests.support.engine.managed_cluster import extract_remedy_request
 
 pytestmark = pytest.mark.timeout(1800)
 
-ES_68, ES_710, ES_717, ES_8 = (f"elasticsearch:{version}" for version in ("6.8.23", "7.10.2", "7.17.28", "8.19.0"))
+ES_68, ES_710, ES_717 = (f"elasticsearch:{version}" for version in ("6.8.23", "7.10.2", "7.17.28"))
 ES_819, ES_9 = (f"elasticsearch:{version}" for version in ("8.19.21", "9.5.3"))
 OS_1, OS_2, OS_3 = (f"opensearch:{version}" for version in ("1.3.20", "2.19.4", "3.4.0"))
-HOPS = ((ES_68, ES_710), (ES_717, ES_8), (ES_819, ES_9), (ES_710, OS_1), (OS_1, OS_2), (OS_2, OS_3))
+# Other tests drain the nodes of the remaining hops: the last one in this file, and `test_drain.py` and
+# `test_remedies.py` in `long/engines`.
+HOPS = ((ES_819, ES_9), (ES_710, OS_1), (OS_1, OS_2))
 UPGRADE_PATH = (ES_68, ES_710, OS_1, OS_2, OS_3)
 REFUSED = 3  # exit code when nothing was started
 
@@ -46,16 +49,8 @@ _CREATED, _CONFLICT = 201, 409
 
 @pytest.mark.parametrize(("source", "target"), HOPS, ids=lambda reference: reference)
 async def test_drain_upgrade_succeeds_for_each_version_pair(source: str, target: str) -> None:
-    async with run_loaded_cluster(
-        make_data_node_group(3), zones=("zone-a",), upgrade_path=(source, target), strategy=Strategy.DRAIN
-    ) as real:
-        before, names = await real.fetch_settings(), {*await real.fetch_nodes()}
-        task, _ = await upgrade_under_load(real)
-        assert {*task.total} == names == {*await real.fetch_nodes()}
-        assert task.bytes_moved > 0, "Shardlift evacuated each node"
-        assert await real.fetch_settings() == before
-        cluster = await real.reload_cluster()
-        assert f"{cluster.engine}:{cluster.version}" == target
+    async with run_loaded_cluster(make_data_node_group(3), zones=("zone-a",), upgrade_path=(source, target)) as real:
+        await verify_drain_upgrade(real, target)
 
 
 async def test_upgrade_path_from_elasticsearch_6_to_opensearch_3() -> None:
@@ -108,26 +103,33 @@ async def test_old_indices_are_rebuilt_on_intermediate_version() -> None:
 
 async def test_write_blocked_index_needs_no_rebuild() -> None:
     """Elasticsearch 9 can open 7.x indices if a write block was added on 8.19."""
-    releases = (ES_717, ES_819, ES_9)
-    async with run_loaded_cluster(make_data_node_group(3), zones=("zone-a",), upgrade_path=releases) as real:
-        service, cluster_id = real.stage.service, real.stage.cluster.id
-        images = {image.reference: image.id for image in service.backend.list_images()}
+    async with run_loaded_cluster(make_data_node_group(3), zones=("zone-a",), upgrade_path=(ES_717, ES_819)) as real:
+        await verify_drain_upgrade(real, ES_819)
         before = {index: await count_documents(real, index) for index in INDICES}
-        for target in (ES_819, ES_9):
-            if target == ES_9:
-                with pytest.raises(RefusedError) as refused:
-                    await service.upgrade(UpgradeRequest(cluster_id, images[target]))
-                old = [entry for entry in refused.value.findings if entry.rule == "index_compatible"]
-                assert {entry.subject for entry in old} == {*INDICES}
-                for finding in old:
-                    path = finding.remedy.partition("; or PUT ")[2].partition(",")[0]
-                    await real.request_engine("PUT", f"/{path}")
-            await service.upgrade(UpgradeRequest(cluster_id, images[target], strategy=Strategy.IN_PLACE))
-            await real.run_tasks()
-            assert await real.fetch_versions() == {target.partition(":")[2]}
+        (target,) = await asyncio.to_thread(fetch_images, real.stage.settings, (ES_9,))
+        request = UpgradeRequest(real.stage.cluster.id, target.id, strategy=Strategy.IN_PLACE)
+        with pytest.raises(RefusedError) as refused:
+            await real.stage.service.upgrade(request)
+        old = [entry for entry in refused.value.findings if entry.rule == "index_compatible"]
+        assert {entry.subject for entry in old} == {*INDICES}
+        for finding in old:
+            await real.request_engine(*extract_remedy_request(finding.remedy.replace("INDEX/", f"{finding.subject}/")))
+        await real.stage.service.upgrade(request)
+        await real.run_tasks()
+        assert await real.fetch_versions() == {str(target.version)}
         assert {index: await count_documents(real, index) for index in INDICES} == before
         response = await real.request_engine("GET", f"/{','.join(INDICES)}?flat_settings=true")
         assert {*response} == {*INDICES}, "the original indices are preserved"
+
+
+async def verify_drain_upgrade(real: LoadedCluster, target: str) -> None:
+    before, names = await real.fetch_settings(), {*await real.fetch_nodes()}
+    task, _ = await upgrade_under_load(real, strategy=Strategy.DRAIN)
+    assert {*task.total} == names == {*await real.fetch_nodes()}
+    assert task.bytes_moved > 0, "Shardlift evacuated each node"
+    assert await real.fetch_settings() == before
+    cluster = await real.reload_cluster()
+    assert f"{cluster.engine}:{cluster.version}" == target
 
 
 async def count_documents(real: LoadedCluster, index: str) -> int:

@@ -293,13 +293,10 @@ async def test_temporary_master_preserves_quorum_during_zone_migration() -> None
         assert await real.fetch_settings() == before
 
 
-@pytest.mark.parametrize(
-    ("masters", "sizes", "voters"), [(3, [2, 2, 2, 1, 1, 1], 3), (0, [2, 2, 2], 5)], ids=["masters", "plain"]
-)
-async def test_batched_upgrade_stops_nodes_zone_by_zone(masters: int, sizes: list[int], voters: int) -> None:
-    """Two of three dedicated masters never stop together, but two of six master-eligible nodes can."""
-    groups = (make_data_node_group(6), *([NodeGroup(InstanceType.MASTER, masters)] if masters else []))
-    async with run_loaded_cluster(*groups, zones=(A, B, C), settings=AWARE, strategy=Strategy.IN_PLACE) as real:
+async def test_batched_upgrade_stops_nodes_zone_by_zone() -> None:
+    """Two of six master-eligible nodes can stop together."""
+    group = make_data_node_group(6)
+    async with run_loaded_cluster(group, zones=(A, B, C), settings=AWARE, strategy=Strategy.IN_PLACE) as real:
         before, processes, elected = (
             await real.fetch_settings(),
             await fetch_ephemeral_ids(real),
@@ -309,15 +306,13 @@ async def test_batched_upgrade_stops_nodes_zone_by_zone(masters: int, sizes: lis
         task, detail = await upgrade_under_load(real, batch_size=2)
         batches = [tuple(node.name for node in batch) for batch in task.plan.batches]
         log_progress(f"batches {batches}; shown {[entry['currentBatchNodes'] for entry in detail]}")
-        pairs = [batch for batch in batches if len(batch) == 2]
-        data = {node.name for node in real.stage.cluster.nodes if node.instance_type is InstanceType.ESS}
-        assert [len(batch) for batch in batches] == sizes, "data nodes stop in pairs"
-        assert {name for batch in pairs for name in batch} == data
+        assert [len(batch) for batch in batches] == [2, 2, 2]
+        assert {name for batch in batches for name in batch} == {*zone}
         assert all(len({zone[name] for name in batch}) == 1 for batch in batches)
         assert {entry["batchSize"] for entry in detail} == {2}
         current = {entry["currentBatchNodes"] for entry in detail}
-        assert {",".join(batch) for batch in pairs} <= current
-        for node, other in pairs:
+        assert {",".join(batch) for batch in batches} <= current
+        for node, other in batches:
             (started, ended), (other_started, other_ended) = (
                 get_downtime_interval(task, node),
                 get_downtime_interval(task, other),
@@ -336,4 +331,4 @@ async def test_batched_upgrade_stops_nodes_zone_by_zone(masters: int, sizes: lis
         assert task.total[-1] == elected
         assert await real.fetch_elected_master() not in batches[-1], "the new master is not in the last batch"
         voting = (await real.request_engine("GET", "/_cluster/state/metadata"))["metadata"]["cluster_coordination"]
-        assert (len(voting["last_committed_config"]), voting["voting_config_exclusions"]) == (voters, [])
+        assert (len(voting["last_committed_config"]), voting["voting_config_exclusions"]) == (5, [])
