@@ -18,7 +18,7 @@ _SERVICE = f"""\
     volumes:
       - NAME:/usr/share/opensearch/data
     environment:
-      - OPENSEARCH_JAVA_OPTS=-Xms512m -Xmx512m -XX:TieredStopAtLevel=1
+      - OPENSEARCH_JAVA_OPTS=-Xms512m -Xmx512m -XX:TieredStopAtLevel=1 -XX:-AlwaysPreTouch
       - DISABLE_SECURITY_PLUGIN=true
       - node.name=NAME
 """

@@ -22,7 +22,6 @@ from tests.support.engine.blocking_states import (
     build_index_settings_request,
 )
 from tests.support.engine.cluster import LocalEngineCluster, log_progress, run_real_cluster
-from tests.support.engine.fixtures import FAST_JVM_ENV
 from tests.support.engine.managed_cluster import ManagedCluster, manage_cluster
 from tests.support.remedies import failure_probes
 from tests.support.remedies.cases import (
@@ -66,13 +65,8 @@ async def boot_cluster(real: LocalEngineCluster) -> None:
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module", params=_HOPS)
 async def managed(request: pytest.FixtureRequest) -> AsyncIterator[ManagedCluster]:
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv(*FAST_JVM_ENV)
-        async with (
-            run_real_cluster(_HOPS[request.param][0], boot=boot_cluster) as real,
-            manage_cluster(real) as cluster,
-        ):
-            yield cluster
+    async with run_real_cluster(_HOPS[request.param][0], boot=boot_cluster) as real, manage_cluster(real) as cluster:
+        yield cluster
 
 
 async def reset_cluster(managed: ManagedCluster) -> None:

@@ -31,7 +31,7 @@ services:
       - discovery.type=single-node
       - path.repo=/tmp/snapshots
       - plugins.security.config_index_name={RENAMED}
-      - OPENSEARCH_JAVA_OPTS=-Xms512m -Xmx512m -XX:TieredStopAtLevel=1
+      - OPENSEARCH_JAVA_OPTS=-Xms512m -Xmx512m -XX:TieredStopAtLevel=1 -XX:-AlwaysPreTouch
       - OPENSEARCH_INITIAL_ADMIN_PASSWORD={ADMIN[1]}
     volumes:
       - ./data:/usr/share/opensearch/data

@@ -22,7 +22,7 @@ OPENSEARCH, FAKE = images.format_repository_name("opensearch"), images.format_re
 DASHBOARDS = images.format_repository_name("opensearch-dashboards")
 SECRET = "Hidden-horse-3"
 THREE = ("one", "two", "three")
-_JAVA = "-Xms512m -Xmx512m -XX:TieredStopAtLevel=1"
+_JAVA = "-Xms512m -Xmx512m -XX:TieredStopAtLevel=1 -XX:-AlwaysPreTouch"
 _SECURED_OPENSEARCH = f"""\
 # The shop's search engine
 services:

@@ -12,7 +12,7 @@ from tests.support.engine.secured import ADMIN
 
 ELASTICSEARCH = images.format_repository_name("elasticsearch")
 SEVEN, EIGHT, NINE = "7.17.29", "8.19.21", "9.5.3"
-_QUICK_START = "-XX:TieredStopAtLevel=1"
+_QUICK_START = "-XX:TieredStopAtLevel=1 -XX:-AlwaysPreTouch"
 _JAVA = f"-Xms512m -Xmx512m {_QUICK_START}"
 _DEMO_SECURITY = f"""\
 services:

@@ -5,11 +5,15 @@ They select the C1 compiler only, which saves a third of the CPU time, and disab
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import pytest
 
 FAST_JVM_ENV = "SHARDLIFT_JVM_OPTIONS", "-XX:TieredStopAtLevel=1 -XX:-AlwaysPreTouch"
 
 
-@pytest.fixture(autouse=True)
-def quick_boots(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv(*FAST_JVM_ENV)
+@pytest.fixture(scope="module", autouse=True)  # the options must also reach the clusters that a module's tests share
+def quick_boots() -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as environment:
+        environment.setenv(*FAST_JVM_ENV)
+        yield

@@ -252,7 +252,7 @@ def start_node(node: SecuredNode) -> None:
         "PATH": "/usr/bin:/bin",
         "JAVA_HOME" if engine.name.startswith("6.") else f"{prefix}_JAVA_HOME": str(engine / "jdk"),
         f"{prefix}_PATH_CONF": str(node.home / "config"),
-        f"{prefix}_JAVA_OPTS": "-Xms512m -Xmx512m -XX:TieredStopAtLevel=1",
+        f"{prefix}_JAVA_OPTS": "-Xms512m -Xmx512m -XX:TieredStopAtLevel=1 -XX:-AlwaysPreTouch",
     }
     with (node.home / "console.log").open("ab") as console:
         process = subprocess.Popen(

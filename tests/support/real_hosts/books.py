@@ -54,11 +54,12 @@ _SETTINGS = {
     "plugins.security.restapi.roles_enabled": ["all_access"],
     "plugins.security.allow_default_init_securityindex": True,  # the first node stores the users and roles below
 }
-# Nodes use less CPU time at startup with only the C1 compiler.
+# Nodes use less CPU time at startup with only the C1 compiler, and without touching the whole heap.
 JVM_OPTIONS = """\
 -Xms512m
 -Xmx512m
 -XX:TieredStopAtLevel=1
+-XX:-AlwaysPreTouch
 """
 # A class data sharing archive also saves time. The JVM writes it when a node first stops, which takes as much time as
 # it saves over two startups.
