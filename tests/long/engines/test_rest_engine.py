@@ -234,9 +234,9 @@ async def _poll_until_truthy(read: Callable[[], Awaitable[T | None]]) -> T:
             pause_s = min(pause_s * 2, 1)
 
 
-@pytest.mark.parametrize("reference", ["opensearch:3.4.0", "opensearch:1.3.20", "elasticsearch:7.10.2"])
-async def test_shardlift_can_observe_each_major_version(reference: str) -> None:
-    async with run_real_cluster(reference, count=1) as cluster:
+async def test_shardlift_can_observe_last_open_source_elasticsearch() -> None:
+    """`unit/engine/test_recorded_responses.py` covers the other releases."""
+    async with run_real_cluster("elasticsearch:7.10.2", count=1) as cluster:
         engine = cluster.engine
         observation = await engine.observe(backups=True)
         assert observation.nodes[0].version == cluster.image.version
