@@ -39,7 +39,7 @@ async def test_canary_rejection_preserves_shards_of_closed_index(wording) -> Non
 
         with pytest.raises(RefusedError) as refused:
             await service.reject(task.id)
-        assert refused.value.message == wording
+        assert refused.value.message.replace(task.total[0], "CANARY") == wording  # it depends on the election
         await managed.request_engine(*extract_remedy_request(refused.value.remedy))
         await managed.wait_until_green()
         await service.reject(task.id)
