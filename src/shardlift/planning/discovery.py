@@ -104,7 +104,7 @@ def predict_reachability(
             if port in local_ports:
                 return Reachability.LIKELY
             return Reachability.UNLIKELY if local_ports else Reachability.IMPOSSIBLE
-        if _parse_ip(host) is None:  # the node's own name could also resolve to other hosts
+        if parse_ip(host) is None:  # the node's own name could also resolve to other hosts
             is_own = host in {name, config.service} and not local_ports
             return Reachability.UNLIKELY if is_own else Reachability.LIKELY
         if (host, port) in wanted:
@@ -117,6 +117,11 @@ def predict_reachability(
 
 def format_address(host: str, port: int | str) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def parse_host(address: str) -> str:
+    """Return the host of an address such as `node-1/10.0.0.1:9200`."""
+    return address.rpartition("/")[2].rpartition(":")[0].strip("[]")
 
 
 def _list_transport_ports(config: DiscoveryConfig) -> Sequence[int]:
@@ -133,10 +138,10 @@ def _parse_port_range(text: str) -> range:
 def _split_address(address: str) -> tuple[str, str]:
     """Return the normalized host and the port, which may be empty."""
     host, _, port = address[1:].partition("]") if address.startswith("[") else address.partition(":")
-    return str(_parse_ip(host) or host), port.removeprefix(":")
+    return str(parse_ip(host) or host), port.removeprefix(":")
 
 
-def _parse_ip(host: str) -> IPv4Address | IPv6Address | None:
+def parse_ip(host: str) -> IPv4Address | IPv6Address | None:
     try:
         return ip_address(host)
     except ValueError:
@@ -144,7 +149,7 @@ def _parse_ip(host: str) -> IPv4Address | IPv6Address | None:
 
 
 def _is_loopback(host: str) -> bool:
-    return address.is_loopback if (address := _parse_ip(host)) else host == "localhost"
+    return address.is_loopback if (address := parse_ip(host)) else host == "localhost"
 
 
 def _is_loopback_setting(host: str, node: ObservedNode) -> bool:
@@ -152,5 +157,5 @@ def _is_loopback_setting(host: str, node: ObservedNode) -> bool:
     if host.startswith("_"):
         return host.strip("_").partition(":")[0] in {"local", "lo"}
     host = host.strip("[]")
-    is_literal = _parse_ip(host) is not None or host in {"localhost", "0"}
+    is_literal = parse_ip(host) is not None or host in {"localhost", "0"}
     return _is_loopback(host if is_literal else _split_address(node.address)[0])

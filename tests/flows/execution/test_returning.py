@@ -193,11 +193,19 @@ async def test_node_can_rejoin_with_different_address(lab: SimulationLab) -> Non
     assert (await lab.service.load_cluster(lab.cluster.id)).get_node(first).address == "127.77.9.9"
 
 
-async def test_cluster_member_with_stale_address_is_reported_as_unreachable(lab: SimulationLab, wording) -> None:
+@pytest.mark.parametrize("is_translated", [False, True], ids=["moved", "translated"])
+async def test_task_waits_for_unreachable_member_unless_it_has_moved(
+    lab: SimulationLab, is_translated, wording
+) -> None:
+    """If the task's own node also publishes another address, the unreachable member may only be slow."""
     await simulate_adoption(lab)
     task = await lab.submit_upgrade(Strategy.AUTO, policy=MANUAL_POLICY)
-    lab.world.nodes[task.total[1]].address = "127.77.9.9"
-    failed = (await lab.run_tasks()).get_node_steps(task.total[0])[6].desc
+    lab.world.nodes[task.total[1]].address = "127.77.9.8"
+    if is_translated:
+        lab.world.nodes[task.total[0]].address = "127.77.9.9"
+    step = (await lab.run_tasks()).get_node_steps(task.total[0])[6]
+    assert ((step.end - step.begin).total_seconds() >= lab.service.settings.safety_timeout_s) is is_translated
+    failed = step.desc
     assert task.total[1] in failed
     assert failed == wording
     assert "`shardlift cluster adopt lab-1 http://127.77.0." in failed

@@ -9,6 +9,7 @@ from shardlift.errors import EngineError, SameNameError
 from shardlift.execution.context import StepContext, StepResult
 from shardlift.model import ObservedNode, SubStep
 from shardlift.model.observation import Members, UnresponsiveNode
+from shardlift.planning.discovery import parse_host
 
 
 class ExternalOperations:
@@ -64,7 +65,7 @@ async def check_node_rejoined(ctx: StepContext, member: ObservedNode | None) -> 
         return None
     message = f"The node rejoined running {member.engine} {member.version}"
     if ctx.plan.host is not None:
-        await ctx.relocate(_parse_host(member.address))
+        await ctx.relocate(parse_host(member.address))
     elif ctx.node.rest_url is not None:  # an adopted node may get a new address from DHCP or a new container
         try:
             location = (await ctx.engine.fetch_node_locations()).get(member.name)
@@ -72,12 +73,7 @@ async def check_node_rejoined(ctx: StepContext, member: ObservedNode | None) -> 
             location = None
         if location is None:  # it has not responded yet
             return None
-        if (address := _parse_host(location[0])) not in {"", ctx.node.address}:
+        if (address := parse_host(location[0])) not in {"", ctx.node.address}:
             await ctx.relocate(address)
             return StepResult(f"{message}, at {address} instead of {ctx.node.address}.")
     return StepResult(f"{message}.")
-
-
-def _parse_host(address: str) -> str:
-    """Return the host of an address such as `node-1/10.0.0.1:9200`."""
-    return address.rpartition("/")[2].rpartition(":")[0].strip("[]")

@@ -9,13 +9,14 @@ import asyncio
 from collections.abc import Collection, Container
 from dataclasses import replace
 
-from shardlift.errors import UnresponsiveMemberError
+from shardlift.errors import EngineError, UnresponsiveMemberError
 from shardlift.execution.context import StepContext, StepFailedError
 from shardlift.execution.rejection.obstacles import fetch_rejection_obstacle
 from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
-from shardlift.model import ALLOCATION_ENABLE, Observation, ObservedNode
+from shardlift.model import ALLOCATION_ENABLE, Node, Observation, ObservedNode
+from shardlift.planning.discovery import parse_host, parse_ip
 from shardlift.planning.rules.availability import report_last_started_copies
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.safety import build_electorate, find_last_copies, format_shard_names
@@ -43,7 +44,7 @@ async def find_stop_blocker(ctx: StepContext) -> StepFailedError | None:
             return StepFailedError(obstacle.reason, remedy=obstacle.remedy)
     members = everyone.responding
     if down := [name for name in await _find_down_nodes(ctx, members) if name not in everyone.unresponsive_names]:
-        return _make_down_nodes_error(ctx, down, members)
+        return await _make_down_nodes_error(ctx, down, members)
     if problem := await _find_quorum_problem(ctx, members):
         return StepFailedError(
             f"the remaining nodes could not elect a master ({problem})",
@@ -68,7 +69,7 @@ async def find_stop_blocker(ctx: StepContext) -> StepFailedError | None:
     if is_stale:
         everyone = await ctx.engine.fetch_members()
         if gone := sorted({member.name for member in members} - everyone.by_name.keys() - ctx.down_nodes):
-            return _make_down_nodes_error(ctx, gone, everyone.responding)
+            return await _make_down_nodes_error(ctx, gone, everyone.responding)
     return None
 
 
@@ -105,10 +106,13 @@ async def fetch_stop_rule_input(ctx: StepContext) -> RuleInput:
     )
 
 
-def _make_down_nodes_error(ctx: StepContext, down: list[str], members: tuple[ObservedNode, ...]) -> StepFailedError:
+async def _make_down_nodes_error(
+    ctx: StepContext, down: list[str], members: tuple[ObservedNode, ...]
+) -> StepFailedError:
     """Build the error for nodes that have left the cluster or are not responding.
 
-    An adopted node that is still a member but does not respond is either hung or has a new address.
+    An adopted node that is still a member but does not respond is either hung or has a new address. Waiting cannot help
+    with the latter, so only a node that may be hung gets an UnreachableMemberError.
     """
     adopted = {node.name: node for node in ctx.cluster.nodes if node.rest_url is not None}
     if gone := sorted({*down} - {member.name for member in members}):
@@ -120,8 +124,19 @@ def _make_down_nodes_error(ctx: StepContext, down: list[str], members: tuple[Obs
     if down[0] not in adopted:
         unresponsive = UnresponsiveMemberError(down)
         return UnreachableMemberError(unresponsive.message, evidence={"away": down}, remedy=unresponsive.remedy)
+    node = adopted[down[0]]
+    if address := await _find_new_address(ctx, node):
+        return StepFailedError(
+            f"{quote_name(node.name)} has moved to {address}, and is not responding at {node.url}",
+            evidence={"away": down},
+            remedy=advise(
+                "run `shardlift cluster adopt {} {}` with the same options as before, then try again",
+                ctx.cluster.name,
+                ctx.node.url,
+            ),
+        )
     return UnreachableMemberError(
-        f"{quote_name(down[0])} is in the cluster, but is not responding at {adopted[down[0]].url}",
+        f"{quote_name(node.name)} is in the cluster, but is not responding at {node.url}",
         evidence={"away": down},
         remedy=advise(
             "if its address has changed, run `shardlift cluster adopt {} {}` with the same options as before; "
@@ -130,6 +145,22 @@ def _make_down_nodes_error(ctx: StepContext, down: list[str], members: tuple[Obs
             ctx.node.url,
         ),
     )
+
+
+async def _find_new_address(ctx: StepContext, node: Node) -> str | None:
+    """Return the address that an adopted node now publishes instead of its stored one, or None.
+
+    A difference proves nothing if the node is stored by host name, or if the cluster is behind address translation.
+    """
+    try:
+        locations = await ctx.engine.fetch_node_locations()
+    except EngineError:
+        return None
+    published = {name: parse_host(location[0]) for name, location in locations.items()}
+    if parse_ip(node.address) is None or published.get(ctx.node.name) != ctx.node.address:
+        return None
+    address = published.get(node.name, "")
+    return address if parse_ip(address) not in {None, parse_ip(node.address)} else None
 
 
 async def _find_down_nodes(ctx: StepContext, members: tuple[ObservedNode, ...]) -> list[str]:
