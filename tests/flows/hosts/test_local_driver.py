@@ -111,6 +111,7 @@ async def test_node_starts_once_detached_with_clean_environment() -> None:
         assert any(line == "arguments: -Ecluster.initial_cluster_manager_nodes=n1,n2" for line in lines)
         assert f"OPENSEARCH_PATH_CONF={host.root / 'config'}" in lines
         assert f"OPENSEARCH_JAVA_HOME={host.home / 'java-17'}" in lines
+        assert "JDK_JAVA_OPTIONS=-XX:-UsePerfData" in lines
         assert not any("LEAK" in line for line in lines)
         assert not any(line == "user: 0" for line in lines)
 

@@ -250,6 +250,7 @@ def start_node(node: SecuredNode) -> None:
     prefix = {"opensearch": "OPENSEARCH", "elasticsearch": "ES"}[kind]
     environment = {
         "PATH": "/usr/bin:/bin",
+        "JDK_JAVA_OPTIONS": "-XX:-UsePerfData",  # as for local nodes, because they share /tmp
         "JAVA_HOME" if engine.name.startswith("6.") else f"{prefix}_JAVA_HOME": str(engine / "jdk"),
         f"{prefix}_PATH_CONF": str(node.home / "config"),
         f"{prefix}_JAVA_OPTS": "-Xms512m -Xmx512m -XX:TieredStopAtLevel=1 -XX:-AlwaysPreTouch",

@@ -125,6 +125,9 @@ def build_environment(paths: NodePaths, image: UnpackedImage, java: Jvm, options
         "HOME": str(paths.tmp),
         "TMPDIR": str(paths.tmp),
         "SHARDLIFT_NODE": str(paths.root),  # lets the agent identify the node's child processes
+        # JVMs that start together can contend for a lock in /tmp/hsperfdata_USER. The loser prints a warning, which the
+        # engine's start script then mistakes for JVM options.
+        "JDK_JAVA_OPTIONS": "-XX:-UsePerfData",
     }
     if image.engine is EngineKind.OPENSEARCH:
         env |= {"OPENSEARCH_PATH_CONF": str(paths.config), "OPENSEARCH_TMPDIR": str(paths.tmp)}
