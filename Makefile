@@ -157,7 +157,7 @@ test-trials: $(STAMP)
 # real nodes under faults: snapshots, remedies, pauses, rebuilt indices
 test-engines: $(STAMP)
 	@$(PROGRAMS) git slapd
-	@$(PYTEST) tests/long/engines -n 0 $(RESUME) $(ARGS)
+	@$(PYTEST) tests/long/engines -n 2 --dist loadfile $(RESUME) $(ARGS)
 
 # zones, replacement, masters, batches and HAProxy on up to six real nodes (ARGS="-k haproxy")
 test-moves: $(STAMP)
