@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ssl
 import time
+from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 
@@ -205,7 +206,7 @@ async def test_liveness_check_depends_on_node_response(reply: FakeResponse, expe
     ],
 )
 async def test_security_plugin_is_starting_while_it_returns_503(plugin: str, status: int, expected: bool) -> None:
-    member = make_observed_node("n1", plugins=(ObservedPlugin(plugin, "2.19.4.0"),))
+    member = replace(make_observed_node("node-1-1"), name="n1", plugins=(ObservedPlugin(plugin, "2.19.4.0"),))
     async with (
         serve_nodes(FakeNode(respond_with(FakeResponse(status, {}))), FakeNode(respond_with(OK))) as endpoints,
         RestEngine(Transport(endpoints, request_timeout_s=10)) as engine,
