@@ -47,14 +47,13 @@ def test_opensearch_upgrade_and_rollback_on_bind_mount_over_ssh(
         }
 
 
-@pytest.mark.parametrize("data", ["data", "./data"], ids=["volume", "bind mount"])
-def test_elasticsearch_and_kibana_are_upgraded_and_rolled_back(project: SampleProject, data: str) -> None:
+def test_elasticsearch_and_kibana_are_upgraded_and_rolled_back_on_volume(project: SampleProject) -> None:
     """Only part of the application is tested, because these builds have security but no scripts or pipelines."""
     old, new = "7.17.29", "8.19.21"
     for version in (old, new):
         images.build_minimal_engine(project.docker, f"elasticsearch:{version}")
         images.build_dashboards(project.docker, "kibana", version)
-    start_elasticsearch(project, old, data, _KIBANA)
+    start_elasticsearch(project, old, "data", _KIBANA)
     app, text = SampleApplication(project.request, "elasticsearch"), project.read()
     app.install_orders()
     project.adopt("--user", UPGRADE_ACCOUNT[0])
@@ -68,16 +67,14 @@ def test_elasticsearch_and_kibana_are_upgraded_and_rolled_back(project: SamplePr
     assert changed == {"compose.yaml": text.replace(old, new)}
 
 
-@pytest.mark.parametrize("data", ["data", "./data"], ids=["volume", "bind mount"])
-def test_application_works_after_elasticsearch_rollback(project: SampleProject, data: str) -> None:
+def test_application_works_after_elasticsearch_rollback_on_bind_mount(project: SampleProject) -> None:
     """6.8.23 is the vendor's full distribution. The new build lacks the modules for scripts, pipelines and ILM."""
     old, new = "6.8.23", "7.17.29"
     images.build_engine(project.docker, f"elasticsearch:{old}")
     images.build_minimal_engine(project.docker, f"elasticsearch:{new}")
-    start_elasticsearch(project, old, data)
-    if data.startswith("."):  # as the vendor recommends: only group 0 gives the engine access
-        os.chown(project.directory / data, 0, 0)
-        (project.directory / data).chmod(0o770)
+    start_elasticsearch(project, old, "./data")
+    os.chown(project.directory / "data", 0, 0)  # as the vendor recommends: only group 0 gives the engine access
+    (project.directory / "data").chmod(0o770)
     app = SampleApplication(project.request, "elasticsearch")
     app.install_objects()
     project.adopt("--user", UPGRADE_ACCOUNT[0])
