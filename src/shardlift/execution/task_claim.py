@@ -8,6 +8,7 @@ import structlog
 
 from shardlift.errors import BusyError, EngineError
 from shardlift.execution.claims import is_claim_forbidden
+from shardlift.execution.downtime.state import FullRestartState
 from shardlift.execution.task_run import TaskRun
 from shardlift.model import SubStep
 
@@ -36,4 +37,7 @@ async def _is_recovering(run: TaskRun) -> bool:
     """Return whether the task is undoing an upgrade, ending, or about to bring a node back."""
     plan = run.task.plan
     repairs = any(node.repair and not run.is_step_done(node.name, SubStep.CLUSTER_REJOIN) for node in plan.nodes)
-    return bool(plan.undoes or repairs or run.list_stopped_nodes() or await run.is_aborting())
+    if plan.undoes or repairs or run.list_stopped_nodes() or await run.is_aborting():
+        return True
+    # A retry reopens a failed shutdown, which may have stopped the nodes.
+    return plan.downtime and not await FullRestartState(run.context, run.task, run.rows).is_in_service()

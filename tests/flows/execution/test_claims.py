@@ -7,11 +7,13 @@ from dataclasses import replace
 
 import pytest
 
-from shardlift.errors import BusyError, EngineError
+from shardlift.errors import BusyError, DriverError, EngineError
+from shardlift.execution.executor import StepEvent
 from shardlift.model import Strategy, SubStep, TaskStatus
 from shardlift.model.claim import CLAIM_PREFIX
 from shardlift.model.requests import RestartRequest, UpgradeRequest
-from tests.support.clusters.worlds import NEW, make_cluster
+from tests.support.clusters.worlds import NEW, make_cluster, open_lab, trigger_once
+from tests.support.tasks.full_restarts import MASTER, submit_full_restart_upgrade
 
 VIRTUAL_TIME = True
 pytestmark = pytest.mark.slow
@@ -89,3 +91,23 @@ async def test_unwritable_claim_does_not_block_repair(lab):
     lab.fault = reject_claim
     await lab.service.start_move(RestartRequest(lab.cluster.id, "node", down))
     await lab.assert_success((await lab.run_tasks()).id)
+
+
+async def test_retry_needs_no_claim_if_failed_shutdown_left_cluster_down(fast_home):
+    def fail_start(_when, call, _where):
+        if call == "host.start":
+            raise DriverError("the service manager is broken")
+
+    async with open_lab(fast_home, nodes=1, replicas=0) as lab:
+        task = await submit_full_restart_upgrade(lab)
+        lab.fault = fail_start
+        await lab.run_tasks(
+            trigger_once(StepEvent("begun", MASTER, SubStep.NODE_SHUTDOWN), lambda: lab.world.fill_disk(MASTER))
+        )
+        assert not lab.world.nodes[MASTER].is_active_member
+
+        lab.fault = lambda *_call: None
+        lab.world.repair()
+        await lab.service.retry(task.id)
+
+        await lab.assert_success((await lab.run_tasks()).id)
