@@ -102,7 +102,7 @@ async def test_node_move_survives_server_crash_after_each_sub_step(
             fast_home, server, start_task(fast_home, "replace", "books", "h2", "--with", SPARE)
         )
         assert task["status"] == "SUCCESS", task["fail_message"]
-        await wait_for_host_cleanup(rack)
+        await wait_for_host_cleanup(rack, (*HOSTS, SPARE))
         after = fetch_node_addresses(fast_home)
     finally:
         server.kill()
@@ -199,7 +199,7 @@ async def test_abort_leaves_target_host_unchanged(
         assert "h2 is running again" in task["fail_message"]
         assert fetch_node_versions(books) == [books.version] * len(HOSTS)
         run_cli_command(fast_home, "task", "abort", task_id)
-        await wait_for_host_cleanup(rack)
+        await wait_for_host_cleanup(rack, (*HOSTS, SPARE))
     finally:
         server.kill()
     assert rack.run(SPARE, _STATE) == before
@@ -259,7 +259,7 @@ async def test_nodes_change_zones_and_unsuitable_hosts_are_refused(
             fast_home, server, start_task(fast_home, "migrate", "books", "--from", "c", "--to", "d")
         )
         assert task["status"] == "SUCCESS", task["fail_message"]
-        await wait_for_host_cleanup(rack)
+        await wait_for_host_cleanup(rack, (*HOSTS, SPARE))
     finally:
         server.kill()
     assert "node.attr.zone: d" in rack.run(SPARE, "sudo cat /etc/opensearch/opensearch.yml")
