@@ -105,13 +105,50 @@ def test_aborted_move_does_not_delete_shard_data(host: AgentShell) -> None:
     for name in ("systemctl", "dpkg"):
         host.stub_program(name, "echo MainPID=0")
     script = f"""{SPARE_SETUP} echo "$HOST/data" >"$here/was-empty" && tar -cf "$here/before.tar" -T /dev/null
-unsettle >/dev/null; find "$HOST/data" -type f | wc -l"""
+unsettle >/dev/null; rm -r "$task"; find "$HOST/data" -type f | wc -l"""
     copy = host.write("data/nodes/0/indices/uuid/0/index/segments_2", "")
     assert host.run(script) == "2\n"
     shutil.rmtree(copy.parents[2])
     assert host.run(script) == "0\n"
     host.write("data/backups/index-0", "a repository that was empty when the node arrived")
     assert host.run(script) == "1\n"
+
+
+@pytest.fixture
+def settled_host(host: AgentShell) -> AgentShell:
+    """A spare host with its own key, where a move has installed the package and replaced the configuration."""
+    host.stub_program("systemctl", 'echo MainPID=0; test ! -e "$HOST/purged" || echo LoadState=not-found')
+    host.stub_program("dpkg", 'touch "$HOST/purged"')
+    host.write("own/certs/node.key", "this host's")
+    host.run(f'{SPARE_SETUP} touch "$here/installed" && tar -C "$HOST/own" -cf "$here/before.tar" .')
+    return host
+
+
+def read_configuration(host: AgentShell) -> dict[str, str]:
+    return {file.name: file.read_text() for file in (host.directory / "etc").rglob("*") if file.is_file()}
+
+
+@pytest.mark.slow
+def test_interrupted_abort_restores_files_of_spare_host_after_package_is_gone(settled_host: AgentShell) -> None:
+    host = settled_host
+    host.stub_program("dpkg", 'test -e "$HOST/purged" || { touch "$HOST/purged" && kill -9 $PPID; }')
+    host.run(f"{SPARE_SETUP} unsettle")
+    assert read_configuration(host) == {}
+    host.write("etc/notes", "written since")
+    assert host.run(f"{SPARE_SETUP} unset conf home kind format user group; unsettle >/dev/null") == ""
+    assert read_configuration(host) == {"node.key": "this host's", "notes": "written since"}
+
+
+@pytest.mark.slow
+def test_abort_fails_until_files_of_spare_host_are_restored(settled_host: AgentShell, wording) -> None:
+    """The cleanup deletes the archive next, which holds the only copy of these files."""
+    host, script = settled_host, f"{SPARE_SETUP} unsettle >/dev/null && echo restored"
+    host.stub_program("tar", f'case $* in *"-pxf -") exit 2 ;; esac; exec {shutil.which("tar")} "$@"')
+    assert host.run(script).replace(str(host.directory), "") == wording
+    # tar also fails if it has restored every file, but may not set the mode of the directory.
+    host.stub_program("tar", f'{shutil.which("tar")} "$@" || exit; case $* in *"-pxf -") exit 2 ;; esac')
+    assert host.run(script) == "restored\n"
+    assert read_configuration(host) == {"node.key": "this host's"}
 
 
 @pytest.mark.parametrize("dnf", ["dnf-3", "dnf5"])

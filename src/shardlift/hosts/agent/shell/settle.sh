@@ -15,7 +15,8 @@ settle() { # on a spare host, which has no such unit yet
     product=$package kind="$format $package" conf=$(listed config) user=$(listed account | cut -f 1)
     test -e "$here/settled" || has_package || : >"$here/installed"
     has_package && test "$(installed_version)" = "$version" || need_staged
-    test -e "$here/before.tar" || { people_files "$conf" >"$here/before.new" && mv "$here/before.new" "$here/before.tar"; } ||
+    test -e "$here/before.tar" ||
+        { people_files "$conf" >"$here/before.new" && sync "$here/before.new" && mv "$here/before.new" "$here/before.tar"; } ||
         fail "the agent cannot read all files in $conf" "change their owner to the owner of that directory, then try again"
     keep_own_certificates
     : >"$here/settled"
@@ -207,20 +208,27 @@ clear_analyzer_files() { # those that were written since `settle` installed the 
 unsettle() { # The node has not stayed on this host: leave it as it was. But a shard copy could be the only one.
     here=$task/$unit
     look
-    test "$(show LoadState)" != not-found || return 0 # the package has never come
-    describe
     test "$(show MainPID)" = 0 || return 0
-    if test -e "$here/was-empty"; then
-        for_each_path "$(cat "$here/was-empty" && configured_data_paths)" has_no_shards || return 0
-        for_each_path "$(cat "$here/was-empty")" clear_data_path
-        for_each_path "$(paths logs | grep -xFf "$here/created" 2>/dev/null)" clear_logs
+    if test -e "$here/cleared"; then # An earlier attempt may have removed the unit, or the settings that locate its directories.
+        IFS=$TAB read -r user group home conf kind <"$here/cleared"
+        format=${kind%% *}
+    else
+        test "$(show LoadState)" != not-found || return 0 # the package has never come
+        describe
+        if test -e "$here/was-empty"; then
+            for_each_path "$(cat "$here/was-empty" && configured_data_paths)" has_no_shards || return 0
+            for_each_path "$(cat "$here/was-empty")" clear_data_path
+            for_each_path "$(paths logs | grep -xFf "$here/created" 2>/dev/null)" clear_logs
+        fi
+        for one in $(cat "$here/added-plugins" 2>/dev/null); do remove_plugin "$home" "$one"; done
+        clear_configuration
+        put "$user" "$group" "$home" "$conf" "$kind" | durable "$here/cleared" ||
+            fail "the agent cannot write to $here" "check the disk there, then try again"
     fi
-    for one in $(cat "$here/added-plugins" 2>/dev/null); do remove_plugin "$home" "$one"; done
     restore_files
     remove_listed "$here/added-linked"
     # The release 3e474f9c kept only this list.
     test ! -e "$here/system.tar" || { tar -tf "$here/system.tar" | sed 's,^,/,' >"$here/added" && remove_listed "$here/added"; }
-    clear_configuration
     test ! -e "$here/hold" || { package=$(installed_package) && installation unhold; }
     test ! -e "$here/adopted" || while IFS=$TAB read -r mode owner crowd path; do
         ! is_roots "$(above "$path")" || test -L "$path" || give "$mode" "$owner" "$crowd" "$path"
@@ -233,7 +241,7 @@ unsettle() { # The node has not stayed on this host: leave it as it was. But a s
             as_writer "$(above "$conf")" mkdir -p -m 755 -- "$conf"
         fi
     fi
-    test ! -d "$conf" || as_writer "$conf" tar -C "$conf" -pxf - <"$here/before.tar"
+    restore_previous_configuration
     test ! -e "$here/created" || sort -r "$here/created" | while read -r path; do
         as_visitor "$(above "$path")" rmdir -- "$path" 2>/dev/null
     done
@@ -242,6 +250,19 @@ unsettle() { # The node has not stayed on this host: leave it as it was. But a s
 
 clear_configuration() { # the empty folder keeps owner and mode
     tar -C "$conf" --no-recursion -cf "$here/empty.tar" . && open_piece "$here/empty.tar" "$conf" && exchange "$conf"
+}
+
+# The cleanup deletes the archive next, which holds the only copy of this host's own files. The content decides whether they
+# are restored, because tar also fails if it merely cannot set the mode of a directory that root owns.
+restore_previous_configuration() {
+    local archive="$here/before.tar" names restored
+    names=$(tar -tf "$archive")
+    test -n "$names" || return 0
+    as_writer "$conf" tar -C "$conf" -pxf - <"$archive"
+    restored=$(printf '%s\n' "$names" |
+        as_visitor "$conf" tar -C "$conf" --no-recursion -cf - -T - 2>/dev/null | tar -xOf - 2>/dev/null | sha256sum)
+    test "$restored" = "$(tar -xOf "$archive" | sha256sum)" && as_visitor "$conf" sync -f "$conf" ||
+        fail "the agent cannot restore the previous files of $conf from $archive" "check the permissions and the disk, then try again"
 }
 
 enabled() { # yes|no
