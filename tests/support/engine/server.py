@@ -21,6 +21,7 @@ from tests.support.engine.secured import ADMIN
 from tests.support.fake_hosts.certificates import make_client_ssl_context
 
 _START_TIMEOUT_S = 300
+_WARMUP_TIMEOUT_S = 300
 
 
 class KillableServer:
@@ -76,6 +77,8 @@ async def generate_traffic(
         probe, stop = Probe(client, ["books"], RATES), asyncio.Event()
         running = asyncio.create_task(probe.run(stop))
         try:
+            # Until the index has its mapping, each write queues a task on the master. That backlog blocks an upgrade.
+            await asyncio.wait_for(probe.warm.wait(), _WARMUP_TIMEOUT_S)
             yield
         finally:
             stop.set()
