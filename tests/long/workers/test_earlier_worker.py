@@ -23,9 +23,10 @@ from tests.support.databases.postgresql import run_postgres_server
 pytestmark = pytest.mark.timeout(1200)
 
 _EARLIER, _OLDER = "3e474f9c", "opensearch:1.3.20"
+# The earlier release runs this script, so it uses the module names of that release.
 _QUEUE = """
 import asyncio, sys
-from shardlift.backends.composite import open_home_service
+from shardlift.server.backends import open_home_service
 from shardlift.service.requests import UpgradeRequest
 from shardlift.settings import load_settings
 
