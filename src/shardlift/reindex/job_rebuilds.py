@@ -21,6 +21,7 @@ from shardlift.reindex.rebuilder import IndexRebuilder
 from shardlift.reindex.requests import RebuildRequests
 from shardlift.reindex.swap import UnfinishedSwapError
 from shardlift.reindex.system_indices.job_steps import clean_up_hosts_after_rebuild, create_system_index_rebuilder
+from shardlift.store.database import StoreError
 
 _log = structlog.get_logger(__name__)
 
@@ -30,7 +31,7 @@ async def run_rebuilds(
 ) -> None:
     """Rebuild the indices one at a time, continuing after a failure and raising the error at the end.
 
-    After an error, the caller must call `cancel_rebuilds`.
+    After an error, the caller must call `cancel_rebuilds`, unless the job resumes, as it does after a StoreError.
     """
     progress: dict[str, object] = {}
     reported: dict[str, object] = {}
@@ -65,6 +66,8 @@ async def _rebuild_all(ctx: JobContext, rebuilds: Sequence[Rebuild], progress: d
                 )
                 await rebuilder.rebuild_index(rebuild)
                 rebuilt.append(rebuild.index)
+            except StoreError:
+                raise  # The index is not the cause. The job resumes as soon as the database accepts writes.
             except ShardliftError as error:
                 ctx.journal.lease.check()
                 _log.warning("index not rebuilt", cluster=ctx.cluster.name, index=rebuild.index, error=error.message)

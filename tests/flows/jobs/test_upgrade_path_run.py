@@ -28,6 +28,7 @@ from shardlift.model.job import JobKind
 from shardlift.model.requests import RestartRequest, UpgradeKind, UpgradeRequest
 from shardlift.simulator.builder import make_sim_image
 from shardlift.simulator.reindexing import count_documents
+from shardlift.store.database import StoreError
 from shardlift.store.journal import Journal
 from tests.support.clusters.worlds import Crash, SimulationLab
 
@@ -227,6 +228,23 @@ async def test_path_reports_error_that_prevents_planning_of_rebuilds(lab: Simula
     await start_path_needing_reindex(lab)
     lab.interceptor.read_fault = refuse
     assert "access is reserved" in (await run_until_done_or_blocked(lab)).waiting_for
+
+
+@pytest.mark.slow
+async def test_database_error_during_rebuild_does_not_block_path(lab: SimulationLab) -> None:
+    errors = [StoreError("the database is locked")]
+
+    def fail_once(_when: str, _what: str, where: str) -> None:
+        if where == "index-0" and errors:
+            raise errors.pop()
+
+    await start_path_needing_reindex(lab)
+    lab.fault = fail_once
+    async with lab.run_background_worker():
+        while (path := await load_latest_path(lab)).status is UpgradePathStatus.RUNNING:
+            assert path.waits is None or path.waits.kind is not WaitKind.HOP_BLOCKED, path.waiting_for
+            await lab.clock.sleep(1)
+    assert (path.status, errors) == (UpgradePathStatus.SUCCESS, [])
 
 
 def assert_indices_unchanged(lab: SimulationLab) -> None:
