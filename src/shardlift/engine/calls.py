@@ -476,6 +476,12 @@ def build_refresh_call(name: str) -> Call:
     )
 
 
+def build_flush_index_call(name: str) -> Call:
+    return Call(
+        "POST", f"{_format_index_path(name)}/_flush", extra_timeout_s=_FLUSH_TIMEOUT_S, declared_effect=Effect.NONE
+    )
+
+
 def build_test_search_call(name: str) -> Call:
     return Call(
         "GET", f"{_format_index_path(name)}/_search", {"size": "0", "terminate_after": "1", "request_cache": "false"}

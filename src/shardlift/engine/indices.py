@@ -103,6 +103,10 @@ class RestIndices:
             raise EngineError("GET /_tasks: a node did not list its tasks")
         return parsers.parse_write_tasks(response, name)
 
+    async def flush(self, name: str) -> None:
+        if (await self._transport.request(calls.build_flush_index_call(name)))["_shards"]["failed"]:
+            raise EngineError(f"a shard of {name} could not be flushed")
+
     async def count(self, name: str) -> int:
         await self._transport.request(calls.build_refresh_call(name))
         response = await self._transport.request(calls.build_count_call(name))

@@ -72,6 +72,9 @@ class IndicesApi(Protocol):
     async def wait_for_writes(self, name: str) -> None:
         """Wait for in-flight writes that were accepted before the write block reached all nodes."""
 
+    async def flush(self, name: str) -> None:
+        """Commit the documents of the index's assigned shard copies to disk."""
+
     async def count(self, name: str) -> int:
         """Refresh the index, and count the documents that the account can see."""
 
@@ -189,9 +192,6 @@ class SystemIndicesApi(Protocol):
 
         Deleting the token revokes the request, so that it cannot delete a later index with the same name.
         """
-
-    async def flush(self, index: str) -> None:
-        """Commit the index's documents to disk."""
 
     async def reload_security(self, nodes: Sequence[str]) -> None:
         """Make all nodes reload the security index. Fails if one of the given nodes cannot authenticate users yet."""

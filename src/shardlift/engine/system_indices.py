@@ -80,10 +80,6 @@ class RestSystemIndices:
         actions: list[dict[str, object]] = [{"remove_index": {"index": name}} for name in (token, index)]
         await self._transport.request(calls.build_update_aliases_call(actions))
 
-    async def flush(self, index: str) -> None:
-        if (await self._transport.request(build_flush_index_call(index)))["_shards"]["failed"]:
-            raise EngineError(f"a shard of {index} could not be flushed")
-
     async def reload_security(self, nodes: Sequence[str]) -> None:
         if not await is_security_enabled(self._transport):
             return
@@ -129,11 +125,6 @@ def build_create_index_with_aliases_call(index: IndexBody) -> Call:
         extra_timeout_s=_EXTRA_TIMEOUT_S,
         accepts_master_timeout=True,
     )
-
-
-def build_flush_index_call(index: str) -> Call:
-    path = f"/{quote(index, safe='')}/_flush"
-    return Call("POST", path, extra_timeout_s=_EXTRA_TIMEOUT_S, declared_effect=Effect.NONE)
 
 
 def parse_document(hit: Json) -> IndexDocument:

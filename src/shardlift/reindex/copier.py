@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
@@ -22,7 +21,6 @@ _log = structlog.get_logger(__name__)
 
 _POLLS_PER_LOAD_CHECK = 5
 _TRIES = 3
-_REPLICA_TIMEOUT_S = 1800.0
 
 
 class DocumentCopier:
@@ -59,23 +57,6 @@ class DocumentCopier:
             f"{failure or 'the engine gave no reason'}",
             remedy="fix the cause, then try again; the old index is unchanged",
         )
-
-    async def wait_for_replicas(self, old: str, new: str) -> None:
-        """Wait until each shard of the new index has as many started copies as that of the old one."""
-        requests = self._requests
-        end_s = requests.clock.elapsed_s() + _REPLICA_TIMEOUT_S
-        while True:  # bounded by the deadline
-            overdue = requests.clock.elapsed_s() >= end_s
-            shards = await requests.retry(requests.engine.fetch_shards)
-            copies = Counter(copy.group for copy in shards if copy.is_serving)
-            if all(copies[new, shard] >= count for (index, shard), count in copies.items() if index == old):
-                return
-            if overdue:
-                raise ShardliftError(
-                    f"replicas of {new} did not start within {_REPLICA_TIMEOUT_S:.0f} s",
-                    remedy="find the cause with GET _cluster/allocation/explain, fix it, then try again",
-                )
-            await requests.clock.sleep(POLL_INTERVAL_S)
 
     async def stop_copying(self, new: str) -> None:
         """Cancel all reindex tasks that write to the index, because they would recreate it after its deletion."""

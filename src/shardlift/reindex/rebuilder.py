@@ -5,9 +5,9 @@ All state is in the cluster, so any process can continue after a crash:
 1. Check that the account can read all of the old index, and can remove a write block.
 2. Create the new index. Its marker records which old index it replaces.
 3. Block writes to the old index, record its sequence numbers in the marker, and have the engine copy the documents.
-4. Check the account again, and compare the shard statistics, which security filters do not affect. Then compare the
-   indexed values of a sample (`reindex.value_checks`).
-5. Delete the old index and give its name to the new one, in a single request (`reindex.swap`).
+4. Check the account again, and compare the indexed values of a sample (`reindex.value_checks`).
+5. Check both indices (`reindex.precondition`). Delete the old one and give its name to the new one, in a single request
+   (`reindex.swap`).
 
 An unfinished copy is used only if the old index is still blocked, and has the recorded sequence numbers. Otherwise
 Shardlift deletes it (`reindex.undo`) and starts over.
@@ -24,13 +24,11 @@ import structlog
 
 from shardlift.errors import EngineError, FencedError, RefusedError, ShardliftError, report_completed
 from shardlift.execution.changes import ChangeSender
-from shardlift.messages.formatting import pluralize
 from shardlift.messages.quoting import request
 from shardlift.messages.remedy import advise
 from shardlift.model import WRITE_BLOCK, IndexBody, Rebuild
 from shardlift.model.changes import ClusterChange, IndexResult
 from shardlift.planning.reindex.copy_evidence import (
-    UNFILTERED_ACCOUNT,
     CopyObstacle,
     build_protected_index_obstacle,
     find_filter_obstacle,
@@ -60,10 +58,10 @@ from shardlift.planning.reindex.plan import (
 from shardlift.planning.rules.rule_input import format_index_setting_request
 from shardlift.reindex.copier import DocumentCopier, ProgressCallback
 from shardlift.reindex.copy_checks import check_document_visibility
+from shardlift.reindex.precondition import IndexCopy, UnusableCopyError, require_deletable
 from shardlift.reindex.requests import RebuildRequests
 from shardlift.reindex.swap import (
     IndexSwap,
-    OutdatedCopyError,
     UnfinishedSwapError,
     format_swap_subject,
     is_snapshot_refusal,
@@ -132,15 +130,15 @@ class IndexRebuilder:
         is_final = isinstance(error, LeftoverCopyError) and not (error.is_retryable or is_snapshot_refusal(error))
         if error is not None and not is_final:
             raise error
-        with suppress(RefusedError):  # both indices stay, and the next rebuild reports why
+        with suppress(UnusableCopyError):  # both indices stay, and the next rebuild reports why
             await self._delete_replaced_backing_index(rebuild.index, rebuild.new)
 
     async def _complete_swap(self, old: IndexBody, new: IndexBody) -> None:
         """Complete a swap that may have been sent. Returns without an error if it was refused, and must be undone."""
         try:
             if not has_replaced(new, old) and await self._is_resumable(old, new):
-                await IndexSwap(self._requests, old, new).run(snapshot_timeout_s=0)
-        except (EngineError, OutdatedCopyError) as error:
+                await IndexSwap(self._requests, old, new, waits=False).run()
+        except (EngineError, UnusableCopyError) as error:
             if isinstance(error, EngineError) and error.is_retryable:
                 raise
 
@@ -203,21 +201,6 @@ class IndexRebuilder:
         _raise_if_rebuild_blocked(old, find_filter_obstacle(old, await retry(self._indices.fetch_read_filters)))
         _raise_if_rebuild_blocked(old, await retry(lambda: check_document_visibility(self._indices, old)))
 
-    async def _verify_copy(self, old: IndexBody, new: str) -> None:
-        """Raise RefusedError or ShardliftError if the new index may have fewer documents than the old one.
-
-        The counts come from shard statistics, which the account's read filters do not affect.
-        """
-        await self._require_readable(old)  # the account's roles may have changed during the copy
-        stored = await self._requests.retry(lambda: self._indices.count_stored_documents(old.name, old.primaries))
-        copied = await self._requests.retry(lambda: self._indices.count_stored_documents(new, old.primaries))
-        if copied < stored:  # it has more if a nested field was mapped after documents with that field were indexed
-            raise RefusedError(
-                f"the shards of {new} store {pluralize(copied, 'document')}, but those of {old.name} store {stored}, "
-                f"so the account cannot read them all; {old.name} was not deleted",
-                remedy=UNFILTERED_ACCOUNT,
-            )
-
     async def _create_new_index(self, old: IndexBody, new: str) -> IndexBody:
         await self._changes.settle(format_swap_subject(new))  # the swap of an undone copy must not meet this one
         await self._roll_over(old)
@@ -264,13 +247,12 @@ class IndexRebuilder:
         if (marker := get_rebuild_marker(new)).max_seq_nos is None:
             new = await write_marker(requests, new, replace(marker, max_seq_nos=await self._fetch_max_seq_nos(old)))
         await self.copier.copy_documents(old.name, new.name)
-        await self.copier.wait_for_replicas(old.name, new.name)
         rolled_over_ms = await requests.retry(lambda: self._indices.fetch_rollover_time_ms(old.name))
         if settings := build_deferred_settings(old, blocked=marker.blocked, rolled_over_ms=rolled_over_ms):
             await requests.retry(lambda: self._changes.put_index_settings(new.name, settings))
-        if not (await requests.fetch_index(old.name)).is_write_blocked:  # the counts would blame the account
-            raise OutdatedCopyError(f"removed the write block on {old.name}")
-        await self._verify_copy(old, new.name)
+        await self._require_readable(old)  # the account's roles may have changed during the copy
+        copy = IndexCopy(requests, new)
+        await requests.retry(lambda: require_deletable(requests, old, get_rebuild_marker(new).max_seq_nos, copy))
         await require_same_values(requests, old, new.name)
         return new
 
@@ -288,21 +270,20 @@ class IndexRebuilder:
             await self._requests.retry(lambda: self._changes.put_index_settings(new.name, settings))
 
     async def _delete_replaced_backing_index(self, old_name: str, new_name: str) -> None:
-        """Delete a backing index that has left its data stream. Raises RefusedError if its copy may be incomplete."""
+        """Delete a backing index that has left its data stream. Raises UnusableCopyError if it must stay."""
         old = await self._requests.find_index(old_name)
         new = None if old is None else await self._requests.find_index(new_name)
         if old is None or new is None or not (is_replacement_for(new, old) and has_replaced(new, old)):
             return
-        marker = get_rebuild_marker(new)
+        requests = self._requests
+        max_seq_nos = get_rebuild_marker(new).max_seq_nos
+
+        async def check_and_delete() -> None:
+            await require_deletable(requests, old, max_seq_nos, IndexCopy(requests, new))
+            await self._changes.delete_index(old.name)
+
         with report_completed([f"{new.name} has replaced {old.name} in its data stream"]):
-            if not marker.swapping:
-                await self._verify_copy(old, new.name)
-            if marker.max_seq_nos is not None and marker.max_seq_nos != await self._fetch_max_seq_nos(old):
-                raise RefusedError(
-                    f"another client wrote to {old.name} after it was copied, so it was not deleted",
-                    remedy=f"copy those changes to {new.name}, then delete {old.name}",
-                )
-            await self._delete_index(old.name)
+            await requests.retry(check_and_delete, resends=False)
 
     async def _delete_index(self, name: str) -> None:
         await self._requests.retry(lambda: self._changes.delete_index(name), resends=False)

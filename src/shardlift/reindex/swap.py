@@ -1,4 +1,4 @@
-"""The request that replaces an old index with its copy, and the checks that precede each attempt.
+"""The request that replaces an old index with its copy once `reindex.precondition` holds.
 
 A swap without a response may still be applied, whatever a read shows. The copy's marker therefore records the intent
 first, and only a refusal clears it. Repeating the swap is safe, because it fails once the old index is gone. The swap
@@ -15,21 +15,12 @@ from shardlift.model import IndexBody
 from shardlift.model.changes import ClusterChange, IndexResult
 from shardlift.planning.reindex.marker import RebuildMarker, add_rebuild_marker, get_rebuild_marker, has_replaced
 from shardlift.planning.reindex.plan import build_replacement_aliases
+from shardlift.reindex.precondition import IndexCopy, UnusableCopyError, require_deletable
 from shardlift.reindex.requests import POLL_INTERVAL_S, RebuildRequests
 
-SNAPSHOT_TIMEOUT_S = 7200.0
+_SNAPSHOT_TIMEOUT_S = 7200.0
 _PAUSE_MAX_S = 30.0
 _ATTEMPTS_MAX = 3
-
-
-class OutdatedCopyError(ShardliftError):
-    """The copy must not replace the old index, because it may lack writes."""
-
-    def __init__(self, cause: str) -> None:
-        super().__init__(
-            f"another client {cause}, so the rebuilt index may be missing documents",
-            remedy="try again, and do not modify the index until it has been rebuilt",
-        )
 
 
 class UnfinishedSwapError(ShardliftError):
@@ -62,23 +53,24 @@ async def write_marker(requests: RebuildRequests, new: IndexBody, marker: Rebuil
 
 
 class IndexSwap:
-    """The swap of an old index and its complete copy."""
+    """The swap of an old index and its copy. With `waits`, it waits for a running snapshot and the copy's shards."""
 
-    def __init__(self, requests: RebuildRequests, old: IndexBody, new: IndexBody) -> None:
+    def __init__(self, requests: RebuildRequests, old: IndexBody, new: IndexBody, *, waits: bool = True) -> None:
         self._requests = requests
+        self._waits = waits
         self._old = old
         self._new = new
         self._marker = get_rebuild_marker(new)
         self._has_unanswered_swap = bool(self._marker.swapping)  # an earlier process may have sent one
 
-    async def run(self, snapshot_timeout_s: float = SNAPSHOT_TIMEOUT_S) -> None:
+    async def run(self) -> None:
         """Swap the indices, retrying while a running snapshot prevents it.
 
         Raises UnfinishedSwapError or a retryable EngineError if the outcome is unknown. After any other error, the
         rebuild should be undone.
         """
         clock = self._requests.clock
-        end_s = clock.elapsed_s() + snapshot_timeout_s
+        end_s = clock.elapsed_s() + (_SNAPSHOT_TIMEOUT_S if self._waits else 0)
         pause_s = POLL_INTERVAL_S
         while (refusal := await self._try_swap()) is not None:
             if not self._has_unanswered_swap and is_snapshot_refusal(refusal):  # it may also prevent an undo
@@ -90,7 +82,9 @@ class IndexSwap:
 
     async def _try_swap(self) -> ShardliftError | None:
         """Send the swap until its outcome is known. Return why it was not applied, or None if it was."""
-        await self._record_intent(swapping=True)
+        if not self._marker.swapping:  # until the intent is recorded, an abort can end a wait with an undo
+            await self._requests.retry(lambda: self._require_deletable(waits=self._waits))
+            await self._record_intent(swapping=True)
         old, new = self._old, self._new.name
         result = (
             IndexResult(new, data_stream=old.data_stream) if old.data_stream else IndexResult(old.name, exists=False)
@@ -100,7 +94,7 @@ class IndexSwap:
         while True:  # bounded by the number of attempts
             try:
                 await self._requests.changes.send(change, self._check_and_send, self._watch_pending_swap)
-            except (EngineError, OutdatedCopyError) as error:
+            except (EngineError, UnusableCopyError) as error:
                 if await self._requests.retry(self._is_applied):  # an earlier request has made this one fail
                     return None
                 if not (isinstance(error, EngineError) and error.is_retryable):
@@ -113,7 +107,7 @@ class IndexSwap:
 
     async def _check_and_send(self) -> None:
         indices = self._requests.indices
-        old = await self._requests.retry(self._require_current_copy)
+        old = await self._requests.retry(lambda: self._require_deletable(waits=self._waits))
         self._requests.changes.check_lease()
         try:
             if old.data_stream is None:
@@ -125,36 +119,20 @@ class IndexSwap:
             raise
 
     async def _watch_pending_swap(self) -> bool:
-        """Return whether the swap has been applied. Raises OutdatedCopyError if an undo must try to overtake it."""
+        """Return whether the swap has been applied. Raises UnusableCopyError if an undo must try to overtake it."""
         if await self._is_applied():
             return True
         try:
-            await self._require_current_copy()
-        except OutdatedCopyError:
+            await self._require_deletable(waits=False)
+        except UnusableCopyError:
             if await self._is_applied():
                 return True
             raise
         return False
 
-    async def _require_current_copy(self) -> IndexBody:
-        """Raise OutdatedCopyError if the old index has changed since the copy began, or still can.
-
-        Returns the old index with its current aliases.
-        """
-        indices = self._requests.indices
-        name = self._old.name
-        new = await indices.fetch_index(self._new.name)
-        if new is None or new.uuid != self._new.uuid:
-            raise OutdatedCopyError(f"deleted {self._new.name}")
-        max_seq_nos = await indices.fetch_max_seq_nos(name, self._old.primaries)
-        old = await indices.fetch_index(name)
-        if old is None or (old.uuid, old.data_stream) != (self._old.uuid, self._old.data_stream):
-            raise OutdatedCopyError(f"deleted or replaced {name}")
-        if not old.is_write_blocked:
-            raise OutdatedCopyError(f"removed the write block on {name}")
-        if max_seq_nos != self._marker.max_seq_nos:
-            raise OutdatedCopyError(f"wrote to {name} while its write block was removed")
-        return old
+    async def _require_deletable(self, *, waits: bool) -> IndexBody:
+        copy = IndexCopy(self._requests, self._new, waits)
+        return await require_deletable(self._requests, self._old, self._marker.max_seq_nos, copy)
 
     async def _is_applied(self) -> bool:
         indices = self._requests.indices

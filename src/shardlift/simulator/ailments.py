@@ -24,6 +24,7 @@ class Ailments:
     `revoked`: the values of `Cluster.access` that the cluster rejects.
     `failed_logins`: how often a member has rejected them.
     `updates`: the number of writes to each index that have not changed its document count.
+    `unflushed`: the indices with copied documents that a power cut could lose.
     `delays`: the master's late changes and slow reads.
     """
 
@@ -34,6 +35,7 @@ class Ailments:
     revoked: set[str | None] = field(default_factory=set)
     failed_logins: int = 0
     updates: Counter[str] = field(default_factory=Counter)
+    unflushed: set[str] = field(default_factory=set)
     delays: MasterDelays = field(default_factory=MasterDelays)
 
     def is_rejecting_all_logins(self, node: SimNode) -> bool:

@@ -78,17 +78,23 @@ class SimIndices:
     async def wait_for_writes(self, name: str) -> None:
         """Return immediately, because simulated writes take no time."""
 
+    async def flush(self, name: str) -> None:
+        async with self._calls.read("flush_index", name) as world:
+            world.ailments.unflushed.discard(_get_index(world, name).name)
+
     async def count(self, name: str) -> int:
         async with self._calls.read("count", name) as world:
             return reindexing.count_documents(world, name)
 
-    async def count_stored_documents(self, name: str, primaries: int) -> int:  # noqa: ARG002
+    async def count_stored_documents(self, name: str, primaries: int) -> int:
         async with self._calls.read("count_stored", name) as world:
+            _require_primaries(world, name, primaries)
             return reindexing.count_documents(world, name)
 
     async def fetch_max_seq_nos(self, name: str, primaries: int) -> list[int]:
         async with self._calls.read("max_seq_nos", name) as world:
-            updates = world.ailments.updates[_get_index(world, name).name]
+            _require_primaries(world, name, primaries)
+            updates = world.ailments.updates[name]
             return [world.shards[name, shard].acknowledged + updates - 1 for shard in range(primaries)]
 
     async def has_only_empty_documents(self, name: str) -> bool:  # noqa: ARG002
@@ -233,6 +239,13 @@ def _get_index(world: SimWorld, name: str) -> SimIndex:
     if name not in world.indices:
         raise EngineError(f"index_not_found_exception: no such index [{name}]", status=_NOT_FOUND)
     return world.indices[name]
+
+
+def _require_primaries(world: SimWorld, name: str, primaries: int) -> None:
+    """Fail as the client does if the shard statistics omit a primary."""
+    _get_index(world, name)
+    if not all(world.find_primary((name, shard)) for shard in range(primaries)):
+        raise EngineError(f"GET /{name}/_stats: not all primaries responded")
 
 
 def _get_standalone_index(world: SimWorld, name: str) -> SimIndex:

@@ -69,6 +69,7 @@ def _finish_reindex(cluster: SimClusterState, task: str, number: int) -> str:
     old = cluster.indices[reindex.old]
     new = cluster.indices[reindex.new]
     new.copy_bytes = old.copy_bytes
+    cluster.ailments.unflushed.add(new.name)
     for shard in range(old.primaries):
         source = cluster.shards[old.name, shard]
         target = cluster.shards[new.name, shard]

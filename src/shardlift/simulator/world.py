@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 
 from shardlift.errors import EngineError
+from shardlift.model import CopyState
 from shardlift.simulator import membership, movement, reindexing, restores, snapshots
 from shardlift.simulator.entities import IndexSpec, ScheduledEvent, Shard, SimIndex, SimNode, SimShardCopy
 from shardlift.simulator.state import SimClusterState
@@ -197,6 +198,26 @@ class SimWorld(SimClusterState):
                     del disk[group]
         self.rebuild_routing_table()
         self.reroute()
+
+    def lose_shard(self, name: str, shard: int) -> None:
+        """Destroy all copies of a shard, so that its index stays red."""
+        self.advance()
+        self.moves = [move for move in self.moves if move.copy.group != (name, shard)]
+        self.shards[name, shard].in_sync.clear()
+        for copy in self.get_shard_copies((name, shard)):
+            self.routing.put(copy, CopyState.UNASSIGNED, reason="ALLOCATION_FAILED")
+        self.reroute()
+
+    def empty_index(self, name: str) -> None:
+        """Remove all documents of an index, as `allocate_empty_primary` does for a lost shard."""
+        self.advance()
+        index = self.indices[name]
+        index.copy_bytes = 0
+        for shard in range(index.primaries):
+            self.shards[name, shard].acknowledged = 0
+            for copy in self.get_shard_copies((name, shard)):
+                copy.documents = 0
+        self.rebuild_routing_table()
 
     def start_snapshot(self) -> None:
         """Mark all primary shards as being snapshotted."""

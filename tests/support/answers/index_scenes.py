@@ -58,6 +58,8 @@ async def scene_rebuild(stage: SceneContext) -> None:
     while (state := await indices.fetch_reindex_task(task)).running:  # noqa: ASYNC110  (no event to wait for)
         await asyncio.sleep(0.01)
     assert (state.copied, state.total, state.failure) == (11, 11, "")
+    await indices.flush(NEW.name)
+    assert await indices.count_stored_documents(NEW.name, 1) == 11, "a flush also updates the statistics"
     assert await indices.count(NEW.name) == 11
     await indices.put_settings("books", {WRITE_BLOCK: None})
     await indices.replace("books", NEW.name, {"books": {}, "shelf": {}})

@@ -19,6 +19,7 @@ UNGRANTED_CALLS = {
             "calls.build_delete_index_call",
         ),
         *("calls.build_write_block_call", "calls.WRITE_TASKS", "calls.build_refresh_call"),
+        "calls.build_flush_index_call",
         *("indices.build_document_stats_call", "calls.build_put_meta_call", "indexed_values._make_search"),
         *(
             "calls.build_reindex_call",
@@ -41,7 +42,6 @@ UNGRANTED_CALLS = {
         "system_indices.build_multi_get_call",
         "system_indices.build_create_documents_call",
         "system_indices.build_create_index_with_aliases_call",
-        "system_indices.build_flush_index_call",
     },
     "the times of a search through a canary, which are left out without the privilege": {
         "calls.build_test_search_call"

@@ -40,7 +40,7 @@ async def scene_system_indices(stage: SceneContext) -> None:
     valid, invalid = IndexDocument("valid", {"page": 1}, "team"), IndexDocument("invalid", {"page": "secret"})
     assert await api.create_documents(_INDEX, [valid, invalid]) == {"invalid": "mapper_parsing_exception"}
     assert await api.create_documents(_INDEX, [replace(valid, source={"page": 2})]) == {}
-    await api.flush(_INDEX)
+    await stage.admin.indices.flush(_INDEX)
     assert await stage.admin.indices.count(_INDEX) == 1
     assert [page async for page in api.scroll_documents(_INDEX)] == [[valid]]
     assert await api.fetch_documents(_INDEX, [valid, invalid]) == [valid, None]

@@ -119,9 +119,6 @@ class DocumentIndices(SimIndices):
 
         await self._calls.change("delete_index", index, apply)
 
-    async def flush(self, index: str) -> None:
-        pass
-
     async def reload_security(self, nodes: Sequence[str]) -> None:
         def apply(_world: SimWorld) -> None:
             self._state.reloads += 1

@@ -14,7 +14,7 @@ from shardlift.jobs.context import JobContext
 from shardlift.model import IndexBody, Task
 from shardlift.model.job import Job
 from shardlift.reindex.copier import DocumentCopier
-from shardlift.reindex.rebuilder import IndexRebuilder
+from shardlift.reindex.precondition import IndexCopy
 from shardlift.reindex.swap import IndexSwap
 from shardlift.reindex.undo import RebuildUndo
 from shardlift.runner import job_processor
@@ -85,7 +85,7 @@ def skip_reindex_wait() -> Iterator[None]:
 
     with (
         patch.object(DocumentCopier, "copy_documents", start_reindex_only),
-        patch.object(IndexRebuilder, "_verify_copy", do_nothing),
+        patch.object(IndexCopy, "require_complete", do_nothing),
     ):
         yield
 
@@ -108,10 +108,10 @@ def undo_unanswered_swap() -> Iterator[None]:
 def skip_swap_checks() -> Any:
     """Check the write block only after the copy, and not before each attempt to swap."""
 
-    async def get_old_index(self: IndexSwap) -> IndexBody:
+    async def get_old_index(self: IndexSwap, **_options: object) -> IndexBody:
         return self._old
 
-    return patch.object(IndexSwap, "_require_current_copy", get_old_index)
+    return patch.object(IndexSwap, "_require_deletable", get_old_index)
 
 
 PATH_MUTATIONS: Mapping[str, MutationFactory] = {

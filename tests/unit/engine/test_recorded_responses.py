@@ -57,7 +57,7 @@ ENGINE_SPECIFIC = {
             "restores.parse_denied_privilege",
         ),
         *UNGRANTED_CALLS["`reindex --system-indices`"],
-        *(f"system_indices.RestSystemIndices.{name}" for name in ("fetch_documents", "create_documents", "flush")),
+        *(f"system_indices.RestSystemIndices.{name}" for name in ("fetch_documents", "create_documents")),
         "system_indices.parse_document",
         *("readiness.NESTED", "readiness.has_nested_documents"),
         *("read_filters.build_account_call", "read_filters.build_whoami_call", "read_filters.build_roles_call"),

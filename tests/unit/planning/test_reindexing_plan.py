@@ -153,6 +153,12 @@ def test_new_index_inherits_settings_except_internal_ones() -> None:
     assert build_replacement_aliases(old) == {"all": {"routing": "x"}, "books": {}}
 
 
+def test_index_that_has_yet_to_roll_over_gets_no_origination_date() -> None:
+    lifecycle = {"index.lifecycle.name": "logs", "index.lifecycle.rollover_alias": "logs"}
+    old = IndexBody("logs-000001", {"index.creation_date": "1600000000000", **lifecycle}, aliases={"logs": {}})
+    assert build_deferred_settings(old, blocked=False, rolled_over_ms=None) == {"index.lifecycle.name": "logs"}
+
+
 def test_backing_index_keeps_origination_date_without_policy() -> None:
     old = IndexBody(".ds-logs-000001", {"index.creation_date": "1600000000000"}, data_stream="logs")
     result = build_deferred_settings(old, blocked=False, rolled_over_ms=1_700_000_000_000)

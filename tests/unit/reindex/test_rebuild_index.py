@@ -12,14 +12,13 @@ from shardlift.model import EngineKind, IndexBody, ReindexPlan, Version
 from shardlift.planning.reindex.plan import list_incompatible_indices, plan_rebuilds
 from shardlift.simulator.builder import make_sim_image
 from shardlift.simulator.reindexing import count_documents
-from tests.support.clusters.rebuilds import create_rebuilder
+from tests.support.clusters.rebuilds import STREAM, create_data_stream, create_rebuilder
 from tests.support.clusters.worlds import Crash, SimulationLab
 
 VIRTUAL_TIME = True
 
 ES_8, ES_9 = make_sim_image("8.19.21", EngineKind.ELASTICSEARCH), make_sim_image("9.2.4", EngineKind.ELASTICSEARCH)
 pytestmark = pytest.mark.lab(images=(ES_8, ES_9), runs=ES_8)
-STREAM = ".ds-logs-000001"
 
 
 def make_indices_outdated(lab: SimulationLab) -> None:
@@ -42,15 +41,6 @@ async def rebuild_indices(lab: SimulationLab, check: Callable[[], None] = lambda
     rebuilder = create_rebuilder(lab, check_lease=check)
     for rebuild in (await build_plan(lab)).rebuilds:
         await rebuilder.rebuild_index(rebuild)
-
-
-async def create_data_stream(lab: SimulationLab) -> None:
-    """Create the data stream `logs` with one old index."""
-    engine = lab.service.backend.open_engine(lab.cluster)
-    await engine.indices.create(IndexBody(STREAM))
-    index = lab.world.indices[STREAM]
-    index.data_stream, index.used, index.created_on = "logs", True, Version(7, 17, 28)
-    lab.world.write()
 
 
 def write_documents(lab: SimulationLab, documents: dict[str, int]) -> None:

@@ -8,33 +8,25 @@ import pytest
 
 from shardlift.engine.outcomes import UnknownOutcomeError
 from shardlift.errors import ShardliftError
-from shardlift.model import WRITE_BLOCK, Rebuild
-from shardlift.reindex.swap import OutdatedCopyError, UnfinishedSwapError
+from shardlift.model import WRITE_BLOCK
+from shardlift.reindex.precondition import OutdatedCopyError
+from shardlift.reindex.swap import UnfinishedSwapError
 from shardlift.simulator.engine import SimEngine
 from shardlift.simulator.reindexing import count_documents
-from tests.support.clusters.rebuilds import create_rebuilder
+from tests.support.clusters.rebuilds import (
+    NEW,
+    OLD,
+    REBUILD,
+    assert_unchanged,
+    crash_before,
+    create_rebuilder,
+    fail_before,
+)
 from tests.support.clusters.worlds import Crash, SimulationLab
 
 VIRTUAL_TIME = True
 
-OLD, NEW = "index-0", "rebuilt-2-index-0"
-REBUILD = Rebuild(OLD, NEW)
 UNANSWERED = UnknownOutcomeError("POST /_aliases: n1 did not respond within 120.0 s")
-
-
-def fail_before(lab: SimulationLab, call: str, error: BaseException) -> None:
-    def fail(when: str, what: str, _where: str) -> None:
-        if (when, what) == ("before", call):
-            raise error
-
-    lab.fault = fail
-
-
-async def crash_before(lab: SimulationLab, call: str) -> None:
-    fail_before(lab, call, Crash())
-    with pytest.raises(Crash):
-        await create_rebuilder(lab).rebuild_index(REBUILD)
-    lab.fault = lambda *_: None
 
 
 async def apply_swap(lab: SimulationLab) -> None:
@@ -45,11 +37,6 @@ def assert_rebuilt(lab: SimulationLab, documents: int) -> None:
     new = lab.world.indices[NEW]
     assert (OLD in lab.world.indices, new.aliases, new.is_writable) == (False, {OLD: {}}, True)
     assert count_documents(lab.world, NEW) == documents
-
-
-def assert_unchanged(lab: SimulationLab) -> None:
-    old = lab.world.indices[OLD]
-    assert (NEW in lab.world.indices, old.aliases, old.is_writable) == (False, {}, True)
 
 
 async def test_unanswered_swap_keeps_both_indices_and_the_write_block(lab: SimulationLab, wording) -> None:

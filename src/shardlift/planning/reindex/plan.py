@@ -194,11 +194,13 @@ def build_deferred_settings(old: IndexBody, *, blocked: bool, rolled_over_ms: in
     """Return the settings to apply to the new index once all documents are copied.
 
     `blocked` means that an operator had blocked writes. Lifecycle policies and data stream lifecycles count the age
-    from the old index's rollover, or from its creation if it never rolled over.
+    from the old index's rollover, or from its creation if it never rolls over. An origination date overrides a later
+    rollover, so an index that has yet to roll over gets none.
     """
     deferred = {key: value for key, value in old.settings.items() if key in _DEFERRED_SETTINGS}
     managed = bool(deferred.get("index.lifecycle.name"))
-    if (managed or old.data_stream is not None) and "index.creation_date" in old.settings:
+    awaits_rollover = rolled_over_ms is None and "index.lifecycle.rollover_alias" in old.settings
+    if (managed or old.data_stream is not None) and "index.creation_date" in old.settings and not awaits_rollover:
         date = "index.lifecycle.origination_date"
         deferred[date] = old.settings.get(date) or rolled_over_ms or old.settings["index.creation_date"]
         # Otherwise the policy would try to roll over an index that no longer receives writes.

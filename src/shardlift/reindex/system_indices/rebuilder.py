@@ -381,7 +381,7 @@ class SystemIndexRebuilder:
         for documents in saved.interim:
             await self._documents.restore_saved_documents(new.name, documents)
             conflicts += await self._documents.list_differences(new.name, documents)
-        await self._api.flush(new.name)  # its translog may be asynchronous
+        await self._indices.flush(new.name)  # its translog may be asynchronous
         await self._indices.count(new.name)  # refreshes the index
         _log_step(saved, RebuildStep.WRITTEN)
         if different := await self._documents.list_differences(new.name, saved.documents):
