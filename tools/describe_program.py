@@ -131,6 +131,13 @@ help upgrade
 upgrade -h
 docs
 docs changes
+cluster create mail --driver sim --image opensearch:1.3.20 --data 1MiB --indices 1 --speed 5000
+upgrade mail --to 2.19 --watch
+check mail --to 3.4 --ignore-rule nonsense
+restart mail --check --no-rehearse --ignore-rule known_faults
+upgrade mail --to 3.4 --reindex
+upgrade mail --to 3.4 --reindex --snapshot --yes --watch
+snapshot list mail
 """
 
 

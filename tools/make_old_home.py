@@ -121,6 +121,16 @@ async def save():
 
 asyncio.run(save())
 """
+# The process dies after it has recorded its intent and the pending request, which a signal would rarely achieve.
+_KILLED_CODE = 9
+_KILL_AT_SWAP_SCRIPT = f"""
+import os
+from shardlift.cli.main import run
+from shardlift.simulator.indices import SimIndices
+
+SimIndices.replace = lambda *_: os._exit({_KILLED_CODE})
+run("reindex unanswered-swap --for {_OS_3} --yes".split())
+"""
 
 
 class ReleaseRunner:
@@ -203,6 +213,9 @@ def populate_state_dir(release: ReleaseRunner) -> None:
     release.run_and_kill(f"reindex half-built --for {_OS_3} --yes", is_copying)
     is_copying = release.make_reindex_predicate(release.create_cluster("half-built-hop", _OS_1, large))
     release.run_and_kill(f"upgrade half-built-hop --to {_OS_3} --reindex --yes --watch", is_copying)
+    release.create_cluster("unanswered-swap", _OS_1)
+    release.run_command(f"upgrade unanswered-swap --to {_OS_2} --watch")
+    release.run_python("-c", _KILL_AT_SWAP_SCRIPT, code=_KILLED_CODE)
     create_recovery_states(release)
     create_unsafe_repository(release)
     release.create_cluster("saved-index", _OS_2)
@@ -253,7 +266,8 @@ def create_failed_comparison(release: ReleaseRunner) -> None:
     release.create_cluster("failed-comparison", _OS_2)
     release.run_python("-c", _IMPORT_SERVICE + _SAVE_COMPARISON_SCRIPT)
     release.run_command("snapshot create failed-comparison")
-    release.run_command(f"upgrade failed-comparison --to {_OS_3} --backup-check --load-check --batch-size 2")
+    options = "--backup-check --load-check --batch-size 2 --ignore-rule known_faults"
+    release.run_command(f"upgrade failed-comparison --to {_OS_3} {options}")
 
 
 def main(commit: str) -> None:

@@ -30,6 +30,7 @@ from shardlift.model import (
     UpgradePathStatus,
     WaitKind,
 )
+from shardlift.model.changes import IndexResult
 from shardlift.model.comparison import DataCoverage
 from shardlift.model.defaults import ChangedDefault
 from shardlift.model.rule_options import RuleOptions
@@ -39,6 +40,7 @@ from shardlift.service.home.profile import read_credentials
 from shardlift.service.service import Service
 from shardlift.store.encryption import Encryption
 from shardlift.store.jobs import JobStore
+from shardlift.store.pending_changes import PendingChanges
 from shardlift.store.saved_indices import SavedIndexJournal
 from shardlift.store.snapshots import SnapshotStore
 from tests.support.databases.old_state_dirs import STATE_DIR_ARCHIVES, unpack_state_dir
@@ -49,12 +51,20 @@ STRATEGIES = ("auto", "in-place", "drain", "surge")
 OS_2, OS_3 = "opensearch:2.19.4", "opensearch:3.4.0"
 RUNNING, SUCCESS, FAILED = TaskStatus.RUNNING, TaskStatus.SUCCESS, TaskStatus.FAILED
 DOCUMENTS = 3 * (2**30 // 3 // 1024)  # in the partially rebuilt index: 1 GiB in three shards
-SCHEMAS = {"3e474f9c": "0017", "1f3a1b29": "0022", "46806acb": "0023", "d123409e": "0025", "3c2dd91d": "0025"}
+SCHEMAS = {
+    "3e474f9c": "0017",
+    "1f3a1b29": "0022",
+    "46806acb": "0023",
+    "d123409e": "0025",
+    "3c2dd91d": "0025",
+    "eb35e7c6": "0028",
+}
 WITH_PATHS = pytest.mark.parametrize("commit", SCHEMAS)
-WITH_RECOVERIES = pytest.mark.parametrize("commit", ["1f3a1b29", "46806acb", "d123409e", "3c2dd91d"])
-WITH_SNAPSHOTS = ("46806acb", "d123409e", "3c2dd91d")
-WITH_SAVED_INDEX = ("d123409e", "3c2dd91d")
-WITH_CLAIMS = ("3c2dd91d",)
+WITH_PENDING_CHANGES = ("eb35e7c6",)
+WITH_CLAIMS = ("3c2dd91d", *WITH_PENDING_CHANGES)
+WITH_SAVED_INDEX = ("d123409e", *WITH_CLAIMS)
+WITH_SNAPSHOTS = ("46806acb", *WITH_SAVED_INDEX)
+WITH_RECOVERIES = pytest.mark.parametrize("commit", ["1f3a1b29", *WITH_SNAPSHOTS])
 RECOVERIES = {"rollback-data": [SUCCESS], "failed-rollback": [SUCCESS, FAILED], "waiting-canary": [RUNNING]}
 
 
@@ -189,6 +199,7 @@ async def test_all_recorded_clusters_tasks_and_paths_are_loaded(commit: str, fas
         **({"unsafe-repository": ([SUCCESS, SUCCESS], None)} if commit in WITH_SNAPSHOTS else {}),
         **({"saved-index": ([], None)} if commit in WITH_SAVED_INDEX else {}),
         **{name: ([RUNNING], None) for name in ("dead-canary", "failed-comparison") if commit in WITH_CLAIMS},
+        **({"unanswered-swap": ([SUCCESS], None)} if commit in WITH_PENDING_CHANGES else {}),
     }
 
 
@@ -372,7 +383,8 @@ async def test_recorded_claims_belong_to_their_cluster_records(commit: str, fast
 async def test_upgrade_that_has_not_run_keeps_rule_options_and_removes_claim(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service:
         task = await _get_latest_task(service, "failed-comparison")
-        assert task.plan.rule_options == RuleOptions(backup_check=True, load_check=True, batch_size=2)
+        ignored = {"ignore_rules": ("known_faults",), "accepted_findings": ()} if commit != "3c2dd91d" else {}
+        assert task.plan.rule_options == RuleOptions(backup_check=True, load_check=True, batch_size=2, **ignored)
         async with resume_clusters(service, "failed-comparison"):
             await _wait_for_task_success(service, "failed-comparison")
 
@@ -400,3 +412,24 @@ async def test_dead_canary_is_reported_and_can_be_rejected(commit: str, fast_hom
         async with resume_clusters(service, "dead-canary"):
             await service.reject(task.id)
             await _assert_recovered(service, "dead-canary", [FAILED, SUCCESS])
+
+
+@pytest.mark.parametrize("commit", WITH_PENDING_CHANGES)
+async def test_rebuild_with_unanswered_swap_completes(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        cluster = await service.load_cluster("unanswered-swap")
+        (change,) = (await PendingChanges(service.store.database, cluster.id).find("swap rebuilt-2-index-1")).values()
+        assert change.result == IndexResult("index-1", exists=False)
+        (_, documents), _ = await _fetch_index_states(service, "unanswered-swap")
+        async with resume_clusters(service, "unanswered-swap"):
+            while await JobStore(service.store.database).list_running(cluster.id):
+                await service.clock.sleep(0.05)
+        assert not await _has_index(service, "unanswered-swap", "index-1")
+        assert await _fetch_index_states(service, "unanswered-swap") == [(False, documents)]
+
+
+@pytest.mark.parametrize("commit", WITH_PENDING_CHANGES)
+async def test_upgrade_periods_are_loaded(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        periods = (await service.load_cluster("second-hop")).upgrade_periods
+    assert [(str(period.new), period.until is None) for period in periods] == [("1.3.20", False), ("2.19.4", True)]

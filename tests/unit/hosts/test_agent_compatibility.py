@@ -84,5 +84,11 @@ async def test_protocol_7_agent_can_read_logs_and_build_dates_and_stage_trust_st
     assert [call[0] for call in host.calls] == ["variable", "deprecation-log", "staged-jar", "stage-trust-store"]
 
 
+async def test_protocol_8_agent_can_stage_default_configuration():
+    host = RestrictedHost("digest\tof eb35e7c6\nprotocol\t8\n")
+    await HostAgent(host).stage_default_config(UNIT, "log4j2.properties")
+    assert host.calls == [["stage-default", UNIT, "log4j2.properties"]]
+
+
 def test_agent_reports_current_protocol_version():
     assert f"\nPROTOCOL={PROTOCOL} ".encode() in build_agent_script()

@@ -143,7 +143,7 @@ PARTS: dict[str, Callable[[Interface, Interface], Iterator[str]]] = {
 
 def test_interfaces_of_earlier_releases_are_still_supported(today: Interface) -> None:
     releases = [json.loads(file.read_text()) for file in FILES]
-    assert len(releases) == 7
+    assert len(releases) == 8
     differences = set(chain.from_iterable(PARTS[part](old[part], today[part]) for old in releases for part in PARTS))
     assert sorted(differences - DIFFERENT.keys()) == [], (
         "restore compatibility, or give the reason in DIFFERENT and docs/development-builds.md"

@@ -32,7 +32,7 @@ def test_sqlite_migration_refers_to_steps_once(shardlift, fast_home: Path, commi
     assert PAGE not in shardlift("project", "list")[2]
 
 
-@pytest.mark.parametrize("commit", [None, "d123409e", "3c2dd91d"])
+@pytest.mark.parametrize("commit", [None, "d123409e", "3c2dd91d", "eb35e7c6"])
 def test_new_database_and_released_schema_get_no_warning(shardlift, fast_home: Path, commit: str | None) -> None:
     if commit:
         unpack_state_dir(commit, fast_home)
