@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from enum import StrEnum
 from http import HTTPStatus
@@ -171,7 +171,8 @@ class FencedError(ShardliftError):
 class EngineError(ShardliftError):
     """The cluster's REST API did not respond, or rejected a request.
 
-    `status` is the HTTP status, or None if there was no response.
+    `status` is the HTTP status, or None if there was no response. `types` are the engine's names for the error and its
+    causes, such as `cluster_block_exception`. Test those instead of the message, which can quote any name.
     """
 
     code = "engine"
@@ -183,10 +184,12 @@ class EngineError(ShardliftError):
         status: int | None = None,
         remedy: str | None = None,
         problem: ConnectionProblem | None = None,
+        types: Collection[str] = (),
     ) -> None:
         super().__init__(message, remedy=remedy)
         self.connection_problem = problem
         self.status = status
+        self.types = frozenset(types)
 
     @property
     def is_retryable(self) -> bool:

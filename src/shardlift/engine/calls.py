@@ -84,15 +84,23 @@ class CallError(Exception):
 
     `status` is the HTTP status of an error response. `cause` is the underlying exception if there was no response.
     `may_be_applied`: the request was sent, and no response proves that the cluster has dropped it.
+    `types`: as in `EngineError`.
     """
 
     def __init__(
-        self, reason: str, status: int | None = None, cause: Exception | None = None, *, may_be_applied: bool = False
+        self,
+        reason: str,
+        status: int | None = None,
+        cause: Exception | None = None,
+        *,
+        may_be_applied: bool = False,
+        types: frozenset[str] = frozenset(),
     ) -> None:
         super().__init__(reason)
         self.status = status
         self.cause = cause
         self.may_be_applied = may_be_applied
+        self.types = types
 
 
 IDENTITY = Call("GET", "/_cluster/state/master_node", {"local": "true", "filter_path": "cluster_uuid"})

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from shardlift.engine.calls import Call, CallError, Effect
 from shardlift.engine.failures import (
+    CLUSTER_BLOCK,
     ResponseTooLargeError,
     find_http_status_remedy,
     is_certificate_error,
@@ -67,6 +68,7 @@ class FailoverRequest:
         self._deadline_s = self._wait_until + transport.timeout_s
         self._failures: dict[str, str] = {}
         self._status: int | None = None
+        self._types = frozenset[str]()
         self._problem = ConnectionProblem.NO_RESPONSE
         self._rejections: dict[str, str] = {}
         self._busy: set[str] = set()  # nodes that were slow or overloaded
@@ -106,10 +108,10 @@ class FailoverRequest:
     ) -> EngineError:
         message = f"{self._call.method} {self._call.path}: {reason}"
         if self._call.effect is Effect.NONE:
-            return EngineError(message, status=status, remedy=remedy, problem=problem)
+            return EngineError(message, status=status, remedy=remedy, problem=problem, types=self._types)
         if self._may_be_applied:
             return UnknownOutcomeError(message, problem=problem)
-        return ChangeRefusedError(message, status=status, remedy=remedy, problem=problem)
+        return ChangeRefusedError(message, status=status, remedy=remedy, problem=problem, types=self._types)
 
     def _make_login_error(self) -> EngineError:
         transport = self._transport
@@ -217,10 +219,12 @@ class FailoverRequest:
         """Record a node's failure. Raises EngineError if retrying on another node would not help."""
         reason = str(error)
         status = error.status
+        self._types = error.types
         if isinstance(error.cause, ResponseTooLargeError):
             remedy = "please report this, with the number of nodes and indices"
             raise self._make_error(reason, None, remedy, None) from None
-        if not is_retryable(status):
+        is_disk_full = status == HTTPStatus.TOO_MANY_REQUESTS and CLUSTER_BLOCK in error.types  # on every node alike
+        if not is_retryable(status) or is_disk_full:
             self._handle_refusal(name, error)
             return
         if is_connection_refused(error.cause):

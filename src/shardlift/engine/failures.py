@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from http import HTTPStatus
 from typing import TypeGuard
 
@@ -15,7 +15,12 @@ from shardlift.messages.destructive_advice import add_warnings
 from shardlift.messages.quoting import to_printable
 from shardlift.messages.remedy import advise
 
+CLUSTER_BLOCK = "cluster_block_exception"
+INDEX_EXISTS = "resource_already_exists_exception"
+SNAPSHOT_IN_PROGRESS = "snapshot_in_progress_exception"
 _LENGTH_MAX = 500
+_CAUSES_MAX = 10  # real responses never nest causes more deeply
+_CLASS_NAME = re.compile(r"([A-Za-z]{1,100}Exception)\[")
 
 
 class ResponseTooLargeError(aiohttp.ClientPayloadError):
@@ -103,7 +108,8 @@ def format_engine_error(info: object, fallback: object) -> str:
     error = info.get("error") if isinstance(info, Mapping) else None
     if isinstance(error, Mapping):
         text = _format_cause(error)
-        if (cause := _format_cause(_find_root_cause(error))) not in text:
+        *_, root = _iter_causes(error)
+        if (cause := _format_cause(root)) not in text:
             text = f"{text}, caused by {cause}"
     else:
         text = str(error or fallback)
@@ -113,14 +119,27 @@ def format_engine_error(info: object, fallback: object) -> str:
     return add_warnings(text if len(text) <= _LENGTH_MAX else text[: _LENGTH_MAX - 3] + "...", full_text=text)
 
 
+def parse_error_types(body: object) -> frozenset[str]:
+    """Return the types of an error response and of its causes.
+
+    With `http.detailed_errors.enabled: false`, the error is a text that starts with the name of a Java class.
+    """
+    error = body.get("error") if isinstance(body, Mapping) else None
+    if isinstance(error, str) and (match := _CLASS_NAME.match(error)):
+        return frozenset({re.sub(r"\B([A-Z])", r"_\1", match[1]).lower()})
+    return frozenset(str(cause.get("type")) for cause in _iter_causes(error))
+
+
 def _format_cause(error: Mapping[str, object]) -> str:
     kind = error.get("type")
     reason = error.get("reason")
     return f"{kind}: {reason}" if reason else str(kind)
 
 
-def _find_root_cause(error: Mapping[str, object]) -> Mapping[str, object]:
-    for _ in range(10):  # real responses never nest causes more deeply
-        if isinstance(cause := error.get("caused_by"), Mapping):
-            error = cause
-    return error
+def _iter_causes(error: object) -> Iterator[Mapping[str, object]]:
+    """Yield an error, and then its causes."""
+    for _ in range(_CAUSES_MAX + 1):
+        if not isinstance(error, Mapping):
+            return
+        yield error
+        error = error.get("caused_by")

@@ -12,7 +12,7 @@ from urllib.parse import quote
 
 from shardlift.engine import calls, indexed_values, parsers, samples
 from shardlift.engine.client_reindex import ClientReindexer
-from shardlift.engine.failures import format_engine_error
+from shardlift.engine.failures import INDEX_EXISTS, format_engine_error
 from shardlift.engine.index_roles import fetch_index_roles
 from shardlift.engine.outcomes import ChangeRefusedError
 from shardlift.engine.read_filters import detect_read_filters
@@ -64,7 +64,7 @@ class RestIndices:
         try:
             await self._transport.request(calls.build_create_index_call(body))
         except ChangeRefusedError as error:  # an earlier, unanswered request may have created it
-            if error.status != _STATUS_REFUSED or "already_exists" not in error.message:
+            if INDEX_EXISTS not in error.types:
                 raise
 
     async def delete(self, name: str) -> None:

@@ -16,7 +16,7 @@ from urllib.parse import quote
 
 from shardlift.engine import snapshots
 from shardlift.engine.calls import Call, Effect, Requester, build_recoveries_call
-from shardlift.engine.failures import extract_missing_privilege, format_engine_error
+from shardlift.engine.failures import extract_missing_privilege, format_engine_error, parse_error_types
 from shardlift.engine.outcomes import ChangeRefusedError
 from shardlift.engine.transport import Json
 from shardlift.errors import EngineError
@@ -271,7 +271,9 @@ def parse_restore_error(body: Json) -> ChangeRefusedError | None:
     """
     if "error" not in body:
         return None
-    return ChangeRefusedError(format_engine_error(body, ""), status=HTTPStatus.BAD_REQUEST.value)
+    return ChangeRefusedError(
+        format_engine_error(body, ""), status=HTTPStatus.BAD_REQUEST.value, types=parse_error_types(body)
+    )
 
 
 def parse_pending_restores(state: Json) -> dict[str, IndexRestore]:

@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 from shardlift.engine import calls
 from shardlift.engine.calls import Call, Effect
-from shardlift.engine.failures import format_engine_error
+from shardlift.engine.failures import format_engine_error, parse_error_types
 from shardlift.engine.outcomes import ChangeRefusedError
 from shardlift.engine.read_filters import is_security_enabled, is_unrestricted_client
 from shardlift.engine.samples import RestSamples
@@ -74,7 +74,11 @@ class RestSystemIndices:
         response = await self._transport.request(build_create_index_with_aliases_call(body))
         if "error" in response:
             reason = format_engine_error(response, response)
-            raise ChangeRefusedError(f"cannot create {body.name}: {reason}", status=HTTPStatus.INTERNAL_SERVER_ERROR)
+            raise ChangeRefusedError(
+                f"cannot create {body.name}: {reason}",
+                status=HTTPStatus.INTERNAL_SERVER_ERROR,
+                types=parse_error_types(response),
+            )
 
     async def delete_with_token(self, index: str, token: str) -> None:
         actions: list[dict[str, object]] = [{"remove_index": {"index": name}} for name in (token, index)]

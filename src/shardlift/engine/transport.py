@@ -30,6 +30,7 @@ from shardlift.engine.failures import (
     format_engine_error,
     format_redirect_target,
     is_redirect_status,
+    parse_error_types,
 )
 from shardlift.engine.handshake import fetch_expiry_dates
 from shardlift.engine.identity import ClusterIdentity
@@ -214,7 +215,8 @@ class Transport:
             return body
         if status == HTTPStatus.UNAUTHORIZED and not self.sends_credentials:
             raise CallError(f"{name} requires authentication", status)
-        raise CallError(describe_error_response(name, status, reason), status, may_be_applied=may_be_applied)
+        description = describe_error_response(name, status, reason)
+        raise CallError(description, status, may_be_applied=may_be_applied, types=parse_error_types(body))
 
     async def _send_http_request(self, call: Call, url: URL) -> tuple[int, str, str]:
         """Send an HTTP request, and return the status, `Location` header and body of the response."""

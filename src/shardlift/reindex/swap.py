@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from shardlift.engine.failures import SNAPSHOT_IN_PROGRESS
 from shardlift.engine.outcomes import UnknownOutcomeError
 from shardlift.errors import EngineError, ShardliftError
 from shardlift.model import IndexBody
@@ -36,7 +37,7 @@ class UnfinishedSwapError(ShardliftError):
 
 def is_snapshot_refusal(error: ShardliftError) -> bool:
     """Return whether the engine refused to delete an index because a running snapshot contains it."""
-    return "snapshot_in_progress" in error.message
+    return isinstance(error, EngineError) and SNAPSHOT_IN_PROGRESS in error.types
 
 
 def format_swap_subject(new: str) -> str:

@@ -31,6 +31,7 @@ class LeftoverCopyError(EngineError):
         super().__init__(
             f"the incomplete index {new} remains, because {refusal.message}",
             status=refusal.status,
+            types=refusal.types,
             remedy="fix the cause, then repeat the rebuild, which replaces that index",
         )
 

@@ -65,6 +65,8 @@ from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 
 _FIRST_FEATURES_ONLY = Version(8, 0, 0)
+# The errors for an alias that has the name of an existing or a renamed index, or that gets a second write index.
+_ALIAS_CONFLICTS = frozenset({"illegal_state_exception", "snapshot_restore_exception"})
 _SUBJECT = "restore"
 
 
@@ -438,7 +440,7 @@ async def _submit_restore(changes: ChangeSender, order: RestoreSpec, plan: Resto
             return plan
         if error.status != HTTPStatus.BAD_REQUEST:
             raise
-        if order.aliases and "alias" in error.message:  # an alias has the same name as an index
+        if order.aliases and error.types & _ALIAS_CONFLICTS:  # any other cause recurs without the aliases
             return await _submit_restore(changes, replace(order, aliases=False), replace(plan, aliases=False), target)
         raise RefusedError(
             f"{target.name} rejected the restore: {error.message}",

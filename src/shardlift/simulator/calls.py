@@ -97,5 +97,5 @@ def _convert_to_refusal() -> Iterator[None]:
         raise
     except EngineError as error:
         raise ChangeRefusedError(
-            error.message, status=error.status, remedy=error.remedy, problem=error.connection_problem
+            error.message, status=error.status, remedy=error.remedy, problem=error.connection_problem, types=error.types
         ) from error

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from typing import Any
 
+from shardlift.engine.failures import INDEX_EXISTS, SNAPSHOT_IN_PROGRESS
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind, IndexBody, ReindexTask, Version
 from shardlift.model.index_roles import IndexRoles
@@ -235,6 +236,10 @@ class SimIndices:
         await self._calls.change("replace_in_stream", f"{old} {new}", apply)
 
 
+def _make_refusal(kind: str, reason: str, status: int = _BAD_REQUEST) -> EngineError:
+    return EngineError(f"{kind}: {reason}", status=status, types={kind})
+
+
 def _get_index(world: SimWorld, name: str) -> SimIndex:
     if name not in world.indices:
         raise EngineError(f"index_not_found_exception: no such index [{name}]", status=_NOT_FOUND)
@@ -259,13 +264,13 @@ def _remove_index(world: SimWorld, name: str) -> None:
     """Simulate the alias action `remove_index`."""
     _get_standalone_index(world, name)
     if any(index == name for index, _ in world.snapshotting):
-        raise EngineError(f"POST /_aliases: snapshot_in_progress_exception: [{name}]", status=_BAD_REQUEST)
+        raise _make_refusal(SNAPSHOT_IN_PROGRESS, f"cannot delete [{name}]")
     world.delete_index(name)
 
 
 def create_index(world: SimWorld, body: IndexBody) -> None:
     if body.name in world.indices:
-        raise EngineError(f"resource_already_exists_exception: index [{body.name}]", status=_BAD_REQUEST)
+        raise _make_refusal(INDEX_EXISTS, f"index [{body.name}]")
     derived = {_SHARDS, _REPLICAS, _CREATED, "index.uuid"}
     settings = {key: str(value) for key, value in body.settings.items() if key not in derived}
     shards = int(body.settings.get(_SHARDS, 1))

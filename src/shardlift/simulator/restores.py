@@ -57,7 +57,8 @@ def start_restore(
         raise EngineError(f"snapshot_restore_exception: cannot restore index [{conflicts[0]}]", status=_REFUSED)
     aliases = {alias for entry in new.values() for alias in entry.index.aliases if order.aliases}
     if conflicts := sorted(alias for alias in aliases if alias in cluster.indices):
-        raise EngineError(f"index, alias, and data stream names need to be unique [{conflicts[0]}]", status=_REFUSED)
+        reason = f"index, alias, and data stream names need to be unique [{conflicts[0]}]"
+        raise EngineError(reason, status=_REFUSED, types={"illegal_state_exception"})
     rate = _BYTES_PER_S * max(sum(node.up and node.is_data_node for node in cluster.nodes.values()), 1)
     from_s = cluster.now_s
     for name, saved_index in new.items():

@@ -196,7 +196,7 @@ async def test_aborted_rebuild_waits_for_delayed_index_deletion_of_earlier_relea
     ("point", "error"),
     [
         (DELETED, EngineError("dropped the connection")),
-        (("before", "delete_index"), EngineError("snapshot_in_progress_exception", status=400)),
+        (("before", "delete_index"), EngineError("refused", status=400, types={"snapshot_in_progress_exception"})),
         (("before", "create_documents"), EngineError("unavailable_shards_exception", status=503)),
     ],
 )

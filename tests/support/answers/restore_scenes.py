@@ -168,6 +168,18 @@ async def scene_way_back_privileges(stage: SceneContext) -> None:
         ]
 
 
+async def scene_alias_conflict(stage: SceneContext) -> None:
+    """The engine refuses to restore an alias whose name an index has taken."""
+    await stage.create_index("films", {}, aliases={"cinema": {}})
+    await _take_snapshot(stage)
+    await stage.send_request("DELETE films")
+    await stage.create_index("cinema", {})
+    order = RestoreSpec("own", "all", ("films",), aliases=True)
+    refusal = await _catch_engine_error(stage.restorer.restores.start_restore(order))
+    assert refusal is not None
+    assert refusal.types == {"illegal_state_exception"}
+
+
 async def scene_objects(stage: SceneContext) -> None:
     """Recreate pipelines, templates and aliases from the definitions that Shardlift reads.
 

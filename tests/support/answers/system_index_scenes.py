@@ -29,10 +29,14 @@ async def scene_system_indices(stage: SceneContext) -> None:
     index = build_ingest_blocked_index(IndexBody(_INDEX, {}, mappings, {"config": {"is_write_index": True}}))
     await api.create_with_aliases(index)
     await stage.wait_until_stable()
-    with pytest.raises(EngineError, match="already_exists"):
-        await api.create_with_aliases(index)
-    with pytest.raises(EngineError, match="same name"):
-        await api.create_with_aliases(IndexBody(".other", aliases={_INDEX: {}}))
+    for conflicting, kind in (
+        (index, "resource_already_exists_exception"),
+        (IndexBody(".other", aliases={_INDEX: {}}), "invalid_alias_name_exception"),
+        (IndexBody("config"), "invalid_index_name_exception"),
+    ):
+        with pytest.raises(EngineError) as refusal:
+            await api.create_with_aliases(conflicting)
+        assert refusal.value.types == {kind}
     with pytest.raises(EngineError) as refusal:
         await api.create_with_aliases(second := replace(index, name=".second"))
     await api.create_with_aliases(demote_write_aliases(second, refusal.value.message))

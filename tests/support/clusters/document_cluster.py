@@ -101,7 +101,8 @@ class DocumentIndices(SimIndices):
     async def create_with_aliases(self, body: IndexBody) -> None:
         def apply(world: SimWorld) -> None:
             if body.aliases.keys() & world.indices.keys():
-                raise EngineError("an index exists with the same name as the alias", status=400)
+                reason = "an index exists with the same name as the alias"
+                raise EngineError(reason, status=400, types={"invalid_alias_name_exception"})
             create_index(world, body)
             world.indices[body.name].aliases = {name: dict(fields) for name, fields in body.aliases.items()}
             self._state.documents[body.name] = {}

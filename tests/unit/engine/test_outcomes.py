@@ -103,3 +103,27 @@ async def test_missing_master_is_reported_although_reads_have_a_long_timeout() -
     async with serve_nodes(node) as endpoints:
         with pytest.raises(EngineError, match="has no master"):
             await send(endpoints, calls.ROUTING, timeout_s=2, slow_s=86_400)
+
+
+@pytest.mark.parametrize(
+    ("error", "types"),
+    [
+        ({"type": "a_exception", "reason": "[snapshot_in_progress]", "caused_by": {"type": "b"}}, {"a_exception", "b"}),
+        ("SnapshotInProgressException[Cannot delete indices]", {"snapshot_in_progress_exception"}),
+        ("Incorrect HTTP method", set()),
+    ],
+    ids=["detailed", "not detailed", "no type"],
+)
+async def test_refusal_has_the_engines_error_types(error: object, types: set[str]) -> None:
+    async with serve_nodes(FakeNode(respond_with(FakeResponse(400, {"error": error})))) as endpoints:
+        with pytest.raises(ChangeRefusedError) as raised:
+            await send(endpoints, DELETE)
+    assert raised.value.types == types
+
+
+async def test_change_that_a_full_disk_blocks_is_not_sent_to_other_nodes() -> None:
+    nodes = [FakeNode(respond_with(FakeResponse(429, {"error": {"type": "cluster_block_exception"}}))) for _ in "ab"]
+    async with serve_nodes(*nodes) as endpoints:
+        with pytest.raises(ChangeRefusedError):
+            await send(endpoints, DELETE)
+    assert count_requests(nodes, DELETE) == 1

@@ -220,6 +220,18 @@ async def test_restore_still_starts_if_interrupted_after_closing_index(lab: Simu
     assert (await fetch_restore_state(lab)).status == "SUCCESS"
 
 
+async def test_refusal_that_only_mentions_an_alias_does_not_drop_the_aliases(lab: SimulationLab) -> None:
+    def refuse_once(when: str, what: str, _where: str) -> None:
+        if when == "before" and "restore" in what:
+            lab.fault = lambda *_: None
+            raise EngineError("[aliases-1] is being deleted", status=400, types={"concurrent_snapshot_exception"})
+
+    lab.world.delete_index(*lab.world.indices)
+    lab.fault = refuse_once
+    with pytest.raises(RefusedError):
+        await start_restore(lab)
+
+
 async def test_unrelated_alias_does_not_prevent_restoring_aliases(lab: SimulationLab) -> None:
     (name,) = lab.world.indices
     await start_restore(lab, "copy")

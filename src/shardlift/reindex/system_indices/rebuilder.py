@@ -25,6 +25,7 @@ from http import HTTPStatus
 
 import structlog
 
+from shardlift.engine.failures import INDEX_EXISTS, SNAPSHOT_IN_PROGRESS
 from shardlift.engine.outcomes import ChangeRefusedError, UnknownOutcomeError
 from shardlift.engine.protocol import Engine, IndicesApi, SystemIndicesApi
 from shardlift.engine.state_recovery import GATEWAY_REMEDY, NOT_RECOVERED
@@ -59,6 +60,7 @@ _RETRY_TIMEOUT_S = 300.0  # long enough for a node to restart
 _SNAPSHOT_POLL_INTERVAL_S = 30.0
 _SNAPSHOT_TIMEOUT_S = 7200.0
 _TRIES = 10
+_NAME_CONFLICTS = frozenset({INDEX_EXISTS, "invalid_alias_name_exception", "invalid_index_name_exception"})
 
 
 class RebuildStep(StrEnum):
@@ -338,7 +340,7 @@ class SystemIndexRebuilder:
         except ChangeRefusedError as error:
             if (demoted := demote_write_aliases(new, error.message)) != new:
                 await self._create_index(demoted)
-            elif not any(cause in error.message for cause in ("already_exists", "same name")):
+            elif error.types.isdisjoint(_NAME_CONFLICTS):
                 raise
 
     async def _finish_index(self, saved: SavedIndex, new: IndexBody) -> None:
@@ -409,7 +411,7 @@ class SystemIndexRebuilder:
             try:
                 return await attempt()
             except EngineError as error:
-                if "snapshot_in_progress" in error.message:
+                if SNAPSHOT_IN_PROGRESS in error.types:
                     pause_s, timeout_s = _SNAPSHOT_POLL_INTERVAL_S, _SNAPSHOT_TIMEOUT_S
                 elif error.is_retryable or error.status == HTTPStatus.NOT_FOUND:  # a scroll ends with its node
                     pause_s, timeout_s = _POLL_INTERVAL_S, _RETRY_TIMEOUT_S
