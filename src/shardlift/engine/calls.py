@@ -296,7 +296,7 @@ RUNNING_WORK_DETAILS = Call(
     {
         **RUNNING_WORK.params,
         "detailed": "true",
-        "filter_path": f"{RUNNING_WORK.params['filter_path']},tasks.description",
+        "filter_path": f"{RUNNING_WORK.params['filter_path']},tasks.description,tasks.cancelled",
     },
 )
 DANGLING = Call("GET", "/_dangling", {"filter_path": "dangling_indices.index_name,_nodes.failed"})
@@ -500,14 +500,14 @@ def build_count_call(name: str) -> Call:
     return Call("GET", f"{_format_index_path(name)}/_count", extra_timeout_s=_FLUSH_TIMEOUT_S)
 
 
-def build_reindex_call(old: str, new: str, per_second: int, *, types: bool) -> Call:
-    """Build a reindex request that copies only the documents missing from the new index.
+def build_reindex_call(old: str, new: str, per_second: int, hits_max: int, *, types: bool) -> Call:
+    """Build a reindex request that copies only the documents missing from the new index, with their versions.
 
     Set `types` if the engine still has mapping types. An engine without the reindex module returns 400 or 405.
     """
-    dest: dict[str, object] = {"index": new, "op_type": "create", **({"type": "_doc"} if types else {})}
+    dest: dict[str, object] = {"index": new, "version_type": "external", **({"type": "_doc"} if types else {})}
     params = {"wait_for_completion": "false", "slices": "auto", "requests_per_second": str(per_second)}
-    body = {"conflicts": "proceed", "source": {"index": old}, "dest": dest}
+    body = {"conflicts": "proceed", "source": {"index": old, "size": hits_max}, "dest": dest}
     return Call("POST", "/_reindex", params, body=body, accepted_statuses=frozenset({400, 405}))
 
 
@@ -529,7 +529,8 @@ REINDEX_TASKS = Call(
         "actions": "*data/write/reindex",
         "detailed": "true",
         "group_by": "none",
-        "filter_path": join_fields("tasks.", ("node", "id", "description", "parent_task_id")) + ",node_failures.type",
+        "filter_path": join_fields("tasks.", ("node", "id", "description", "parent_task_id", "cancelled"))
+        + ",node_failures.type",
     },
 )
 
@@ -559,10 +560,6 @@ def build_update_aliases_call(actions: list[dict[str, object]]) -> Call:
     return Call("POST", "/_aliases", body={"actions": actions}, accepts_master_timeout=True)
 
 
-def build_get_data_stream_call(name: str) -> Call:
-    return Call("GET", f"/_data_stream/{quote(name, safe='')}")
-
-
 def build_rollover_call(name: str) -> Call:
     return Call("POST", f"{_format_index_path(name)}/_rollover", accepts_master_timeout=True)
 
@@ -578,7 +575,7 @@ def build_modify_data_stream_call(actions: list[dict[str, object]]) -> Call:
 
 def build_open_scroll_call(old: str, size: int) -> Call:
     """Build the request that opens a scroll and returns its first page."""
-    body = {"size": size, "sort": ["_doc"], "track_total_hits": True}
+    body = {"size": size, "sort": ["_doc"], "track_total_hits": True, "version": True}
     path = f"{_format_index_path(old)}/_search"
     return Call("POST", path, {"scroll": _SCROLL}, body, extra_timeout_s=_FLUSH_TIMEOUT_S, declared_effect=Effect.NONE)
 
@@ -590,7 +587,7 @@ def build_next_scroll_page_call(scroll: str) -> Call:
 
 
 def build_bulk_call(new: str, lines: str) -> Call:
-    """Build a bulk request. `lines` must contain only `create` actions, which do nothing the second time."""
+    """Build a bulk request. Its actions must have external versions, so that they do nothing the second time."""
     path = f"{_format_index_path(new)}/_bulk"
     return Call("POST", path, body=lines, extra_timeout_s=_FLUSH_TIMEOUT_S, declared_effect=Effect.REPEATABLE)
 

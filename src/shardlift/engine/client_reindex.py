@@ -27,8 +27,9 @@ class ClientReindexer:
     `per_second` is the rate limit in documents, and can be changed while the task runs. `state` reports the progress.
     """
 
-    def __init__(self, transport: Transport, old: str, new: str, per_second: int) -> None:
+    def __init__(self, transport: Transport, old: str, new: str, per_second: int, hits_max: int) -> None:
         self._transport = transport
+        self._page_size = min(hits_max, _PAGE_SIZE)
         self._old = old
         self.new = new
         self.per_second = per_second
@@ -45,7 +46,7 @@ class ClientReindexer:
     async def _run(self) -> None:
         failure = ""
         try:
-            page = await self._transport.request(calls.build_open_scroll_call(self._old, _PAGE_SIZE))
+            page = await self._transport.request(calls.build_open_scroll_call(self._old, self._page_size))
             while hits := page["hits"]["hits"]:  # an empty page ends the scroll
                 for lines in _build_bulk_bodies(hits):
                     await self._create_documents(lines)
@@ -64,7 +65,7 @@ class ClientReindexer:
         failed: list[dict[str, Any]] = []
         for pause_s in _RETRY_DELAYS_S:
             response = await self._transport.request(calls.build_bulk_call(self.new, lines))
-            failed = [item["create"] for item in response["items"] if item["create"]["status"] not in _SUCCESS_STATUSES]
+            failed = [item["index"] for item in response["items"] if item["index"]["status"] not in _SUCCESS_STATUSES]
             if not failed:
                 return
             if any(item["status"] != _BUSY for item in failed):
@@ -74,11 +75,11 @@ class ClientReindexer:
 
 
 def _build_bulk_bodies(hits: list[dict[str, Any]]) -> Iterator[str]:
-    """Yield bulk request bodies that create the documents. An oversized document gets its own request."""
+    """Yield bulk bodies that create the documents with their versions. An oversized document gets its own."""
     body = ""
     for hit in hits:
         routing = {"routing": hit["_routing"]} if "_routing" in hit else {}
-        action = {"create": {"_id": hit["_id"], **routing}}
+        action = {"index": {"_id": hit["_id"], "version": hit["_version"], "version_type": "external", **routing}}
         source = hit["_source"]
         lines = "".join(f"{json.dumps(line)}\n" for line in (action, source))
         if body and len(body) + len(lines) > _REQUEST_MAX:

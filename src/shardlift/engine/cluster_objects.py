@@ -20,18 +20,21 @@ from shardlift.engine.outcomes import ChangeRefusedError
 from shardlift.engine.transport import Json
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
-from shardlift.model.cluster_objects import Body, ClusterObjects, IndexLinks, ObjectKind
+from shardlift.model.cluster_objects import Body, ClusterObjects, IndexLinks, ObjectKind, PolicyStep
 
 T = TypeVar("T")
 
 _EXTRA_TIMEOUT_S = 50.0  # the master serializes all mappings, even though the filter drops them
 _NON_RETRYABLE_STATUSES = frozenset({400, 404, 405, 409, 500})  # every other node would respond in the same way
 _SEARCH_SIZE_MAX = 10_000
+_STEP_FIELDS = tuple(f"indices.*.ilm.{name}" for name in ("phase", "action", "step", "creation_date"))
 _STATE_FIELDS = (
     "templates", "index_template", "component_template", "ingest", "search_pipeline", "stored_scripts",
     "index_lifecycle.policies.*.policy", "data_stream", "indices.*.state", "indices.*.aliases",
     "indices.*.rollover_info.*.time", "indices.*.settings.*pipeline", "indices.*.settings.*lifecycle*",
-    "indices.*.settings.*creation_date", "indices.*.settings.*analysis*_path",
+    "indices.*.settings.*creation_date", "indices.*.settings.*analysis*_path", "index_lifecycle.operation_mode",
+    "lifecycle_operation.ilm_operation_mode", "indices.*.settings.*rollover_alias", "indices.*.routing_num_shards",
+    *_STEP_FIELDS,
 )  # fmt: skip
 # Elasticsearch 9.2 reports these with templates and pipelines, and rejects them in a request.
 _SYSTEM_FIELDS = frozenset({"created_date", "created_date_millis", "modified_date", "modified_date_millis"})
@@ -74,7 +77,7 @@ class RestObjects:
                     errors[description] = error.message
                 return None
 
-        objects = await self._fetch(STATE, parse_cluster_objects)
+        objects = await self.read_metadata()
         call = build_aliases_call(hidden=await self._supports_closed_indices())
         defined = await fetch_optional(call, parse_alias_definitions, "alias definitions") or {}
         aliases = {
@@ -96,6 +99,9 @@ class RestObjects:
             unreadable=tuple(unreadable),
             read_errors=errors,
         )
+
+    async def read_metadata(self) -> ClusterObjects:
+        return await self._fetch(STATE, parse_cluster_objects)
 
     async def create(self, kind: ObjectKind, name: str, body: Body) -> None:
         await self._apply_change(build_create_object_call(kind, name, body))
@@ -154,7 +160,14 @@ def parse_cluster_objects(state: Json) -> ClusterObjects:
             for name, entry in streams.get("data_stream", {}).items()
         },
         indices={name: _parse_index_links(entry) for name, entry in indices.items()},
+        is_ilm_stopped=_parse_ilm_mode(metadata) != "RUNNING",
     )
+
+
+def _parse_ilm_mode(metadata: Json) -> str:
+    """Return ILM's operation mode. Later releases of Elasticsearch 8 keep it apart from the policies."""
+    earlier = metadata.get("index_lifecycle", {}).get("operation_mode", "RUNNING")
+    return str(metadata.get("lifecycle_operation", {}).get("ilm_operation_mode", earlier))
 
 
 def _parse_definitions(metadata: Json) -> dict[ObjectKind, Mapping[str, Body]]:
@@ -186,10 +199,41 @@ def _parse_pipelines(section: Json) -> dict[str, Body]:
 
 
 def _parse_index_links(index: Json) -> IndexLinks:
-    settings = parsers.parse_setting_values(index.get("settings", {}))
+    rollovers = index.get("rollover_info", {})
     return IndexLinks(
-        settings, max((rollover["time"] for rollover in index.get("rollover_info", {}).values()), default=None)
+        parsers.parse_setting_values(index.get("settings", {})),
+        max((rollover["time"] for rollover in rollovers.values()), default=None),
+        tuple(rollovers),
+        parse_policy_step(index),
+        index.get("routing_num_shards"),
     )
+
+
+def build_policy_step_call(index: str) -> Call:
+    path = f"/_cluster/state/metadata/{quote(index, safe='')}"
+    return Call("GET", path, {"filter_path": calls.join_fields("metadata.", _STEP_FIELDS)}, accepts_master_timeout=True)
+
+
+def parse_policy_step(index: Json) -> PolicyStep | None:
+    """Parse the ILM state in an index's metadata. All its values are strings."""
+    state = index.get("ilm", {})
+    if "step" not in state:
+        return None
+    start_ms = int(state["creation_date"]) if "creation_date" in state else None
+    return PolicyStep(state["phase"], state["action"], state["step"], start_ms)
+
+
+def build_move_to_step_call(index: str, current: PolicyStep, phase: str, action: str) -> Call:
+    """Build the request that moves an index to the first step of an action. It fails unless the index is at `current`.
+
+    Before Elasticsearch 7.15, the request must name the step. The end of a phase has only one, named like its action.
+    """
+    name = {"name": action} if action in {"complete", "completed"} else {}
+    body = {
+        "current_step": {"phase": current.phase, "action": current.action, "name": current.name},
+        "next_step": {"phase": phase, "action": action, **name},
+    }
+    return Call("POST", f"/_ilm/move/{quote(index, safe='')}", body=body, accepts_master_timeout=True)
 
 
 def parse_alias_definitions(body: Json) -> dict[str, Mapping[str, Body]]:

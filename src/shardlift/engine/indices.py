@@ -10,7 +10,7 @@ from http import HTTPStatus
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
-from shardlift.engine import calls, indexed_values, parsers, samples
+from shardlift.engine import calls, cluster_objects, indexed_values, parsers, samples
 from shardlift.engine.client_reindex import ClientReindexer
 from shardlift.engine.failures import INDEX_EXISTS, format_engine_error
 from shardlift.engine.index_roles import fetch_index_roles
@@ -21,15 +21,18 @@ from shardlift.errors import EngineError
 from shardlift.messages.formatting import pluralize
 from shardlift.messages.quoting import request
 from shardlift.model import WRITE_BLOCK, EngineKind, IndexBody, ReindexTask, Version
+from shardlift.model.cluster_objects import PolicyStep
 from shardlift.model.index_roles import IndexRoles
 from shardlift.model.read_filters import ReadFilters
-from shardlift.model.reindexing import DocumentKey, FieldGroup, IndexedValues
+from shardlift.model.reindexing import HITS_MAX, DocumentKey, FieldGroup, IndexedValues
 
 _STATUS_REFUSED = 400
 _FIRST_BLOCK_API = Version(7, 9, 0)  # `_block/write`, which waits for writes; OpenSearch has always had it
 _WRITES_TIMEOUT_S = 30.0  # matches the engine's own timeout for in-flight writes
 _POLL_INTERVAL_S = 0.2
 _SAMPLE_SIZE = 10
+_NAMES_PER_REQUEST = 100
+_PRIORITY_MAX = 2**31 - 1
 _REBUILT_PATTERN = "rebuilt-*,.rebuilt-*"  # matches the names from `make_rebuilt_index_name`
 _STATS_FIELDS = ("routing.primary", "routing.state", "docs.count", "seq_no.max_seq_no")
 
@@ -160,16 +163,16 @@ class RestIndices:
     async def fetch_mapping_parts(self, paths: Sequence[str]) -> Mapping[str, Mapping[str, Any]]:
         return parse_state_mappings(await self._transport.request(build_mapping_parts_call(paths)))
 
-    async def start_reindex(self, old: str, new: str, per_second: int) -> str:
+    async def start_reindex(self, old: str, new: str, per_second: int, hits_max: int = HITS_MAX) -> str:
         types = max(await self._fetch_versions()).major in {1, 7}
-        response = await self._transport.request(calls.build_reindex_call(old, new, per_second, types=types))
+        response = await self._transport.request(calls.build_reindex_call(old, new, per_second, hits_max, types=types))
         if "task" in response:
             return str(response["task"])
         reason = format_engine_error(response, response)
         if "uri [/_reindex" not in reason:
             raise ChangeRefusedError(f"POST /_reindex: {reason}", status=response.get("status"))
         task = f"own-{next(self._numbers)}"
-        self._reindexers[task] = ClientReindexer(self._transport, old, new, per_second)
+        self._reindexers[task] = ClientReindexer(self._transport, old, new, per_second, hits_max)
         return task
 
     async def find_reindex_task(self, new: str) -> str | None:
@@ -224,10 +227,6 @@ class RestIndices:
         call = calls.build_update_aliases_call([{"remove": {"index": index, "alias": alias}}])
         await self._transport.request(replace(call, accepted_statuses=frozenset({HTTPStatus.NOT_FOUND})))
 
-    async def fetch_write_index(self, data_stream: str) -> str:
-        response = await self._transport.request(calls.build_get_data_stream_call(data_stream))
-        return str(response["data_streams"][0]["indices"][-1]["index_name"])
-
     async def rollover(self, name: str, index: str) -> None:
         if await self.fetch_rollover_time_ms(index) is None:
             await self._transport.request(calls.build_rollover_call(name))
@@ -242,6 +241,29 @@ class RestIndices:
                 [{action: {"data_stream": data_stream, "index": index}} for action, index in actions]
             )
         )
+
+    async def fetch_policy_step(self, name: str) -> PolicyStep | None:
+        state = await self._transport.request(cluster_objects.build_policy_step_call(name))
+        return cluster_objects.parse_policy_step(state.get("metadata", {}).get("indices", {}).get(name, {}))
+
+    async def move_to_policy_step(self, name: str, current: PolicyStep, phase: str, action: str) -> None:
+        await self._transport.request(cluster_objects.build_move_to_step_call(name, current, phase, action))
+
+    async def list_followed_indices(self, names: Sequence[str]) -> frozenset[str]:
+        followed = set[str]()
+        for batch in calls.split_names(names, _NAMES_PER_REQUEST):
+            followed |= parse_followed_indices(await self._transport.request(build_lease_sources_call(batch)))
+        return frozenset(followed)
+
+    async def has_template(self, name: str) -> bool:
+        return bool((await self._transport.request(build_template_call("GET", name))).get("index_templates"))
+
+    async def put_empty_template(self, name: str, indices: Sequence[str]) -> None:
+        body = {"index_patterns": list(indices), "priority": _PRIORITY_MAX}
+        await self._transport.request(build_template_call("PUT", name, body))
+
+    async def delete_template(self, name: str) -> None:
+        await self._transport.request(build_template_call("DELETE", name))
 
     async def close(self) -> None:
         """Stop all client-side reindex tasks."""
@@ -271,6 +293,32 @@ def parse_state_mappings(state: Json) -> dict[str, Mapping[str, Any]]:
         for name, index in indices.items()
         for kind, mapping in index["mappings"].items()
         if kind != "_default_"  # in version 6, the template for a type that does not exist yet
+    }
+
+
+def build_template_call(method: str, name: str, body: Mapping[str, object] | None = None) -> calls.Call:
+    """Build a request for a composable index template. Elasticsearch has those since 7.8."""
+    accepted = frozenset[int]() if body else frozenset({HTTPStatus.NOT_FOUND})
+    path = f"/_index_template/{quote(name, safe='')}"
+    return calls.Call(method, path, body=body, accepted_statuses=accepted, accepts_master_timeout=True)
+
+
+def build_lease_sources_call(names: Sequence[str]) -> calls.Call:
+    params = {"level": "shards", "filter_path": "indices.*.shards.*.retention_leases.leases.source"}
+    return calls.Call("GET", f"/{calls.join_names(names)}/_stats/docs", params)
+
+
+def parse_followed_indices(body: Json) -> set[str]:
+    """Return the indices whose operations are retained for something other than their own replicas.
+
+    A follower's lease has the source `ccr` on Elasticsearch, and `replication` on OpenSearch.
+    """
+    return {
+        name
+        for name, index in body.get("indices", {}).items()
+        for copies in index["shards"].values()
+        for copy in copies
+        if any(lease["source"] != "peer recovery" for lease in copy["retention_leases"]["leases"])
     }
 
 

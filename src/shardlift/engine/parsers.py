@@ -457,7 +457,7 @@ def parse_running_tasks(body: Json) -> tuple[str, ...] | None:
     """Return the top-level tasks in `_tasks?group_by=none`, or None if a node did not respond.
 
     Kibana's poll for due tasks is omitted, because Kibana repeats it every three seconds. Its migrations use a
-    versioned index name, so they are included.
+    versioned index name, so they are included. A canceled task is omitted too, because it may stay listed forever.
     """
     if body.get("node_failures"):
         return None
@@ -465,6 +465,7 @@ def parse_running_tasks(body: Json) -> tuple[str, ...] | None:
         task
         for task in body.get("tasks", ())
         if "parent_task_id" not in task
+        and not task.get("cancelled")
         and not task.get("description", "").startswith("update-by-query [.kibana_task_manager]")
     )
     return tuple(sorted(f"{task['action']} (task {task['node']}:{task['id']})" for task in top_level))
@@ -587,9 +588,13 @@ def parse_write_tasks(body: Json, index: str) -> frozenset[str]:
 
 
 def find_reindex_task_id(body: Json, new: str) -> str | None:
-    """Return the ID of the top-level task in `_tasks` that reindexes into the given index, or None."""
+    """Return the ID of the top-level task in `_tasks` that reindexes into the given index, or None.
+
+    A canceled task does not count. It can send no further request, and stays listed forever if it was about to repeat
+    a rejected one.
+    """
     for task in body.get("tasks", ()):
-        if "parent_task_id" not in task and f" to [{new}]" in task.get("description", ""):
+        if "parent_task_id" not in task and not task.get("cancelled") and f" to [{new}]" in task.get("description", ""):
             return f"{task['node']}:{task['id']}"
     return None
 

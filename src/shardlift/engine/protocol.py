@@ -29,12 +29,12 @@ from shardlift.model import (
 )
 from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.backups import Mount
-from shardlift.model.cluster_objects import Body, ClusterObjects, ObjectKind
+from shardlift.model.cluster_objects import Body, ClusterObjects, ObjectKind, PolicyStep
 from shardlift.model.comparison import IndexMetadata, Query
 from shardlift.model.index_roles import IndexRoles
 from shardlift.model.observation import Members
 from shardlift.model.read_filters import ReadFilters
-from shardlift.model.reindexing import DocumentKey, FieldGroup, IndexedValues
+from shardlift.model.reindexing import HITS_MAX, DocumentKey, FieldGroup, IndexedValues
 from shardlift.model.restore import NameKind, ObservedRestores, RestoreSpec, SnapshotContents
 from shardlift.model.system_indices import IndexDocument
 from shardlift.model.upgrade_periods import UpgradePeriods
@@ -114,11 +114,14 @@ class IndicesApi(Protocol):
     async def fetch_mapping_parts(self, paths: Sequence[str]) -> Mapping[str, Mapping[str, Any]]:
         """Return at least these `filter_path` parts of all mappings, by index name. Needs no index privileges."""
 
-    async def start_reindex(self, old: str, new: str, per_second: int) -> str:
-        """Start copying the documents missing from the new index, throttled to `per_second`. Return the task ID."""
+    async def start_reindex(self, old: str, new: str, per_second: int, hits_max: int = HITS_MAX) -> str:
+        """Start copying the missing documents with their versions, throttled to `per_second`. Return the task ID.
+
+        `hits_max` is how many documents one search of the old index may return.
+        """
 
     async def find_reindex_task(self, new: str) -> str | None:
-        """Return the ID of a running task that reindexes into the given index, or None."""
+        """Return the ID of a running task that reindexes into the given index and was not canceled, or None."""
 
     async def fetch_reindex_task(self, task: str) -> ReindexTask:
         """Return the progress of a running or finished reindex task."""
@@ -147,9 +150,6 @@ class IndicesApi(Protocol):
     async def remove_alias(self, index: str, alias: str) -> None:
         """Remove an alias from an index, if it has that alias."""
 
-    async def fetch_write_index(self, data_stream: str) -> str:
-        """Return the write index of a data stream."""
-
     async def rollover(self, name: str, index: str) -> None:
         """Roll over a data stream or alias, unless `index` has already been rolled over."""
 
@@ -158,6 +158,24 @@ class IndicesApi(Protocol):
 
     async def replace_backing_index(self, data_stream: str, old: str, new: str) -> None:
         """Atomically replace a backing index of a data stream. The old index is not deleted."""
+
+    async def fetch_policy_step(self, name: str) -> PolicyStep | None:
+        """Return the index's position in its ILM policy, or None if it has none or does not exist."""
+
+    async def move_to_policy_step(self, name: str, current: PolicyStep, phase: str, action: str) -> None:
+        """Move an index to the start of an action of its ILM policy. This fails unless the index is at `current`."""
+
+    async def list_followed_indices(self, names: Sequence[str]) -> frozenset[str]:
+        """Return those of these indices that another cluster replicates."""
+
+    async def has_template(self, name: str) -> bool:
+        """Return whether a composable index template with this name exists."""
+
+    async def put_empty_template(self, name: str, indices: Sequence[str]) -> None:
+        """Create or replace a template that defines nothing, and takes precedence over all others for these names."""
+
+    async def delete_template(self, name: str) -> None:
+        """Delete a composable index template if it exists."""
 
 
 class SystemIndicesApi(Protocol):
@@ -178,10 +196,13 @@ class SystemIndicesApi(Protocol):
     async def fetch_documents(self, index: str, wanted: Sequence[IndexDocument]) -> list[IndexDocument | None]:
         """Fetch documents by ID and routing value. The result contains None for each missing document."""
 
-    async def create_documents(self, index: str, documents: Sequence[IndexDocument]) -> dict[str, str]:
+    async def create_documents(
+        self, index: str, documents: Sequence[IndexDocument], *, keeps_versions: bool = False
+    ) -> dict[str, str]:
         """Create the documents that do not exist yet, bypassing the default ingest pipeline.
 
-        Return the error type for each document that the engine rejects as invalid.
+        With `keeps_versions`, they get their versions, and replace any document that has no higher one. Return the
+        error type for each document that the engine rejects as invalid.
         """
 
     async def create_with_aliases(self, body: IndexBody) -> None:
@@ -239,6 +260,9 @@ class ObjectsApi(Protocol):
 
     async def read(self, engine: EngineKind) -> ClusterObjects:
         """Return the cluster's objects. Unreadable alias definitions or ISM data do not raise an error."""
+
+    async def read_metadata(self) -> ClusterObjects:
+        """Return only what the cluster state has, which lacks alias definitions and ISM data. This is one request."""
 
     async def create(self, kind: ObjectKind, name: str, body: Body) -> None:
         """Create an object. The caller must ensure that the name is not in use."""

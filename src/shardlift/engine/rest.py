@@ -184,7 +184,7 @@ class RestEngine(RestSnapshots, Engine):
     async def _fetch_running_work(self) -> tuple[str, ...] | None:
         """Return the running operations. Descriptions contain whole scripts, so they are only requested if needed."""
         work = await self._fetch(calls.RUNNING_WORK, parsers.parse_running_tasks)
-        if any("update/byquery" in task for task in work or ()):
+        if any("update/byquery" in task or "write/reindex" in task for task in work or ()):
             return await self._fetch(calls.RUNNING_WORK_DETAILS, parsers.parse_running_tasks)
         return work
 

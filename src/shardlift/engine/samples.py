@@ -47,13 +47,15 @@ class RestSamples:
             ):
                 yield index
 
-    async def scroll_documents(self, index: str) -> AsyncGenerator[list[dict[str, Any]]]:
-        first = parse_hits(await self._transport.request(build_search_call(index, _FIRST_PAGE, scroll=False)))
+    async def scroll_documents(self, index: str, *, versions: bool = False) -> AsyncGenerator[list[dict[str, Any]]]:
+        first = parse_hits(
+            await self._transport.request(build_search_call(index, _FIRST_PAGE, scroll=False, versions=versions))
+        )
         if len(first) < _FIRST_PAGE:
             yield first
             return
         size = max(1, min(_PAGE_MAX, _PAGE_BYTES * len(first) // len(json.dumps(first))))
-        page = await self._transport.request(build_search_call(index, size, scroll=True))
+        page = await self._transport.request(build_search_call(index, size, scroll=True, versions=versions))
         try:
             while hits := parse_hits(page):  # an empty page ends the scroll
                 yield hits
@@ -83,10 +85,10 @@ def build_index_metadata_call(names: str) -> Call:
     )
 
 
-def build_search_call(index: str, size: int, *, scroll: bool) -> Call:
+def build_search_call(index: str, size: int, *, scroll: bool, versions: bool = False) -> Call:
     """Build a search for documents in index order, which is the cheapest sort order."""
     params = {"allow_partial_search_results": "false"} | ({"scroll": _SCROLL} if scroll else {})
-    body = {"size": size, "sort": ["_doc"]}
+    body = {"size": size, "sort": ["_doc"]} | ({"version": True} if versions else {})
     path = f"/{quote(index, safe='')}/_search"
     return Call("POST", path, params, body, extra_timeout_s=_EXTRA_TIMEOUT_S, declared_effect=Effect.NONE)
 

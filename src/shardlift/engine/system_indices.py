@@ -45,7 +45,7 @@ class RestSystemIndices:
 
     async def scroll_documents(self, index: str) -> AsyncGenerator[list[IndexDocument]]:
         page, size_bytes = list[IndexDocument](), 0
-        async with aclosing(RestSamples(self._transport).scroll_documents(index)) as results:
+        async with aclosing(RestSamples(self._transport).scroll_documents(index, versions=True)) as results:
             async for hits in results:
                 for hit in hits:
                     page.append(parse_document(hit))
@@ -60,13 +60,15 @@ class RestSystemIndices:
             raise EngineError(f"a shard of {index} did not return its documents")
         return [parse_document(doc) if doc["found"] else None for doc in docs]
 
-    async def create_documents(self, index: str, documents: Sequence[IndexDocument]) -> dict[str, str]:
-        response = await self._transport.request(build_create_documents_call(index, documents))
+    async def create_documents(
+        self, index: str, documents: Sequence[IndexDocument], *, keeps_versions: bool = False
+    ) -> dict[str, str]:
+        call = build_create_documents_call(index, documents, keeps_versions=keeps_versions)
         rejected = {}
-        for item in (entry["create"] for entry in response["items"]):
+        for item in (item for entry in (await self._transport.request(call))["items"] for item in entry.values()):
             if item["status"] == HTTPStatus.BAD_REQUEST:
                 rejected[item["_id"]] = item["error"]["type"]  # the reason can quote a value
-            elif item["status"] not in {HTTPStatus.CREATED, HTTPStatus.CONFLICT}:
+            elif item["status"] not in {HTTPStatus.OK, HTTPStatus.CREATED, HTTPStatus.CONFLICT}:
                 raise EngineError(f"{index} did not accept documents: {item['error']['type']}", status=item["status"])
         return rejected
 
@@ -105,9 +107,10 @@ def build_multi_get_call(index: str, documents: Sequence[IndexDocument]) -> Call
     return Call("POST", path, body=body, extra_timeout_s=_EXTRA_TIMEOUT_S, declared_effect=Effect.NONE)
 
 
-def build_create_documents_call(index: str, documents: Sequence[IndexDocument]) -> Call:
+def build_create_documents_call(index: str, documents: Sequence[IndexDocument], *, keeps_versions: bool) -> Call:
     """Build a bulk request that bypasses the index's default pipeline."""
-    lines = (line for document in documents for line in ({"create": _build_reference(document)}, document.source))
+    build_action = _build_versioned_action if keeps_versions else _build_create_action
+    lines = (line for document in documents for line in (build_action(document), document.source))
     body = "".join(f"{json.dumps(line)}\n" for line in lines)
     path = f"/{quote(index, safe='')}/_bulk"
     params = {"pipeline": "_none"}
@@ -137,3 +140,12 @@ def parse_document(hit: Json) -> IndexDocument:
 
 def _build_reference(document: IndexDocument) -> dict[str, str]:
     return {"_id": document.id} | ({} if document.routing is None else {"routing": document.routing})
+
+
+def _build_create_action(document: IndexDocument) -> dict[str, object]:
+    return {"create": _build_reference(document)}
+
+
+def _build_versioned_action(document: IndexDocument) -> dict[str, object]:
+    """An equal version is accepted, because a client's attempt to delete the missing document leaves the version 1."""
+    return {"index": {**_build_reference(document), "version": document.version, "version_type": "external_gte"}}

@@ -24,6 +24,7 @@ from shardlift.access.permissions import Permission, deny_by_default, needs_perm
 from shardlift.errors import BusyError, NotFoundError, ShardliftError, deserialize_error
 from shardlift.model import Cluster
 from shardlift.model.job import Job, JobKind, JobStatus
+from shardlift.model.reindexing import RebuildResult
 from shardlift.model.requests import UpgradeRequest
 from shardlift.model.values import normalize_keyword
 from shardlift.store.jobs import JobStore
@@ -56,6 +57,7 @@ class Operation:
     `done_bytes`, `total_bytes`: download progress, or None if there is no download or its size is unknown.
     `done_documents`, `total_documents`: progress of the index that is being copied.
     `done_queries`, `total_queries`: progress of a comparison.
+    `results`: the finished index rebuilds.
     `cluster_id`: the ID of the new cluster, once it has been created.
     """
 
@@ -74,6 +76,7 @@ class Operation:
     cluster_id: str | None = None
     ended_at: datetime | None = None
     error: ShardliftError | None = None
+    results: tuple[RebuildResult, ...] = ()
 
 
 @dataclass(slots=True)
@@ -109,7 +112,7 @@ class Progress:
 def convert_job_to_operation(job: Job, subject: str) -> Operation:
     """Convert a reindex or comparison job to an operation. An aborted job is reported as failed."""
     progress: Mapping[str, Any] = job.progress
-    running = Operation(job.id, _ACTIONS[job.kind], subject, job.created_at, **progress)
+    running = Operation(job.id, _ACTIONS[job.kind], subject, job.created_at, results=job.results, **progress)
     if job.status is JobStatus.SUCCESS:
         return replace(running, status=OperationStatus.SUCCESS, ended_at=job.ended_at)
     if job.status is JobStatus.RUNNING and (job.error is None or job.comparison):  # Wait for sandbox cleanup.

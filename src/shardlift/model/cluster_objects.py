@@ -9,6 +9,11 @@ from typing import Any
 
 Body = Mapping[str, Any]
 
+ILM_POLICY = "index.lifecycle.name"
+INDEXING_COMPLETE = "index.lifecycle.indexing_complete"
+ORIGINATION_DATE = "index.lifecycle.origination_date"
+ROLLOVER_ALIAS = "index.lifecycle.rollover_alias"
+
 
 class ObjectKind(StrEnum):
     """The kinds of cluster objects, in creation order. An object can only refer to its own kind or earlier ones."""
@@ -46,6 +51,24 @@ def format_object_kind(kind: str) -> str:
 
 
 @dataclass(frozen=True, slots=True)
+class PolicyStep:
+    """The position of an index in its ILM policy. `start_ms` is the date that ILM has recorded for the index's age."""
+
+    phase: str
+    action: str
+    name: str
+    start_ms: int | None = None
+
+    @property
+    def has_failed(self) -> bool:
+        return self.name == "ERROR"
+
+    @property
+    def is_at_end_of_phase(self) -> bool:
+        return self.action == "complete"
+
+
+@dataclass(frozen=True, slots=True)
 class IndexLinks:
     """An index's references to cluster objects and files, and its lifecycle dates.
 
@@ -53,10 +76,16 @@ class IndexLinks:
     the index's age.
     `rolled_over_ms`: the rollover time, or None if the index has not rolled over. It is always None on Elasticsearch
     6.8.
+    `rolled_over_aliases`: the aliases and data streams whose write index it was until a rollover.
+    `policy_step`: None if ILM has not started on the index, or if the engine does not report it.
+    `routing_shards`: the number by which the engine divides a routing value's hash, or None if it does not report it.
     """
 
     settings: Mapping[str, str] = field(default_factory=dict)
     rolled_over_ms: int | None = None
+    rolled_over_aliases: tuple[str, ...] = ()
+    policy_step: PolicyStep | None = None
+    routing_shards: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,9 +110,15 @@ class ClusterObjects:
     indices: Mapping[str, IndexLinks] = field(default_factory=dict)
     unreadable: tuple[str, ...] = ()
     read_errors: Mapping[str, str] = field(default_factory=dict)
+    is_ilm_stopped: bool = False
 
     def get_definitions(self, kind: ObjectKind) -> Mapping[str, Body]:
         return self.definitions.get(kind, {})
+
+    def get_ilm_policy(self, name: str) -> Body:
+        """Return the part of a policy that has its phases. It is empty if there is no such policy."""
+        policy: Body = self.get_definitions(ObjectKind.ILM_POLICY).get(name, {}).get("policy", {})
+        return policy
 
     def group_by_alias(self) -> dict[str, dict[str, Body | None]]:
         """Return the alias definitions, keyed by alias name and then by index or data stream."""

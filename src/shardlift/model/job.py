@@ -9,7 +9,7 @@ from enum import StrEnum
 from typing import Any
 
 from shardlift.model.comparison import Comparison
-from shardlift.model.reindexing import Rebuild
+from shardlift.model.reindexing import Rebuild, RebuildResult
 from shardlift.model.requests import UpgradeRequest
 from shardlift.model.task import TaskStatus
 from shardlift.model.upgrade_path import Hop, UpgradePath, UpgradePathStatus
@@ -59,6 +59,7 @@ class Job:
     `request`: the full upgrade request. Each hop uses it with the corresponding entry of `images`.
     `task_ids`: the tasks of the hops that have started.
     `rebuilds`: the index rebuilds that have started or are about to start.
+    `results`: the finished rebuilds. Until the last one has finished, it may lack those without a warning.
     `after`: the job in the same group that must succeed first.
     `group_id`: an ID shared by jobs that were stored together, or None for a job created with its first task.
     `aborting`: whether the job is cleaning up after an abort or an `error`. It then runs only until all indices accept
@@ -90,6 +91,7 @@ class Job:
     ended_at: datetime | None = None
     comparison: Comparison | None = None
     worker: str | None = None
+    results: tuple[RebuildResult, ...] = ()
 
     @property
     def task_id(self) -> str | None:

@@ -20,6 +20,9 @@ from shardlift.model.snapshot import ObservedRepository
 LARGE_CLUSTER_NODES = 12
 """From this many nodes on, it pays to read parts of the cluster's state, even if that takes more requests."""
 
+OPENSEARCH_LEADER = "index.plugins.replication.follower.leader_index"
+"""The setting that marks a follower index on OpenSearch."""
+
 _LEASE_SHARE = 0.05
 _CONTAINER_ID = re.compile(r"[0-9a-f]{12}")
 # Elasticsearch #69334, OpenSearch #21217.
@@ -311,7 +314,7 @@ class ObservedIndex:
     @property
     def is_follower(self) -> bool:
         """Whether the index is a cross-cluster replication follower."""
-        return self._is_setting_enabled("index.xpack.ccr.following_index")
+        return self._is_setting_enabled("index.xpack.ccr.following_index") or OPENSEARCH_LEADER in self.settings
 
     @property
     def is_verified_read_only(self) -> bool:

@@ -9,6 +9,15 @@ from typing import Any, NamedTuple
 from shardlift.model.finding import Finding
 
 WRITE_BLOCK = "index.blocks.write"
+FLOOD_BLOCK = "index.blocks.read_only_allow_delete"
+HITS_MAX = 1000
+"""The most documents that a rebuild asks for in one search. This is also the default of `_reindex`."""
+BLOCK_RECORD = "index.routing.allocation.exclude.shardlift_write_block"
+"""The setting of an original that records that its write block is Shardlift's. Its value is the name of the copy.
+
+Allocation filters are the only index settings with free names, and no node has this attribute. Unlike an alias, a
+setting also works for a backing index, and the request that removes the block can remove it too.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +37,11 @@ class IndexBody:
     @property
     def is_write_blocked(self) -> bool:
         return str(self.settings.get(WRITE_BLOCK)).lower() == "true"
+
+    @property
+    def is_blocked_by_operator(self) -> bool:
+        """Whether the index has a write block that no rebuild has added. A lifecycle policy counts as an operator."""
+        return self.is_write_blocked and BLOCK_RECORD not in self.settings
 
     @property
     def uuid(self) -> str:
@@ -58,7 +72,7 @@ class FieldGroup:
     types: Mapping[str, str]
     nested_path: str | None = None
     by_year: bool = False
-    hits_max: int = 1000
+    hits_max: int = HITS_MAX
     inner_hits_max: int = 100
 
 
@@ -83,7 +97,8 @@ class Rebuild:
     `new`: the name of the new index, or None if the documents are not needed and the index is only deleted.
     `size_bytes`: the size of all its shard copies, or None if unknown.
     `blocks_writes`: client writes fail until the new index is complete.
-    `uuid`: identifies the old index if the new one has the same name.
+    `uuid`: identifies the old index if the new one has the same name, or if there is no new one.
+    `rollover`: the alias or data stream that is rolled over first, because the index is its write index.
     """
 
     index: str
@@ -92,11 +107,42 @@ class Rebuild:
     data_stream: str | None = None
     blocks_writes: bool = True
     uuid: str | None = None
+    rollover: str | None = None
 
     @property
     def in_place(self) -> bool:
         """Whether this is a system index, which is rebuilt under its own name."""
         return self.new == self.index
+
+    @property
+    def is_renaming(self) -> bool:
+        return self.new is not None and not self.in_place
+
+
+@dataclass(frozen=True, slots=True)
+class RebuildResult:
+    """The result of a rebuild that has not failed.
+
+    `new`: the index that now has the documents, or None if no index has.
+    `warning`: what the operator must know about it, or empty.
+    """
+
+    index: str
+    new: str | None
+    warning: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class PolicyHandover:
+    """What a copy needs after the swap to continue the lifecycle of its original. It is stored in the copy's marker.
+
+    `settings`: the policy and its dates.
+    `phase`, `action`: where ILM must continue, or None if that is at the start.
+    """
+
+    settings: Mapping[str, str] = field(default_factory=dict)
+    phase: str | None = None
+    action: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

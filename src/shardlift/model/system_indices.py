@@ -13,7 +13,7 @@ DEFAULT_INIT = "plugins.security.allow_default_init_securityindex"
 
 @dataclass(frozen=True, slots=True)
 class IndexDocument:
-    """A document, whose source may contain secrets. A `version` above 1 means that it was updated."""
+    """A document, whose source may contain secrets. Earlier releases saved every `version` as 1."""
 
     id: str
     source: Mapping[str, Any] = field(repr=False)

@@ -4,11 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from http import HTTPStatus
 
 from shardlift.engine.protocol import IndicesApi
-from shardlift.errors import EngineError
+from shardlift.errors import EngineError, RefusedError
 from shardlift.model import IndexBody
-from shardlift.planning.reindex.copy_evidence import CopyObstacle, find_filter_obstacle, find_visibility_obstacle
+from shardlift.planning.reindex.copy_evidence import (
+    FOLLOWED_INDEX,
+    CopyObstacle,
+    build_protected_index_obstacle,
+    find_filter_obstacle,
+    find_visibility_obstacle,
+)
+from shardlift.planning.reindex.date_obstacle import DATE_REASON, find_date_obstacle
+from shardlift.planning.reindex.index_conversion import is_from_version_6
+from shardlift.reindex.requests import RebuildRequests
+
+_READ_BLOCK = "index.blocks.read"
 
 
 async def find_copy_obstacles(indices: IndicesApi, bodies: Sequence[IndexBody]) -> dict[str, CopyObstacle]:
@@ -21,6 +33,9 @@ async def find_copy_obstacles(indices: IndicesApi, bodies: Sequence[IndexBody]) 
         return {}
     filters = await indices.fetch_read_filters()
     obstacles = {}
+    with suppress(EngineError):  # a plan needs no permission to read index statistics
+        followed = await indices.list_followed_indices([body.name for body in bodies])
+        obstacles = dict.fromkeys(sorted(followed), FOLLOWED_INDEX)
     for body in bodies:
         obstacle = find_filter_obstacle(body, filters)
         if obstacle is None and body.name.startswith(".") and body.data_stream is None:
@@ -42,3 +57,42 @@ async def check_document_visibility(indices: IndicesApi, index: IndexBody) -> Co
         visible = await indices.count(index.name)
     only_empty = await indices.has_only_empty_documents(index.name)
     return find_visibility_obstacle(stored=stored, visible=visible, only_empty=only_empty)
+
+
+async def require_copyable(requests: RebuildRequests, old: IndexBody) -> None:
+    """Raise RefusedError for an obstacle that the job's plan did not see, or that an earlier release accepted."""
+    if is_from_version_6(old) and (finding := find_date_obstacle(old, None)) is not None:
+        raise_if_obstructed(old.name, CopyObstacle(DATE_REASON, finding.evidence, finding.remedy))
+    await require_readable(requests, old)
+    if await requests.retry(lambda: requests.indices.list_followed_indices([old.name])):
+        raise_if_obstructed(old.name, FOLLOWED_INDEX)
+    if old.is_write_blocked:
+        return
+    try:
+        await requests.retry(lambda: _probe_settings_privilege(requests, old.name))
+    except EngineError as error:
+        if error.status == HTTPStatus.FORBIDDEN:
+            raise_if_obstructed(old.name, build_protected_index_obstacle(error.message))
+        raise
+
+
+async def require_readable(requests: RebuildRequests, old: IndexBody) -> None:
+    """Raise RefusedError unless the account can read all of the index."""
+    indices = requests.indices
+    raise_if_obstructed(old.name, find_filter_obstacle(old, await requests.retry(indices.fetch_read_filters)))
+    raise_if_obstructed(old.name, await requests.retry(lambda: check_document_visibility(indices, old)))
+
+
+async def _probe_settings_privilege(requests: RebuildRequests, index: str) -> None:
+    """Remove a block that the index lacks, which is harmless however late the request arrives.
+
+    The security plugin lets an account block a protected index, but not unblock it.
+    """
+    requests.changes.check_lease()
+    await requests.indices.put_settings(index, {_READ_BLOCK: None})
+
+
+def raise_if_obstructed(index: str, obstacle: CopyObstacle | None) -> None:
+    if obstacle is not None:
+        message = f"Shardlift cannot rebuild {index}: {obstacle.reason} ({obstacle.evidence})"
+        raise RefusedError(message, remedy=obstacle.remedy)

@@ -15,12 +15,14 @@ from shardlift.jobs.context import JobContext
 from shardlift.messages.formatting import format_names
 from shardlift.model import Rebuild
 from shardlift.model.job import Job
+from shardlift.model.reindexing import RebuildResult
 from shardlift.planning.reindex.marker import RebuildOwner
 from shardlift.reindex.copier import ProgressCallback
 from shardlift.reindex.rebuilder import IndexRebuilder
 from shardlift.reindex.requests import RebuildRequests
 from shardlift.reindex.swap import UnfinishedSwapError
 from shardlift.reindex.system_indices.job_steps import clean_up_hosts_after_rebuild, create_system_index_rebuilder
+from shardlift.reindex.template_shield import remove_shield
 from shardlift.store.database import StoreError
 
 _log = structlog.get_logger(__name__)
@@ -28,7 +30,7 @@ _log = structlog.get_logger(__name__)
 
 async def run_rebuilds(
     ctx: JobContext, job: Job, rebuilds: Sequence[Rebuild], report: Callable[[Mapping[str, object]], Awaitable[None]]
-) -> None:
+) -> list[RebuildResult]:
     """Rebuild the indices one at a time, continuing after a failure and raising the error at the end.
 
     After an error, the caller must call `cancel_rebuilds`, unless the job resumes, as it does after a StoreError.
@@ -42,12 +44,20 @@ async def run_rebuilds(
             await report(current)
             reported.update(current)
 
-    await run_supervised(_rebuild_all(ctx, rebuilds, progress), update_progress)
+    results = {result.index: result for result in job.results}
+    await run_supervised(_rebuild_all(ctx, job, rebuilds, progress, results), update_progress)
+    return [results[rebuild.index] for rebuild in rebuilds]
 
 
-async def _rebuild_all(ctx: JobContext, rebuilds: Sequence[Rebuild], progress: dict[str, object]) -> None:
+async def _rebuild_all(
+    ctx: JobContext,
+    job: Job,
+    rebuilds: Sequence[Rebuild],
+    progress: dict[str, object],
+    results: dict[str, RebuildResult],
+) -> None:
+    """Add each index's result to `results`. A resumed job keeps its warnings, which a second attempt does not see."""
     failures: list[ShardliftError] = []
-    rebuilt: list[str] = []
 
     def record_counts(done: int, total: int) -> None:
         progress.update(done_documents=done, total_documents=total)
@@ -64,8 +74,11 @@ async def _rebuild_all(ctx: JobContext, rebuilds: Sequence[Rebuild], progress: d
                     if rebuild.in_place
                     else index_rebuilder
                 )
-                await rebuilder.rebuild_index(rebuild)
-                rebuilt.append(rebuild.index)
+                result = await rebuilder.rebuild_index(rebuild)
+                if rebuild.index not in results or result.warning:
+                    results[rebuild.index] = result
+                if result.warning:
+                    await ctx.journal.record_job_results(job.id, results.values())
             except StoreError:
                 raise  # The index is not the cause. The job resumes as soon as the database accepts writes.
             except ShardliftError as error:
@@ -76,8 +89,9 @@ async def _rebuild_all(ctx: JobContext, rebuilds: Sequence[Rebuild], progress: d
                     break
             if rebuild.in_place and not any(later.in_place for later in rebuilds[number:]):
                 await clean_up_hosts_after_rebuild(ctx, engine)
+        await ctx.journal.record_job_results(job.id, results.values())
         if failures:
-            raise _summarize_failures(failures, rebuilt)
+            raise _summarize_failures(failures, [results[entry.index] for entry in rebuilds if entry.index in results])
         with report_completed(["all indices were rebuilt"]):
             await _update_claim(ctx, engine, ClusterClaim.release)
 
@@ -87,10 +101,15 @@ def _affects_all_rebuilds(error: ShardliftError) -> bool:
     return is_unreachable or isinstance(error, BusyError | UnfinishedSwapError)
 
 
-def _summarize_failures(failures: Sequence[ShardliftError], rebuilt: Sequence[str]) -> ShardliftError:
+def _summarize_failures(failures: Sequence[ShardliftError], results: Sequence[RebuildResult]) -> ShardliftError:
     first = failures[0]
-    if isinstance(first, BusyError) and not rebuilt:
+    if isinstance(first, BusyError) and not results:
         return first
+    rebuilt = [
+        result.index if result.new == result.index else f"{result.index} as {result.new}"
+        for result in results
+        if result.new
+    ]
     suffix = f"; {len(failures) - 1} more failed" if len(failures) > 1 else ""
     suffix += f"; already rebuilt, with the old index deleted: {format_names(rebuilt)}" if rebuilt else ""
     return ShardliftError(f"{first.message}{suffix}", remedy=first.remedy or "check the log, then try again")
@@ -110,6 +129,7 @@ async def cancel_rebuilds(ctx: JobContext, job: Job) -> None:
                 else index_rebuilder
             )
             await rebuilder.cancel_rebuild(rebuild)
+        await remove_shield(RebuildRequests(ChangeSender.from_journal(ctx.journal, engine)))
         if any(entry.in_place for entry in current.rebuilds):
             await clean_up_hosts_after_rebuild(ctx, engine)
         await _update_claim(ctx, engine, ClusterClaim.release)

@@ -17,10 +17,12 @@ from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.context import AbortedError
 from shardlift.jobs.context import LONG_RETRY_DELAY_S, RETRY_DELAY_S, JobContext, format_error_with_remedy
 from shardlift.messages.formatting import format_names
+from shardlift.messages.rebuilds import describe_new_names
 from shardlift.messages.remedy import Remedy, advise
 from shardlift.model import Cluster, EngineKind, Image, ReindexPlan, Wait, WaitKind
 from shardlift.model.index_roles import IndexRoles
 from shardlift.model.job import Job
+from shardlift.model.reindexing import RebuildResult
 from shardlift.model.requests import build_upgrade_intent
 from shardlift.planning.advice.system_indices import is_system_index
 from shardlift.planning.reindex.plan import (
@@ -64,6 +66,7 @@ async def find_old_indices(
         oldest = min(observation.nodes, key=lambda node: node.release)
         is_elasticsearch = oldest.engine is EngineKind.ELASTICSEARCH
         roles = await engine.indices.fetch_roles() if old and is_elasticsearch else IndexRoles()
+        objects = await engine.objects.read_metadata() if old else None
         bodies = {}
         for index in old:
             # Elasticsearch rejects any request for some system indices, such as the GeoIP databases.
@@ -76,19 +79,16 @@ async def find_old_indices(
         if system_indices and all(node.engine is EngineKind.OPENSEARCH for node in observation.nodes):
             checker = SystemIndexChecker(cluster, engine, backend.get_cluster_driver(cluster))
             in_place = await checker.select_indices(observation, bodies)
-            plan = await checker.exclude_unready_indices(plan_rebuilds(observation, image, bodies, in_place), bodies)
+            plan = plan_rebuilds(observation, image, bodies, in_place, objects=objects)
+            plan = await checker.exclude_unready_indices(plan, bodies)
         else:
-            plan = plan_rebuilds(observation, image, bodies, secured=roles.may_be_secured)
+            plan = plan_rebuilds(observation, image, bodies, secured=roles.may_be_secured, objects=objects)
             if plan.rebuilds and await can_read_protected_indices(engine, observation):
                 checker = SystemIndexChecker(cluster, engine, backend.get_cluster_driver(cluster))
                 plan = await checker.exclude_protected_indices(plan)
-        copied = [
-            bodies[rebuild.index]
-            for rebuild in plan.rebuilds
-            if rebuild.new and not rebuild.in_place and rebuild.index in bodies
-        ]
+        copied = [bodies[rebuild.index] for rebuild in plan.rebuilds if rebuild.is_renaming and rebuild.index in bodies]
         plan = exclude_blocked_rebuilds(plan, await find_copy_obstacles(engine.indices, copied))
-        return replace(plan, warnings=tuple(check_role_coverage(plan.rebuilds, roles, oldest.version)))
+        return replace(plan, warnings=(*plan.warnings, *check_role_coverage(plan.rebuilds, roles, oldest.version)))
 
 
 async def find_indices_without_backup(
@@ -142,9 +142,9 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
 
     wait = None
     try:
-        await run_rebuilds(ctx, job, rebuilds, report_progress)
+        results = await run_rebuilds(ctx, job, rebuilds, report_progress)
         ctx.rebuilt.extend(rebuild.index for rebuild in rebuilds)
-        ctx.stages.append(f"Rebuild: finished for {format_names(ctx.rebuilt)}")
+        ctx.stages.append(_describe_results(results))
     except (FencedError, StoreError, AbortedError):
         raise
     except ShardliftError as error:
@@ -155,6 +155,15 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
     if not await ctx.journal.record_job_rebuilds(job.id, ()):
         raise AbortedError("an operator aborted the job")
     return wait or await _explain_refusal(ctx, job, image, plan)
+
+
+def _describe_results(results: Sequence[RebuildResult]) -> str:
+    sentences = (
+        f"Rebuild: finished for {format_names([result.index for result in results])}.",
+        describe_new_names([result.new for result in results if result.new and result.new != result.index]),
+        *(f"Warning: {result.warning}." for result in results if result.warning),
+    )
+    return " ".join(filter(None, sentences))
 
 
 async def _explain_refusal(ctx: JobContext, job: Job, image: Image, plan: ReindexPlan) -> Wait | None:

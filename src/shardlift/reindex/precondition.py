@@ -13,7 +13,10 @@ from typing import Protocol
 from shardlift.errors import ShardliftError
 from shardlift.messages.formatting import pluralize
 from shardlift.model import IndexBody
+from shardlift.model.cluster_objects import ILM_POLICY
 from shardlift.planning.reindex.copy_evidence import UNFILTERED_ACCOUNT
+from shardlift.planning.reindex.definitions import has_same_mappings_and_policy
+from shardlift.planning.reindex.policies import is_replacing_index
 from shardlift.reindex.requests import POLL_INTERVAL_S, RebuildRequests
 
 _PRIMARY_TIMEOUT_S = 120.0
@@ -30,7 +33,7 @@ class OutdatedCopyError(UnusableCopyError):
 
     def __init__(self, cause: str) -> None:
         super().__init__(
-            f"another client {cause}, so the rebuilt index may be missing documents",
+            f"another client {cause}, so the rebuilt index may be out of date",
             remedy="try again, and do not modify the index until it has been rebuilt",
         )
 
@@ -50,25 +53,37 @@ class Copy(Protocol):
 
 
 async def require_deletable(
-    requests: RebuildRequests, original: IndexBody, max_seq_nos: list[int] | None, copy: Copy
+    requests: RebuildRequests, original: IndexBody, max_seq_nos: list[int] | None, copy: Copy | None
 ) -> IndexBody:
     """Return the original as it is now, or raise UnusableCopyError if deleting it could lose data.
 
     `max_seq_nos` were read under the write block, before the documents were copied. They are None only if an earlier
-    release has replaced a backing index without recording them. Raises EngineError if a fact is unknown.
+    release has replaced a backing index without recording them. `copy` is None if the documents are not needed. Raises
+    EngineError if a fact is unknown.
     """
+    if copy is None:
+        return await _fetch_same_index(requests, original)
     await _require_unchanged(requests, original, max_seq_nos)  # otherwise the copy would be blamed for a later write
     await copy.require_complete(original)
     return await _require_unchanged(requests, original, max_seq_nos)  # the copy may have taken long
+
+
+async def _fetch_same_index(requests: RebuildRequests, original: IndexBody) -> IndexBody:
+    current = await requests.indices.fetch_index(original.name)
+    if current is None or (current.uuid, current.data_stream) != (original.uuid, original.data_stream):
+        raise OutdatedCopyError(f"deleted or replaced {original.name}")
+    return current
 
 
 async def _require_unchanged(
     requests: RebuildRequests, original: IndexBody, max_seq_nos: list[int] | None
 ) -> IndexBody:
     name = original.name
-    current = await requests.indices.fetch_index(name)
-    if current is None or (current.uuid, current.data_stream) != (original.uuid, original.data_stream):
-        raise OutdatedCopyError(f"deleted or replaced {name}")
+    if ILM_POLICY in original.settings and is_replacing_index(await requests.indices.fetch_policy_step(name)):
+        raise UnusableCopyError(f"ILM has begun to replace {name}", remedy="try again when that has finished")
+    current = await _fetch_same_index(requests, original)
+    if not has_same_mappings_and_policy(original, current):
+        raise OutdatedCopyError(f"changed the mapping or the lifecycle policy of {name}")
     if not current.is_write_blocked:
         raise OutdatedCopyError(f"removed the write block on {name}")
     if max_seq_nos not in (None, await requests.indices.fetch_max_seq_nos(name, original.primaries)):
@@ -86,7 +101,7 @@ class IndexCopy:
 
     async def require_complete(self, original: IndexBody) -> None:
         indices, name = self.requests.indices, self.index.name
-        await self._wait_for_shards(original)
+        await self.wait_for_shards(original)
         await indices.flush(name)  # its translog may be asynchronous
         stored = await indices.count_stored_documents(original.name, original.primaries)
         copied = await indices.count_stored_documents(name, original.primaries)
@@ -104,18 +119,19 @@ class IndexCopy:
         if current is None or current.uuid != self.index.uuid:
             raise OutdatedCopyError(f"deleted {self.index.name}")
 
-    async def _wait_for_shards(self, original: IndexBody) -> None:
-        """Wait until each shard has a started primary, and as many started copies as in the original."""
+    async def wait_for_shards(self, original: IndexBody, *, replicas: bool = True) -> None:
+        """Wait until each shard has a started primary. With `replicas`, it needs as many copies as in the original."""
         clock, name = self.requests.clock, self.index.name
         start_s = clock.elapsed_s()
         while True:  # bounded by the timeouts
             waited_s = clock.elapsed_s() - start_s
-            await self._require_same_index()
+            await self.requests.retry(self._require_same_index)
             shards = await self.requests.retry(self.requests.engine.fetch_shards)
             started = Counter(copy.group for copy in shards if copy.is_serving)
-            if lost := [shard for shard in range(original.primaries) if not started[name, shard]]:
+            numbers = range(original.primaries)
+            if lost := [shard for shard in numbers if not started[name, shard]]:
                 damage, timeout_s = f"shard {lost[0]} of {name} has no started primary", _PRIMARY_TIMEOUT_S
-            elif any(started[name, shard] < started[original.name, shard] for shard in range(original.primaries)):
+            elif replicas and any(started[name, shard] < started[original.name, shard] for shard in numbers):
                 damage, timeout_s = f"replicas of {name} have not started", _REPLICA_TIMEOUT_S
             else:
                 return

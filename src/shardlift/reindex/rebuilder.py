@@ -3,14 +3,15 @@
 All state is in the cluster, so any process can continue after a crash:
 
 1. Check that the account can read all of the old index, and can remove a write block.
-2. Create the new index. Its marker records which old index it replaces.
+2. Create the new index (`reindex.creation`). Its marker records which old index it replaces.
 3. Block writes to the old index, record its sequence numbers in the marker, and have the engine copy the documents.
 4. Check the account again, and compare the indexed values of a sample (`reindex.value_checks`).
 5. Check both indices (`reindex.precondition`). Delete the old one and give its name to the new one, in a single request
    (`reindex.swap`).
+6. Attach the lifecycle policy, and remove the marker (`reindex.handover`).
 
-An unfinished copy is used only if the old index is still blocked, and has the recorded sequence numbers. Otherwise
-Shardlift deletes it (`reindex.undo`) and starts over.
+An unfinished copy is used only if the old index is still blocked, and has the recorded definition and sequence numbers.
+Otherwise Shardlift deletes it (`reindex.undo`) and starts over.
 """
 
 from __future__ import annotations
@@ -22,55 +23,39 @@ from http import HTTPStatus
 
 import structlog
 
-from shardlift.errors import EngineError, FencedError, RefusedError, ShardliftError, report_completed
+from shardlift.errors import EngineError, FencedError, ShardliftError, report_completed
 from shardlift.execution.changes import ChangeSender
 from shardlift.messages.quoting import request
 from shardlift.messages.remedy import advise
-from shardlift.model import WRITE_BLOCK, IndexBody, Rebuild
-from shardlift.model.changes import ClusterChange, IndexResult
-from shardlift.planning.reindex.copy_evidence import (
-    CopyObstacle,
-    build_protected_index_obstacle,
-    find_filter_obstacle,
-)
-from shardlift.planning.reindex.date_obstacle import DATE_REASON, find_date_obstacle
-from shardlift.planning.reindex.index_conversion import (
-    convert_definition,
-    find_inexact_date_formats,
-    is_from_version_6,
-    list_date_formats,
-)
+from shardlift.model import IndexBody, Rebuild
+from shardlift.model.reindexing import BLOCK_RECORD, RebuildResult
+from shardlift.planning.advice.remedy_requests import format_index_deletion, format_index_update
+from shardlift.planning.reindex.definitions import build_deferred_settings, compute_definition_digest
 from shardlift.planning.reindex.marker import (
     RebuildOwner,
-    add_rebuild_marker,
     get_rebuild_marker,
     has_replaced,
+    is_original_gone,
     is_replacement_for,
-    make_guard_alias,
+    list_guard_aliases,
 )
-from shardlift.planning.reindex.obstacles import has_complete_source
-from shardlift.planning.reindex.plan import (
-    build_deferred_settings,
-    build_replacement_index,
-    find_rollover_alias,
-    find_template_settings,
-)
-from shardlift.planning.rules.rule_input import format_index_setting_request
 from shardlift.reindex.copier import DocumentCopier, ProgressCallback
-from shardlift.reindex.copy_checks import check_document_visibility
-from shardlift.reindex.precondition import IndexCopy, UnusableCopyError, require_deletable
-from shardlift.reindex.requests import RebuildRequests
-from shardlift.reindex.swap import (
-    IndexSwap,
-    UnfinishedSwapError,
-    format_swap_subject,
-    is_snapshot_refusal,
-    write_marker,
+from shardlift.reindex.copy_checks import require_copyable, require_readable
+from shardlift.reindex.creation import create_copy, make_name_conflict_error
+from shardlift.reindex.handover import RebuildHandover
+from shardlift.reindex.precondition import (
+    DamagedCopyError,
+    IndexCopy,
+    OutdatedCopyError,
+    UnusableCopyError,
+    require_deletable,
 )
-from shardlift.reindex.undo import LeftoverCopyError, RebuildUndo
+from shardlift.reindex.requests import RebuildRequests
+from shardlift.reindex.swap import IndexSwap, UnfinishedSwapError, is_snapshot_refusal
+from shardlift.reindex.undo import UNBLOCKING, DamagedOriginalError, LeftoverCopyError, RebuildUndo
 from shardlift.reindex.value_checks import require_same_values
 
-_READ_BLOCK = "index.blocks.read"
+_CREATIONS_MAX = 3
 
 _log = structlog.get_logger(__name__)
 
@@ -85,31 +70,33 @@ class IndexRebuilder:
     def __init__(self, changes: ChangeSender, owner: RebuildOwner, report: ProgressCallback) -> None:
         self._changes = changes
         self._owner = owner
-        self._requests = requests = RebuildRequests(changes)
-        self._indices = requests.indices
-        self.copier = DocumentCopier(requests, report)
+        self._handover = RebuildHandover()
+        self.copier = DocumentCopier(RebuildRequests(changes), report)
 
-    async def rebuild_index(self, rebuild: Rebuild) -> None:
-        """Rebuild an index, or resume an interrupted rebuild. Does nothing if it is already done.
+    async def rebuild_index(self, rebuild: Rebuild) -> RebuildResult:
+        """Rebuild an index, or resume an interrupted rebuild. Changes nothing if it is already done.
 
         After a failure or a cancellation, the old index is unchanged and the new one is deleted. The exception is a
-        swap that may still be applied, which `cancel_rebuild` or the next rebuild completes.
+        swap that may have been applied, which `cancel_rebuild` or the next rebuild completes.
         """
         if rebuild.new is None:
-            await self._delete_index(rebuild.index)
-            return
-        undo = RebuildUndo(self._requests, self.copier, self._owner, rebuild.index, rebuild.new)
+            await self._delete_disposable_index(rebuild)
+            return RebuildResult(rebuild.index, None)
+        undo = self._create_undo(rebuild.index, rebuild.new)
         try:
-            await self._advance(undo)
-        except (FencedError, UnfinishedSwapError):
+            return await self._advance(rebuild, undo)
+        except (FencedError, UnfinishedSwapError, DamagedOriginalError):
             raise
         except asyncio.CancelledError:
-            await asyncio.shield(self._undo_rebuild(undo, keep_pending_swap=True))
+            await asyncio.shield(_undo_rebuild(undo, keep_pending_swap=True))
             raise
         except ShardliftError as error:
             is_unavailable = isinstance(error, EngineError) and error.is_retryable
-            if undo_error := await asyncio.shield(self._undo_rebuild(undo, keep_pending_swap=is_unavailable)):
+            undo_error = await asyncio.shield(_undo_rebuild(undo, keep_pending_swap=is_unavailable))
+            if undo_error is not None and not isinstance(error, LeftoverCopyError):
                 raise ShardliftError(f"{error.message}; {undo_error.message}", remedy=undo_error.remedy) from error
+            if undo.has_deleted_orphan:
+                return _report_missing_index(rebuild.index)
             if undo.may_be_swapping and is_unavailable:
                 raise UnfinishedSwapError(undo.old, undo.new, error) from error
             raise
@@ -118,218 +105,186 @@ class IndexRebuilder:
         """End an unfinished rebuild: complete it if its swap has begun, and otherwise undo it. Raises if that fails."""
         if rebuild.new is None:
             return
-        undo = RebuildUndo(self._requests, self.copier, self._owner, rebuild.index, rebuild.new)
+        undo = self._create_undo(rebuild.index, rebuild.new)
+        requests = undo.requests
         await undo.settle()
-        new = await self._requests.find_index(rebuild.new)
+        new = await requests.find_index(rebuild.new)
         if new is not None and get_rebuild_marker(new).is_foreign(self._owner):
             return
-        old = await self._requests.find_index(rebuild.index)
+        old = await requests.find_index(rebuild.index)
         if old and new and get_rebuild_marker(new).swapping and is_replacement_for(new, old):
-            await self._complete_swap(old, new)
-        error = await self._undo_rebuild(undo)
+            await _complete_swap(requests, old, new)
+        error = await _undo_rebuild(undo)
         is_final = isinstance(error, LeftoverCopyError) and not (error.is_retryable or is_snapshot_refusal(error))
         if error is not None and not is_final:
             raise error
         with suppress(UnusableCopyError):  # both indices stay, and the next rebuild reports why
-            await self._delete_replaced_backing_index(rebuild.index, rebuild.new)
+            await self._finish_swapped_index(undo, waits=False)
 
-    async def _complete_swap(self, old: IndexBody, new: IndexBody) -> None:
-        """Complete a swap that may have been sent. Returns without an error if it was refused, and must be undone."""
-        try:
-            if not has_replaced(new, old) and await self._is_resumable(old, new):
-                await IndexSwap(self._requests, old, new, waits=False).run()
-        except (EngineError, UnusableCopyError) as error:
-            if isinstance(error, EngineError) and error.is_retryable:
-                raise
+    def _create_undo(self, old: str, new: str) -> RebuildUndo:
+        return RebuildUndo(RebuildRequests(self._changes, (old, new)), self.copier, self._owner, old, new)
 
-    async def _advance(self, undo: RebuildUndo) -> None:
-        requests = self._requests
+    async def _advance(self, rebuild: Rebuild, undo: RebuildUndo) -> RebuildResult:
+        requests = undo.requests
         await undo.settle()
         await undo.finish()
-        new = await requests.find_index(undo.new)
-        if (old := await requests.find_index(undo.old)) is None:
-            return
-        if new is not None and not is_replacement_for(new, old):
-            raise _make_name_conflict_error(old.name, new.name)
-        if new is not None and (marker := get_rebuild_marker(new)).is_foreign(self._owner):  # it has lost its claim
-            new = await write_marker(requests, new, marker.assign(self._owner))
-        if new is not None and not has_replaced(new, old) and not await self._is_resumable(old, new):
-            await undo.run()
-            new, old = await requests.find_index(undo.new), await requests.find_index(undo.old)
+        old, new = await requests.find_index(undo.old), await requests.find_index(undo.new)
+        if new is not None and (marker := get_rebuild_marker(new)).rebuilds == undo.old:
+            if marker.is_foreign(self._owner):  # it has lost its claim
+                new = await requests.write_marker(new, marker.assign(self._owner))
+            if not has_replaced(new, old) and not (old and await _is_resumable(requests, old, new)):
+                await undo.run()
+                old, new = await requests.find_index(undo.old), await requests.find_index(undo.new)
+        if old is None and new is None:
+            return _report_missing_index(undo.old)
         if old is not None and not has_replaced(new, old):
-            if new is None or not get_rebuild_marker(new).swapping:
-                _require_exact_date_formats(old)
-                await self._require_access(old)
-                new = await self._copy_index(old, new or await self._create_new_index(old, undo.new))
+            if new is None:
+                await require_copyable(requests, old)
+                old, new = await self._create_and_block(rebuild, undo)
+            elif not is_replacement_for(new, old):
+                raise make_name_conflict_error(old.name, new.name)
+            if not get_rebuild_marker(new).swapping:
+                new = await self._copy_index(requests, rebuild, old, new)
             await IndexSwap(requests, old, new).run()
-        await self._delete_replaced_backing_index(undo.old, undo.new)
+        warning = await self._finish_swapped_index(undo, waits=True)
         _log.info("index rebuilt", index=undo.old, new=undo.new)
+        return RebuildResult(undo.old, undo.new, warning)
 
-    async def _is_resumable(self, old: IndexBody, new: IndexBody) -> bool:
-        """Return whether the old index has not changed since an earlier process began to copy it."""
-        recorded = get_rebuild_marker(new).max_seq_nos
-        is_half_undone = any(make_guard_alias(new.name, unblocks=value) in new.aliases for value in (True, False))
-        if recorded is None or not old.is_write_blocked or is_half_undone or _has_untranslated_dates(old, new):
-            return False
-        return recorded == await self._fetch_max_seq_nos(old)
+    async def _create_and_block(self, rebuild: Rebuild, undo: RebuildUndo) -> tuple[IndexBody, IndexBody]:
+        """Create the copy, and block writes to the original. Return both, with the same definition.
 
-    async def _fetch_max_seq_nos(self, index: IndexBody) -> list[int]:
-        return await self._requests.retry(lambda: self._indices.fetch_max_seq_nos(index.name, index.primaries))
-
-    async def _require_access(self, old: IndexBody) -> None:
-        """Raise RefusedError unless the account can read all of the index, and remove a write block from it."""
-        await self._require_readable(old)
-        if old.is_write_blocked:
-            return
-        try:
-            await self._requests.retry(lambda: self._probe_settings_privilege(old.name))
-        except EngineError as error:
-            if error.status == HTTPStatus.FORBIDDEN:
-                _raise_if_rebuild_blocked(old, build_protected_index_obstacle(error.message))
-            raise
-
-    async def _probe_settings_privilege(self, index: str) -> None:
-        """Remove a block that the index lacks, which is harmless however late the request arrives.
-
-        The security plugin lets an account block a protected index, but not unblock it.
+        Until the block, a client's document can still add a field to the original's mapping.
         """
-        self._changes.check_lease()
-        await self._indices.put_settings(index, {_READ_BLOCK: None})
+        requests = undo.requests
+        for _ in range(_CREATIONS_MAX):
+            new = await create_copy(requests, self._owner, rebuild, undo.new)
+            if not (await requests.fetch_index(undo.old)).is_write_blocked:
+                await requests.put_settings(undo.old, {BLOCK_RECORD: undo.new})
+            # Do this even if an operator has set the block, because earlier writes may still be in flight.
+            await requests.retry(lambda: self._changes.block_writes(undo.old))
+            old = await requests.fetch_index(undo.old)
+            if is_replacement_for(new, old) and get_rebuild_marker(new).digest == compute_definition_digest(old):
+                max_seq_nos = await _fetch_max_seq_nos(requests, old)
+                return old, await requests.write_marker(new, replace(get_rebuild_marker(new), max_seq_nos=max_seq_nos))
+            await undo.run()
+        raise OutdatedCopyError(f"keeps changing the mapping or the settings of {undo.old}")
 
-    async def _require_readable(self, old: IndexBody) -> None:
-        retry = self._requests.retry
-        _raise_if_rebuild_blocked(old, find_filter_obstacle(old, await retry(self._indices.fetch_read_filters)))
-        _raise_if_rebuild_blocked(old, await retry(lambda: check_document_visibility(self._indices, old)))
-
-    async def _create_new_index(self, old: IndexBody, new: str) -> IndexBody:
-        await self._changes.settle(format_swap_subject(new))  # the swap of an undone copy must not meet this one
-        await self._roll_over(old)
-        if not (nodes := await self._requests.retry(self._requests.engine.fetch_nodes)):
-            raise EngineError("no node reported its version", remedy="try again when the nodes respond")
-        oldest = min(nodes, key=lambda node: node.release)
-        definition = convert_definition(build_replacement_index(old, new), oldest.engine, oldest.version)
-        marker = get_rebuild_marker(definition).assign(self._owner)
-        definition = replace(definition, mappings=add_rebuild_marker(definition.mappings, marker))
-        change = ClusterChange.of_index(new, f"create {new}", IndexResult(new))
-        try:
-            await self._requests.send(change, lambda: self._indices.create(definition))
-        except EngineError as error:
-            if error.status != HTTPStatus.BAD_REQUEST:
-                raise
-            raise EngineError(
-                f"the engine refused to create a copy of {old.name}, which is unchanged: {error.message}",
-                status=error.status,
-                remedy=advise(
-                    "fix that and try again, or reindex it into an index with a corrected definition; "
-                    "`shardlift docs paths#old-indices` shows how, and when a write block is enough"
-                ),
-            ) from error
-        created = await self._requests.fetch_index(new)
-        if not is_replacement_for(created, old):
-            raise _make_name_conflict_error(old.name, new)
-        return created
-
-    async def _roll_over(self, old: IndexBody) -> None:
-        """Make clients write to a new index that the engine names. A name derived from ours would match no template."""
-        name = find_rollover_alias(old)
-        stream = old.data_stream
-        if stream and await self._requests.retry(lambda: self._indices.fetch_write_index(stream)) == old.name:
-            name = stream
-        if name is not None:
-            await self._requests.retry(lambda: self._changes.roll_over(name, old.name), resends=False)
-
-    async def _copy_index(self, old: IndexBody, new: IndexBody) -> IndexBody:
-        """Block writes, fill and verify the new index, and return it with its current marker."""
-        requests = self._requests
-        await self._override_template_settings(new)
-        # Do this even after a crash, or if an operator set the block, because earlier writes may still be in flight.
-        await requests.retry(lambda: self._changes.block_writes(old.name))
-        if (marker := get_rebuild_marker(new)).max_seq_nos is None:
-            new = await write_marker(requests, new, replace(marker, max_seq_nos=await self._fetch_max_seq_nos(old)))
-        await self.copier.copy_documents(old.name, new.name)
-        rolled_over_ms = await requests.retry(lambda: self._indices.fetch_rollover_time_ms(old.name))
-        if settings := build_deferred_settings(old, blocked=marker.blocked, rolled_over_ms=rolled_over_ms):
-            await requests.retry(lambda: self._changes.put_index_settings(new.name, settings))
-        await self._require_readable(old)  # the account's roles may have changed during the copy
-        copy = IndexCopy(requests, new)
-        await requests.retry(lambda: require_deletable(requests, old, get_rebuild_marker(new).max_seq_nos, copy))
+    async def _copy_index(
+        self, requests: RebuildRequests, rebuild: Rebuild, old: IndexBody, new: IndexBody
+    ) -> IndexBody:
+        """Fill and verify the new index, and return it."""
+        deferred = build_deferred_settings(old)
+        await requests.put_settings(new.name, dict.fromkeys(deferred))  # an earlier attempt may have added them
+        await self.copier.copy_documents(old, new.name, rebuild.size_bytes)
+        await requests.put_settings(new.name, deferred)
+        await require_readable(requests, old)  # the account's roles may have changed during the copy
+        max_seq_nos = get_rebuild_marker(new).max_seq_nos
+        # The sample would only report the symptoms of an incomplete copy.
+        await requests.retry(lambda: require_deletable(requests, old, max_seq_nos, IndexCopy(requests, new)))
         await require_same_values(requests, old, new.name)
         return new
 
-    async def _override_template_settings(self, new: IndexBody) -> None:
-        """Override any index template settings that would alter documents copied into the new index.
+    async def _finish_swapped_index(self, undo: RebuildUndo, *, waits: bool) -> str:
+        """Take the steps that follow the swap, if it has happened. Return a warning, or an empty string."""
+        requests = undo.requests
+        old, new = await requests.find_index(undo.old), await requests.find_index(undo.new)
+        if new is None or get_rebuild_marker(new).rebuilds != undo.old or not has_replaced(new, old):
+            return ""
+        with report_completed([f"{new.name} has replaced {undo.old}"]):
+            if old is not None and not is_original_gone(new, old):
+                await _delete_replaced_backing_index(requests, old, IndexCopy(requests, new, waits))
+            warning = await self._handover.run(requests, new.name)
+        if warning:
+            _log.warning("rebuilt index needs attention", index=new.name, warning=warning)
+        return warning
 
-        Raises RefusedError if a template disables or filters `_source`.
-        """
-        if not has_complete_source(new):
-            raise RefusedError(
-                f"an index template disables or filters _source in {new.name}, so the copy would lose fields",
-                remedy=f"change the template's index patterns so that they do not match {new.name}, then try again",
-            )
-        if settings := find_template_settings(new):
-            await self._requests.retry(lambda: self._changes.put_index_settings(new.name, settings))
-
-    async def _delete_replaced_backing_index(self, old_name: str, new_name: str) -> None:
-        """Delete a backing index that has left its data stream. Raises UnusableCopyError if it must stay."""
-        old = await self._requests.find_index(old_name)
-        new = None if old is None else await self._requests.find_index(new_name)
-        if old is None or new is None or not (is_replacement_for(new, old) and has_replaced(new, old)):
-            return
-        requests = self._requests
-        max_seq_nos = get_rebuild_marker(new).max_seq_nos
-
-        async def check_and_delete() -> None:
-            await require_deletable(requests, old, max_seq_nos, IndexCopy(requests, new))
-            await self._changes.delete_index(old.name)
-
-        with report_completed([f"{new.name} has replaced {old.name} in its data stream"]):
-            await requests.retry(check_and_delete, resends=False)
-
-    async def _delete_index(self, name: str) -> None:
-        await self._requests.retry(lambda: self._changes.delete_index(name), resends=False)
-
-    async def _undo_rebuild(self, undo: RebuildUndo, *, keep_pending_swap: bool = False) -> ShardliftError | None:
-        """Undo the rebuild, and return an error instead of raising it. The next attempt continues from there."""
-        try:
-            await undo.run(keep_pending_swap=keep_pending_swap)
-        except FencedError:
-            return None  # another process continues
-        except LeftoverCopyError as error:
-            _log.warning("incomplete index remains", index=undo.new, error=error.message)
-            return error
-        except ShardliftError as error:
-            remedy = advise("try again, or allow writes: {}", format_index_setting_request(undo.old, WRITE_BLOCK, None))
-            if undo.may_be_swapping:
-                remedy = advise("try again. Do not delete {}, and keep the write block", undo.new)
-            elif isinstance(error, EngineError) and error.status == HTTPStatus.FORBIDDEN:
-                remedy += ". On OpenSearch, a protected index accepts this request only with the admin certificate"
-            _log.error("index may reject writes", index=undo.old, error=error.message, remedy=remedy)
-            return ShardliftError(f"{undo.old} may still reject writes, because {error.message}", remedy=remedy)
-        return None
+    async def _delete_disposable_index(self, rebuild: Rebuild) -> None:
+        """Delete an index whose documents are not needed, unless the engine has already created it again."""
+        requests = RebuildRequests(self._changes)
+        old = await requests.find_index(rebuild.index)
+        if old is not None and rebuild.uuid in {None, old.uuid}:
+            await _delete_original(requests, old, None, None)
 
 
-def _make_name_conflict_error(old: str, new: str) -> RefusedError:
-    return RefusedError(
-        f"the rebuilt index for {old} needs the name {new}, which is already in use",
-        remedy=advise("{} if it is no longer needed, then try again", request("DELETE {}", new)),
-    )
-
-
-def _require_exact_date_formats(old: IndexBody) -> None:
-    """Raise RefusedError for a date pattern that the job's plan did not see, or that an earlier release accepted."""
-    if is_from_version_6(old) and (finding := find_date_obstacle(old, None)) is not None:
-        _raise_if_rebuild_blocked(old, CopyObstacle(DATE_REASON, finding.evidence, finding.remedy))
-
-
-def _has_untranslated_dates(old: IndexBody, new: IndexBody) -> bool:
-    """Return whether an earlier release created the copy, with Joda patterns that java.time may have misread."""
-    if not is_from_version_6(old):
+async def _is_resumable(requests: RebuildRequests, old: IndexBody, new: IndexBody) -> bool:
+    """Return whether the old index has not changed since an earlier process began to copy it."""
+    marker = get_rebuild_marker(new)
+    is_half_undone = not list_guard_aliases(new.name).isdisjoint(new.aliases)
+    is_same = is_replacement_for(new, old) and marker.digest == compute_definition_digest(old)
+    if marker.max_seq_nos is None or not is_same or not old.is_write_blocked or is_half_undone:
         return False
-    expected = list_date_formats(build_replacement_index(old, new.name).mappings)
-    return bool(find_inexact_date_formats(old.mappings)) or not set(expected) <= set(list_date_formats(new.mappings))
+    return marker.max_seq_nos == await _fetch_max_seq_nos(requests, old)
 
 
-def _raise_if_rebuild_blocked(index: IndexBody, obstacle: CopyObstacle | None) -> None:
-    if obstacle is not None:
-        message = f"Shardlift cannot rebuild {index.name}: {obstacle.reason} ({obstacle.evidence})"
-        raise RefusedError(message, remedy=obstacle.remedy)
+async def _fetch_max_seq_nos(requests: RebuildRequests, index: IndexBody) -> list[int]:
+    return await requests.retry(lambda: requests.indices.fetch_max_seq_nos(index.name, index.primaries))
+
+
+async def _complete_swap(requests: RebuildRequests, old: IndexBody, new: IndexBody) -> None:
+    """Complete a swap that may have been sent. Returns without an error if it was refused, and must be undone."""
+    try:
+        if not has_replaced(new, old) and await _is_resumable(requests, old, new):
+            await IndexSwap(requests, old, new, waits=False).run()
+    except (EngineError, UnusableCopyError) as error:
+        if isinstance(error, EngineError) and error.is_retryable:
+            raise
+
+
+async def _delete_replaced_backing_index(requests: RebuildRequests, old: IndexBody, copy: IndexCopy) -> None:
+    """Delete a backing index that has left its data stream. Raises UnusableCopyError if it must stay."""
+    new = copy.index
+    try:
+        await _delete_original(requests, old, get_rebuild_marker(new).max_seq_nos, copy)
+    except UnusableCopyError as error:
+        actions = [
+            {action: {"data_stream": new.data_stream, "index": index.name}}
+            for action, index in (("remove_backing_index", new), ("add_backing_index", old))
+        ]
+        error.remedy = (
+            advise(
+                "repair the copy, or put the original back with {} and only then {}; then try again",
+                request("POST _data_stream/_modify", body={"actions": actions}),
+                format_index_deletion(new.name),
+            )
+            if isinstance(error, DamagedCopyError)
+            else advise(
+                "copy any changes to {}; only then {}, and try again", new.name, format_index_deletion(old.name)
+            )
+        )
+        raise
+
+
+async def _delete_original(
+    requests: RebuildRequests, old: IndexBody, max_seq_nos: list[int] | None, copy: IndexCopy | None
+) -> None:
+    async def check_and_delete() -> None:
+        await require_deletable(requests, old, max_seq_nos, copy)
+        await requests.changes.delete_index(old.name)
+
+    await requests.retry(check_and_delete, resends=False)
+
+
+def _report_missing_index(name: str) -> RebuildResult:
+    warning = f"{name} was not rebuilt, because it no longer exists. If a policy has replaced it, repeat the rebuild"
+    _log.warning("index not rebuilt", index=name, warning=warning)
+    return RebuildResult(name, None, warning)
+
+
+async def _undo_rebuild(undo: RebuildUndo, *, keep_pending_swap: bool = False) -> ShardliftError | None:
+    """Undo the rebuild, and return an error instead of raising it. The next attempt continues from there."""
+    try:
+        await undo.run(keep_pending_swap=keep_pending_swap)
+    except FencedError:
+        return None  # another process continues
+    except (LeftoverCopyError, DamagedOriginalError) as error:
+        _log.warning("incomplete index remains", index=undo.new, error=error.message)
+        return error
+    except ShardliftError as error:
+        remedy = advise("try again, or allow writes: {}", format_index_update([undo.old], UNBLOCKING))
+        if undo.may_be_swapping:
+            remedy = advise("try again. Do not delete {}, and keep the write block", undo.new)
+        elif isinstance(error, EngineError) and error.status == HTTPStatus.FORBIDDEN:
+            remedy += ". On OpenSearch, a protected index accepts this request only with the admin certificate"
+        _log.error("index may reject writes", index=undo.old, error=error.message, remedy=remedy)
+        return ShardliftError(f"{undo.old} may still reject writes, because {error.message}", remedy=remedy)
+    return None

@@ -2,16 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from http import HTTPStatus
+from itertools import repeat
 from typing import TypeVar
 
+from shardlift.engine.failures import CLUSTER_BLOCK
 from shardlift.engine.outcomes import UnknownOutcomeError
 from shardlift.engine.protocol import Engine, IndicesApi
 from shardlift.errors import EngineError, ShardliftError
 from shardlift.execution.changes import ChangeSender, Check
 from shardlift.model import IndexBody
-from shardlift.model.changes import ClusterChange
+from shardlift.model.changes import ClusterChange, IndexResult
+from shardlift.model.reindexing import FLOOD_BLOCK
+from shardlift.planning.reindex.marker import (
+    RebuildMarker,
+    add_rebuild_marker,
+    get_rebuild_marker,
+    remove_rebuild_marker,
+)
 from shardlift.timing.clock import Clock
 
 T = TypeVar("T")
@@ -22,9 +33,15 @@ _RETRY_TIMEOUT_S = 120.0
 
 @dataclass(frozen=True, slots=True)
 class RebuildRequests:
-    """Access to the cluster, under its lease."""
+    """Access to the cluster, under its lease.
+
+    `subjects`: the original and its copy. At the flood stage, OpenSearch and Elasticsearch 7 block changes to their
+    metadata, even those that free the disk. That block is lifted when it is in the way. The engine sets it again at its
+    next check if the disk is still full.
+    """
 
     changes: ChangeSender
+    subjects: tuple[str, ...] = ()
 
     @property
     def engine(self) -> Engine:
@@ -47,6 +64,29 @@ class RebuildRequests:
             raise ShardliftError(f"another client deleted {name}", remedy="try again")
         return index
 
+    async def put_settings(self, name: str, settings: Mapping[str, object]) -> None:
+        await self.retry(lambda: self.changes.put_index_settings(name, settings))
+
+    async def remove_alias(self, name: str, alias: str) -> None:
+        change = ClusterChange.of_index(name, f"remove the alias {alias}", IndexResult(name, aliases={alias: False}))
+        await self.send(change, lambda: self.indices.remove_alias(name, alias))
+
+    async def write_marker(self, new: IndexBody, marker: RebuildMarker) -> IndexBody:
+        """Store a marker in the new index, and return the updated index."""
+        updated = replace(new, mappings=add_rebuild_marker(new.mappings, marker))
+        await self._put_meta(updated)
+        return updated
+
+    async def remove_marker(self, name: str) -> None:
+        """Remove the marker of an index, if it still exists. Clients may have changed its mapping by now."""
+        if (index := await self.find_index(name)) is not None and get_rebuild_marker(index).rebuilds is not None:
+            await self._put_meta(replace(index, mappings=remove_rebuild_marker(index.mappings)))
+
+    async def _put_meta(self, index: IndexBody) -> None:
+        result = IndexResult(index.name, meta=index.mappings["_meta"])
+        change = ClusterChange.of_index(index.name, f"record the state of the rebuild in {index.name}", result)
+        await self.send(change, lambda: self.indices.put_meta(index))
+
     async def send(
         self, change: ClusterChange, request: Callable[[], Awaitable[T]], is_applied: Check | None = None
     ) -> T | None:
@@ -66,4 +106,25 @@ class RebuildRequests:
             except EngineError as error:
                 if not error.is_retryable or overdue or (isinstance(error, UnknownOutcomeError) and not resends):
                     raise
+                if await self.lift_flood_blocks(error):
+                    continue
             await self.clock.sleep(POLL_INTERVAL_S)
+
+    async def lift_flood_blocks(self, error: EngineError) -> bool:
+        """Lift the flood-stage block of the subjects if it has caused the error. Return whether to retry at once."""
+        if CLUSTER_BLOCK not in error.types or error.status != HTTPStatus.TOO_MANY_REQUESTS:
+            return False
+        is_lifted = False
+        for name in self.subjects:
+            with suppress(EngineError):  # the next attempt tries again
+                index = await self.indices.fetch_index(name)
+                if index is not None and FLOOD_BLOCK in index.settings:
+                    await self.changes.put_index_settings(name, {FLOOD_BLOCK: None})
+                    is_lifted = True
+        return is_lifted
+
+
+def iter_poll_intervals() -> Iterator[float]:
+    """Yield pauses in seconds, forever. They start short, because most indices are small."""
+    yield from (0.1, 0.2, 0.4, 0.8)
+    yield from repeat(POLL_INTERVAL_S)

@@ -49,7 +49,7 @@ class ReindexService:
         Raises the same errors as `find_old_indices`.
         """
         plan = await self._plan_rebuilds(cluster, image, system_indices=system_indices)
-        copied = [rebuild.index for rebuild in plan.rebuilds if rebuild.new is not None and not rebuild.in_place]
+        copied = [rebuild.index for rebuild in plan.rebuilds if rebuild.is_renaming]
         return replace(plan, not_in_snapshot=await find_indices_without_backup(self._backend, cluster, copied))
 
     @needs_permission(Permission.REBUILD_INDICES)  # A rebuild deletes the old indices.
@@ -77,12 +77,27 @@ class ReindexService:
         return convert_job_to_operation(await self._add_job(cluster, image.id, plan.rebuilds), cluster.name)
 
     async def _plan_rebuilds(self, cluster: Cluster, image: Image, *, system_indices: bool) -> ReindexPlan:
-        """Plan the index rebuilds. If none is left, those of an interrupted job are repeated, so that it cleans up."""
+        """Plan the index rebuilds. If none is left, those of an interrupted job are repeated, so that it cleans up.
+
+        A rebuild that no job tracks is also completed, even if its original is gone.
+        """
         plan = await self._plan_old_indices(cluster, image, system_indices=system_indices)
-        for job in () if plan.rebuilds else await self._jobs.list_running(cluster.id):
+        running = await self._jobs.list_running(cluster.id)
+        for job in running:
             if job.kind is JobKind.REINDEX:
-                return replace(plan, rebuilds=job.rebuilds)
-        return plan
+                return plan if plan.rebuilds else replace(plan, rebuilds=job.rebuilds)
+        unfinished: tuple[Rebuild, ...] = ()
+        owner = get_rebuild_owner(self._admission.create_claim(cluster))
+        async with self._backend.open_engine(cluster) as engine:
+            try:
+                unfinished = await _find_unfinished_copies(engine, owner)
+            except EngineError as error:
+                if error.is_retryable:  # a plan needs no permission to read mappings
+                    raise
+        known = {rebuild.index for job in running for rebuild in job.rebuilds}
+        known |= {*(rebuild.index for rebuild in plan.rebuilds), *(finding.subject for finding in plan.findings)}
+        untracked = (rebuild for rebuild in unfinished if rebuild.index not in known)
+        return replace(plan, rebuilds=(*untracked, *plan.rebuilds))
 
     async def _plan_old_indices(self, cluster: Cluster, image: Image, *, system_indices: bool) -> ReindexPlan:
         """Plan the rebuilds that the cluster needs.
@@ -149,7 +164,7 @@ class ReindexService:
             cluster = await self._store.load_cluster(cluster_id)
             claim = self._admission.create_claim(cluster)
             async with self._backend.open_engine(cluster) as engine:
-                incomplete = await _find_incomplete_rebuilds(engine, get_rebuild_owner(claim))
+                incomplete = await _find_unfinished_copies(engine, get_rebuild_owner(claim))
             known = (
                 {rebuild.index for job in await self._jobs.list_running(cluster_id) for rebuild in job.rebuilds}
                 if incomplete
@@ -171,12 +186,17 @@ class ReindexService:
         return True
 
 
-async def _find_incomplete_rebuilds(engine: Engine, owner: RebuildOwner) -> tuple[Rebuild, ...]:
-    """Return the rebuilds of this owner, or of none, whose new index exists beside the old one."""
+async def _find_unfinished_copies(engine: Engine, owner: RebuildOwner) -> tuple[Rebuild, ...]:
+    """Return the unfinished rebuilds of this owner, or of none.
+
+    Earlier releases left the marker in a finished index, so theirs count only while the old index exists.
+    """
     rebuilds = []
     for new in await engine.indices.list_rebuilt_indices():
         marker = get_rebuild_marker(new)
         old = str(marker.rebuilds)
-        if not marker.is_foreign(owner) and await engine.indices.fetch_index(old) is not None:
-            rebuilds.append(Rebuild(old, new.name))
+        if marker.is_foreign(owner) or old == new.name:
+            continue
+        if not marker.is_from_earlier_release or await engine.indices.fetch_index(old) is not None:
+            rebuilds.append(Rebuild(old, new.name, blocks_writes=False))
     return tuple(rebuilds)

@@ -14,8 +14,8 @@ from shardlift.engine.outcomes import UnknownOutcomeError
 from shardlift.errors import EngineError, ShardliftError
 from shardlift.model import IndexBody
 from shardlift.model.changes import ClusterChange, IndexResult
-from shardlift.planning.reindex.marker import RebuildMarker, add_rebuild_marker, get_rebuild_marker, has_replaced
-from shardlift.planning.reindex.plan import build_replacement_aliases
+from shardlift.planning.reindex.definitions import build_replacement_aliases, find_updated_settings
+from shardlift.planning.reindex.marker import get_rebuild_marker, has_replaced
 from shardlift.reindex.precondition import IndexCopy, UnusableCopyError, require_deletable
 from shardlift.reindex.requests import POLL_INTERVAL_S, RebuildRequests
 
@@ -44,22 +44,13 @@ def format_swap_subject(new: str) -> str:
     return f"swap {new}"
 
 
-async def write_marker(requests: RebuildRequests, new: IndexBody, marker: RebuildMarker) -> IndexBody:
-    """Store a marker in the new index, and return the updated index."""
-    updated = replace(new, mappings=add_rebuild_marker(new.mappings, marker))
-    result = IndexResult(new.name, meta=updated.mappings["_meta"])
-    change = ClusterChange.of_index(new.name, f"record the state of the rebuild in {new.name}", result)
-    await requests.send(change, lambda: requests.indices.put_meta(updated))
-    return updated
-
-
 class IndexSwap:
     """The swap of an old index and its copy. With `waits`, it waits for a running snapshot and the copy's shards."""
 
     def __init__(self, requests: RebuildRequests, old: IndexBody, new: IndexBody, *, waits: bool = True) -> None:
         self._requests = requests
         self._waits = waits
-        self._old = old
+        self._old = self._copied = old
         self._new = new
         self._marker = get_rebuild_marker(new)
         self._has_unanswered_swap = bool(self._marker.swapping)  # an earlier process may have sent one
@@ -84,6 +75,7 @@ class IndexSwap:
     async def _try_swap(self) -> ShardliftError | None:
         """Send the swap until its outcome is known. Return why it was not applied, or None if it was."""
         if not self._marker.swapping:  # until the intent is recorded, an abort can end a wait with an undo
+            await self._copy_updated_settings()
             await self._requests.retry(lambda: self._require_deletable(waits=self._waits))
             await self._record_intent(swapping=True)
         old, new = self._old, self._new.name
@@ -102,9 +94,18 @@ class IndexSwap:
                     return error
                 if (attempts := attempts + 1) == _ATTEMPTS_MAX:
                     raise UnfinishedSwapError(old.name, new, error) from error
-                await self._requests.clock.sleep(_PAUSE_MAX_S)
+                if not await self._requests.lift_flood_blocks(error):
+                    await self._requests.clock.sleep(_PAUSE_MAX_S)
             else:
                 return None
+
+    async def _copy_updated_settings(self) -> None:
+        """Give the copy the settings that an operator or a policy has changed in the original meanwhile."""
+        current = await self._requests.find_index(self._old.name)
+        if current is not None and current.uuid == self._old.uuid:
+            if updates := find_updated_settings(self._copied, current):
+                await self._requests.put_settings(self._new.name, updates)
+            self._copied = current
 
     async def _check_and_send(self) -> None:
         indices = self._requests.indices
@@ -143,4 +144,4 @@ class IndexSwap:
     async def _record_intent(self, *, swapping: bool) -> None:
         if self._marker.swapping is not swapping:
             self._marker = replace(self._marker, swapping=swapping)
-            await write_marker(self._requests, self._new, self._marker)
+            await self._requests.write_marker(self._new, self._marker)

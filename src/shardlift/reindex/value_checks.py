@@ -38,11 +38,7 @@ async def require_same_values(requests: RebuildRequests, old: IndexBody, new: st
     if difference is not None:
         raise RefusedError(
             f"the copy of {old.name} has indexed different values: {difference}; {old.name} was not deleted",
-            remedy=advise(
-                "if an index template matches {}, exclude that name and try again; otherwise reindex it manually, as "
-                "`shardlift docs paths#indexed-values` describes",
-                new,
-            ),
+            remedy=advise("reindex it manually, as `shardlift docs paths#indexed-values` describes"),
         )
 
 

@@ -18,7 +18,7 @@ from shardlift.errors import EngineError, FencedError
 from shardlift.messages.quoting import command, quote_name
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, EngineKind, ObservedNode, Version
-from shardlift.model.cluster_objects import ClusterObjects, ObjectKind, format_object_kind
+from shardlift.model.cluster_objects import ILM_POLICY, ClusterObjects, ObjectKind, format_object_kind
 from shardlift.model.restore import (
     NO_INDICES,
     MissingDependency,
@@ -37,7 +37,7 @@ from shardlift.planning.restore.dependencies import (
     list_streams_without_template,
     sort_by_creation_order,
 )
-from shardlift.planning.restore.lifecycle import ILM_POLICY, ISM_OFF, PolicyAssignment, find_policy_assignments
+from shardlift.planning.restore.lifecycle import ISM_OFF, PolicyAssignment, find_policy_assignments
 from shardlift.planning.restore.plan import RestorePlan
 from shardlift.planning.restore.selection import SYSTEM_PREFIXES
 from shardlift.store.leases import Lease

@@ -25,6 +25,7 @@ class Ailments:
     `failed_logins`: how often a member has rejected them.
     `updates`: the number of writes to each index that have not changed its document count.
     `unflushed`: the indices with copied documents that a power cut could lose.
+    `partial_bytes`: the size of each shard of an index whose reindex task was canceled.
     `delays`: the master's late changes and slow reads.
     """
 
@@ -36,6 +37,7 @@ class Ailments:
     failed_logins: int = 0
     updates: Counter[str] = field(default_factory=Counter)
     unflushed: set[str] = field(default_factory=set)
+    partial_bytes: dict[str, int] = field(default_factory=dict)
     delays: MasterDelays = field(default_factory=MasterDelays)
 
     def is_rejecting_all_logins(self, node: SimNode) -> bool:

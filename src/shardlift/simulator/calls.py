@@ -10,11 +10,14 @@ from typing import TypeVar
 from shardlift.engine.logins import LoginThrottle
 from shardlift.engine.outcomes import ChangeRefusedError, UnknownOutcomeError
 from shardlift.errors import ConnectionProblem, EngineError
+from shardlift.simulator.index_creation import make_refusal
 from shardlift.simulator.interceptors import Interceptor
+from shardlift.simulator.lifecycle import run_policies
 from shardlift.simulator.world import SimWorld
 
 T = TypeVar("T")
 
+_FORBIDDEN = 403
 _NO_MASTER = 503
 _CALL_LATENCY_S = 0.01
 _BLOCKED_READS = frozenset({"repositories", "repository_definitions", "snapshots", "snapshot_runs", "recoveries"})
@@ -49,7 +52,11 @@ class SimCalls:
             with self.world.lock_for_update():
                 self.world.advance()
                 _require_master(self.world)
-                return apply(self.world)
+                if call in self.world.surroundings.forbidden:
+                    raise make_refusal("security_exception", f"action [{call}] is unauthorized", _FORBIDDEN)
+                result = apply(self.world)
+                run_policies(self.world)
+                return result
 
         with _convert_to_refusal():
             await self.interceptor.before_call(call, where, effect=True)

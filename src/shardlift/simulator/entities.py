@@ -8,12 +8,14 @@ from functools import lru_cache
 from typing import Any
 
 from shardlift.model import CopyState, EngineKind, ShardCopy, Version
+from shardlift.model.reindexing import FLOOD_BLOCK, WRITE_BLOCK
 
 ShardId = tuple[str, int]
 """The index name and shard number, shared by all copies of a shard."""
 
 MIB = 2**20
 LOAD_1M = 0.1
+_MAX_DOCS_PER_S = 50_000
 
 
 @dataclass(slots=True)
@@ -264,7 +266,8 @@ class SimIndex:
 
     @property
     def is_writable(self) -> bool:
-        return self.used and not self.closed and self.settings.get("index.blocks.write") != "true"
+        is_blocked = self.settings.get(WRITE_BLOCK) == "true" or FLOOD_BLOCK in self.settings
+        return self.used and not self.closed and not is_blocked
 
     @property
     def has_auto_expand_replicas(self) -> bool:
@@ -326,6 +329,15 @@ class SimReindexTask:
     number: int = 0
     running: bool = True
     failure: str = ""
+
+    @property
+    def effective_rate(self) -> int:
+        return min(self.per_second, _MAX_DOCS_PER_S)
+
+    def count_copied(self, now_s: float) -> float:
+        """Return the number of documents that the task has copied so far."""
+        newly_copied = (now_s - self.since_s) * self.effective_rate if self.running else 0
+        return min(self.copied + newly_copied, self.total)
 
 
 @dataclass(slots=True, eq=False)

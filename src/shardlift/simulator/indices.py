@@ -6,22 +6,31 @@ from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from typing import Any
 
-from shardlift.engine.failures import INDEX_EXISTS, SNAPSHOT_IN_PROGRESS
+from shardlift.engine.failures import SNAPSHOT_IN_PROGRESS
 from shardlift.errors import EngineError
-from shardlift.model import EngineKind, IndexBody, ReindexTask, Version
+from shardlift.model import WRITE_BLOCK, EngineKind, IndexBody, ReindexTask, Version
+from shardlift.model.cluster_objects import PolicyStep
 from shardlift.model.index_roles import IndexRoles
 from shardlift.model.read_filters import ReadFilters
-from shardlift.model.reindexing import DocumentKey, FieldGroup, IndexedValues
-from shardlift.simulator import reindexing
+from shardlift.model.reindexing import FLOOD_BLOCK, HITS_MAX, DocumentKey, FieldGroup, IndexedValues
+from shardlift.simulator import lifecycle, reindexing
 from shardlift.simulator.calls import SimCalls
-from shardlift.simulator.entities import IndexSpec, SimIndex
+from shardlift.simulator.entities import SimIndex
+from shardlift.simulator.flood_stage import require_unblocked
+from shardlift.simulator.index_creation import (
+    CREATED,
+    REPLICAS,
+    SHARDS,
+    create_index,
+    find_write_index,
+    make_refusal,
+    roll_over,
+)
 from shardlift.simulator.world import SimWorld
 
 _BAD_REQUEST = 400
 _NOT_FOUND = 404
-_SHARDS = "index.number_of_shards"
-_REPLICAS = "index.number_of_replicas"
-_CREATED = "index.version.created"
+_PRIORITY_MAX = 2**31 - 1
 _FIRST_WITH_INDEX_VERSIONS = Version(8, 11, 0)  # their IDs do not follow from the release
 
 
@@ -59,6 +68,9 @@ class SimIndices:
 
     async def put_settings(self, name: str, settings: Mapping[str, object]) -> None:
         def apply(world: SimWorld) -> None:
+            _get_index(world, name)
+            if settings.keys() != {FLOOD_BLOCK}:
+                require_unblocked(world, name)
             for key, value in settings.items():
                 world.put_index_setting(name, key, None if value is None else str(value))
 
@@ -66,6 +78,7 @@ class SimIndices:
 
     async def put_meta(self, index: IndexBody) -> None:
         def apply(world: SimWorld) -> None:
+            require_unblocked(world, index.name)
             stored = _get_index(world, index.name)
             stored.mappings = {**stored.mappings, "_meta": deepcopy(index.mappings["_meta"])}
 
@@ -73,7 +86,9 @@ class SimIndices:
 
     async def block_writes(self, name: str) -> None:
         await self._calls.change(
-            "block_writes", name, lambda world: world.put_index_setting(name, "index.blocks.write", "true")
+            "block_writes",
+            name,
+            lambda world: world.put_index_setting(_get_index(world, name).name, WRITE_BLOCK, "true"),
         )
 
     async def wait_for_writes(self, name: str) -> None:
@@ -132,7 +147,7 @@ class SimIndices:
         async with self._calls.read("read_mappings") as world:
             return {name: index.mappings for name, index in world.indices.items()}
 
-    async def start_reindex(self, old: str, new: str, per_second: int) -> str:
+    async def start_reindex(self, old: str, new: str, per_second: int, hits_max: int = HITS_MAX) -> str:  # noqa: ARG002
         return await self._calls.change(
             "begin_reindex", f"{old} {new}", lambda world: reindexing.start_reindex(world, old, new, per_second)
         )
@@ -147,19 +162,17 @@ class SimIndices:
             reindex = world.reindexing.get(task)
             if reindex is None:
                 return ReindexTask(0, 0, running=False, failure="the engine has lost the task")
-            return ReindexTask(
-                int(reindexing.count_copied_documents(world, reindex)), reindex.total, reindex.running, reindex.failure
-            )
+            return ReindexTask(int(reindex.count_copied(world.now_s)), reindex.total, reindex.running, reindex.failure)
 
     async def rethrottle(self, task: str, per_second: int) -> None:
         await self._calls.change("rethrottle", task, lambda world: reindexing.rethrottle(world, task, per_second))
 
     async def cancel_reindex(self, task: str) -> None:
-        await self._calls.change("cancel_reindex", task, lambda world: world.reindexing.pop(task, None))
+        await self._calls.change("cancel_reindex", task, lambda world: reindexing.cancel_reindex(world, task))
 
     async def replace(self, old: str, new: str, aliases: Mapping[str, Mapping[str, Any]]) -> None:
         def apply(world: SimWorld) -> None:
-            _get_index(world, new)
+            _get_standalone_index(world, new)
             if conflicts := [name for name in aliases if name in world.indices and name != old]:
                 raise EngineError(f"POST /_aliases: an index [{conflicts}] exists", status=_BAD_REQUEST)
             _remove_index(world, old)
@@ -191,42 +204,26 @@ class SimIndices:
     async def remove_alias(self, index: str, alias: str) -> None:
         def apply(world: SimWorld) -> None:
             if index in world.indices:
+                require_unblocked(world, index)
                 world.indices[index].aliases.pop(alias, None)
 
         await self._calls.change("remove_alias", index, apply)
 
-    async def fetch_write_index(self, data_stream: str) -> str:
-        async with self._calls.read("write_index", data_stream) as world:
-            return _get_write_index(world, data_stream).name
-
     async def rollover(self, name: str, index: str) -> None:
         def apply(world: SimWorld) -> None:
-            if world.indices[index].rolled_over_ms is not None:
-                return
-            written = (
-                candidate
-                for candidate in world.indices.values()
-                if candidate.aliases.get(name, {}).get("is_write_index")
-            )
-            newest = next(written, None) or _get_write_index(world, name)
-            stem, _, generation = newest.name.rpartition("-")
-            next_name = f"{stem}-{int(generation) + 1:06}"
-            create_index(world, IndexBody(next_name, _build_index_body(newest).settings, newest.mappings))
-            created = world.indices[next_name]
-            created.data_stream, created.used = newest.data_stream, True
-            if name in newest.aliases:
-                created.aliases[name], newest.aliases[name] = {"is_write_index": True}, {"is_write_index": False}
-            newest.used, newest.rolled_over_ms = False, int(world.now_s * 1000)
+            if _get_index(world, index).rolled_over_ms is None:
+                roll_over(world, name)
 
         await self._calls.change("rollover", name, apply)
 
     async def fetch_rollover_time_ms(self, name: str) -> int | None:
         async with self._calls.read("rolled_over_ms", name) as world:
-            return world.indices[name].rolled_over_ms
+            return world.indices[name].rolled_over_ms if name in world.indices else None
 
     async def replace_backing_index(self, data_stream: str, old: str, new: str) -> None:
         def apply(world: SimWorld) -> None:
-            if _get_index(world, old).data_stream != data_stream or _get_write_index(world, data_stream).name == old:
+            removed = _get_index(world, old)
+            if removed.data_stream != data_stream or find_write_index(world, data_stream) is removed:
                 raise EngineError(f"POST /_data_stream/_modify: cannot remove [{old}]", status=_BAD_REQUEST)
             if _get_index(world, new).aliases:
                 raise EngineError(f"POST /_data_stream/_modify: [{new}] has an alias", status=_BAD_REQUEST)
@@ -235,9 +232,30 @@ class SimIndices:
 
         await self._calls.change("replace_in_stream", f"{old} {new}", apply)
 
+    async def fetch_policy_step(self, name: str) -> PolicyStep | None:
+        async with self._calls.read("policy_step", name) as world:
+            return world.surroundings.steps.get(name)
 
-def _make_refusal(kind: str, reason: str, status: int = _BAD_REQUEST) -> EngineError:
-    return EngineError(f"{kind}: {reason}", status=status, types={kind})
+    async def move_to_policy_step(self, name: str, current: PolicyStep, phase: str, action: str) -> None:
+        def apply(world: SimWorld) -> None:
+            lifecycle.move_to_step(world, _get_index(world, name), current, phase, action)
+
+        await self._calls.change("move_to_step", name, apply)
+
+    async def list_followed_indices(self, names: Sequence[str]) -> frozenset[str]:
+        async with self._calls.read("followed_indices") as world:
+            return frozenset(world.surroundings.followed.intersection(names))
+
+    async def has_template(self, name: str) -> bool:
+        async with self._calls.read("has_template", name) as world:
+            return name in world.surroundings.templates
+
+    async def put_empty_template(self, name: str, indices: Sequence[str]) -> None:
+        template = {name: {"index_patterns": list(indices), "priority": _PRIORITY_MAX}}
+        await self._calls.change("put_template", name, lambda world: world.surroundings.templates.update(template))
+
+    async def delete_template(self, name: str) -> None:
+        await self._calls.change("delete_template", name, lambda world: world.surroundings.templates.pop(name, None))
 
 
 def _get_index(world: SimWorld, name: str) -> SimIndex:
@@ -250,11 +268,12 @@ def _require_primaries(world: SimWorld, name: str, primaries: int) -> None:
     """Fail as the client does if the shard statistics omit a primary."""
     _get_index(world, name)
     if not all(world.find_primary((name, shard)) for shard in range(primaries)):
-        raise EngineError(f"GET /{name}/_stats: not all primaries responded")
+        raise EngineError(f"not all primaries of {name} responded")
 
 
 def _get_standalone_index(world: SimWorld, name: str) -> SimIndex:
-    """Return an index for an alias action, which the engine refuses for a backing index."""
+    """Return an index for an alias action, which the engine refuses for a backing index and at the flood stage."""
+    require_unblocked(world, name)
     if (index := _get_index(world, name)).data_stream is not None:
         raise EngineError(f"POST /_aliases: [{name}] is a backing index", status=_BAD_REQUEST)
     return index
@@ -264,40 +283,17 @@ def _remove_index(world: SimWorld, name: str) -> None:
     """Simulate the alias action `remove_index`."""
     _get_standalone_index(world, name)
     if any(index == name for index, _ in world.snapshotting):
-        raise _make_refusal(SNAPSHOT_IN_PROGRESS, f"cannot delete [{name}]")
+        raise make_refusal(SNAPSHOT_IN_PROGRESS, f"cannot delete [{name}]")
     world.delete_index(name)
-
-
-def create_index(world: SimWorld, body: IndexBody) -> None:
-    if body.name in world.indices:
-        raise _make_refusal(INDEX_EXISTS, f"index [{body.name}]")
-    derived = {_SHARDS, _REPLICAS, _CREATED, "index.uuid"}
-    settings = {key: str(value) for key, value in body.settings.items() if key not in derived}
-    shards = int(body.settings.get(_SHARDS, 1))
-    replicas = int(body.settings.get(_REPLICAS, 1))
-    world.create_index(IndexSpec(body.name, shards, replicas, 1, settings))
-    world.indices[body.name].mappings, world.indices[body.name].used = dict(body.mappings), False
-
-
-def _get_write_index(world: SimWorld, data_stream: str) -> SimIndex:
-    """Return the write index of a data stream.
-
-    Only backing indices with the `.ds-` prefix are considered. Indices that were added to the stream later do not have
-    this prefix.
-    """
-    backing_indices = [
-        index for index in world.indices.values() if index.data_stream == data_stream and index.name.startswith(".ds-")
-    ]
-    return max(backing_indices, key=lambda index: index.name)
 
 
 def _build_index_body(index: SimIndex) -> IndexBody:
     base_settings = {
-        _SHARDS: str(index.primaries),
-        _REPLICAS: str(index.replicas),
+        SHARDS: str(index.primaries),
+        REPLICAS: str(index.replicas),
         "index.uuid": f"uuid-of-{index.name}",
     }
     if index.created_by is EngineKind.ELASTICSEARCH and index.created_on < _FIRST_WITH_INDEX_VERSIONS:
-        base_settings[_CREATED] = f"{index.created_on.major}{index.created_on.minor:02}{index.created_on.patch:02}99"
+        base_settings[CREATED] = f"{index.created_on.major}{index.created_on.minor:02}{index.created_on.patch:02}99"
     settings = {**index.settings, **base_settings}
     return IndexBody(index.name, settings, index.mappings, dict(index.aliases), index.data_stream)

@@ -1,9 +1,10 @@
-"""The simulated implementation of `engine.protocol.ObjectsApi`. It supports aliases, but not templates or pipelines."""
+"""The simulated implementation of `engine.protocol.ObjectsApi`. Of all objects, only aliases can be created."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from copy import deepcopy
+from dataclasses import replace
 
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
@@ -22,11 +23,12 @@ class SimObjects:
 
     async def read(self, engine: EngineKind) -> ClusterObjects:
         async with self._calls.read("objects", engine) as world:
-            indices = world.indices.values()
-            return ClusterObjects(
-                aliases={index.name: deepcopy(index.aliases) for index in indices if index.aliases},
-                indices={index.name: IndexLinks(dict(index.settings), index.rolled_over_ms) for index in indices},
-            )
+            return _build_objects(world)
+
+    async def read_metadata(self) -> ClusterObjects:
+        async with self._calls.read("objects") as world:
+            objects = _build_objects(world)
+            return replace(objects, aliases={name: dict.fromkeys(own) for name, own in objects.aliases.items()})
 
     async def create(self, kind: ObjectKind, name: str, body: Body) -> None:
         del body
@@ -42,3 +44,30 @@ class SimObjects:
 
     async def set_ism_policy(self, index: str, policy: str | None) -> None:
         raise EngineError(f"a simulated cluster has no ISM to assign {policy} to {index}", status=_REFUSED)
+
+
+def _build_objects(world: SimWorld) -> ClusterObjects:
+    surroundings, indices = world.surroundings, world.indices.values()
+    definitions: dict[ObjectKind, Mapping[str, Body]] = {
+        ObjectKind.INDEX_TEMPLATE: deepcopy(surroundings.templates),
+        ObjectKind.ILM_POLICY: {name: {"policy": {"phases": own}} for name, own in surroundings.policies.items()},
+    }
+    streams: dict[str, tuple[str, ...]] = {}
+    for index in sorted(indices, key=lambda index: (index.name.startswith(".ds-"), index.name)):
+        if index.data_stream is not None:
+            streams[index.data_stream] = (*streams.get(index.data_stream, ()), index.name)
+    return ClusterObjects(
+        definitions={kind: own for kind, own in definitions.items() if own},
+        aliases={index.name: deepcopy(index.aliases) for index in indices if index.aliases},
+        data_streams=streams,
+        indices={
+            index.name: IndexLinks(
+                dict(index.settings),
+                index.rolled_over_ms,
+                (surroundings.rollovers[index.name],) if index.name in surroundings.rollovers else (),
+                surroundings.steps.get(index.name),
+            )
+            for index in indices
+        },
+        is_ilm_stopped=surroundings.is_ilm_stopped,
+    )

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from shardlift.errors import EngineError
-from shardlift.simulator.entities import SimReindexTask
+from shardlift.model.reindexing import FLOOD_BLOCK
+from shardlift.simulator.entities import SimIndex, SimReindexTask
 from shardlift.simulator.state import SimClusterState
 
-_MAX_DOCS_PER_S = 50_000
 _DOCUMENT_BYTES = 1024  # The document size in a cluster's initial data.
 _NOT_FOUND = 404
 
@@ -34,23 +34,22 @@ def start_reindex(cluster: SimClusterState, old: str, new: str, per_second: int)
 def rethrottle(cluster: SimClusterState, task: str, per_second: int) -> None:
     reindex = cluster.reindexing.get(task)
     if reindex is not None and reindex.running:
-        reindex.copied, reindex.since_s = count_copied_documents(cluster, reindex), cluster.now_s
+        reindex.copied, reindex.since_s = reindex.count_copied(cluster.now_s), cluster.now_s
         reindex.per_second = per_second
         _schedule_completion(cluster, task)
 
 
-def count_copied_documents(cluster: SimClusterState, reindex: SimReindexTask) -> float:
-    """Return the number of documents that a reindex task has copied so far."""
-    if not reindex.running:
-        return reindex.copied
-    newly_copied = (cluster.now_s - reindex.since_s) * min(reindex.per_second, _MAX_DOCS_PER_S)
-    return min(reindex.copied + newly_copied, reindex.total)
+def cancel_reindex(cluster: SimClusterState, task: str) -> None:
+    """End a task. What it has copied so far still takes up disk space."""
+    if (reindex := cluster.reindexing.get(task)) is not None:
+        cluster.ailments.partial_bytes[reindex.new] = cluster.measure_partial_copies().get(reindex.new, 0)
+        del cluster.reindexing[task]
 
 
 def _schedule_completion(cluster: SimClusterState, task: str) -> None:
     reindex = cluster.reindexing[task]
     reindex.number = cluster.allocate_sequence_number()
-    seconds = (reindex.total - reindex.copied) / min(reindex.per_second, _MAX_DOCS_PER_S)
+    seconds = (reindex.total - reindex.copied) / reindex.effective_rate
     cluster.schedule_event(seconds, "reindexed", task, reindex.number)
 
 
@@ -65,23 +64,33 @@ def _finish_reindex(cluster: SimClusterState, task: str, number: int) -> str:
     if reindex.old not in cluster.indices or reindex.new not in cluster.indices:
         reindex.failure = "index_not_found_exception"
         return f"reindexing of {reindex.old} failed"
+    if FLOOD_BLOCK in cluster.indices[reindex.new].settings:
+        reindex.failure = "cluster_block_exception"
+        return f"reindexing of {reindex.old} failed at the flood stage"
     reindex.copied = reindex.total
-    old = cluster.indices[reindex.old]
-    new = cluster.indices[reindex.new]
+    if lost := copy_documents(cluster, cluster.indices[reindex.old], cluster.indices[reindex.new]):
+        reindex.failure = f"unavailable_shards_exception: [{reindex.new}][{lost[-1]}]"
+    return f"{reindex.new} has the documents of {reindex.old}"
+
+
+def copy_documents(cluster: SimClusterState, old: SimIndex, new: SimIndex) -> list[int]:
+    """Give an index the documents of another. Return the shards that could not take them."""
     new.copy_bytes = old.copy_bytes
     cluster.ailments.unflushed.add(new.name)
+    cluster.ailments.partial_bytes.pop(new.name, None)
+    lost = []
     for shard in range(old.primaries):
         source = cluster.shards[old.name, shard]
         target = cluster.shards[new.name, shard]
         holders = [copy for copy in cluster.get_shard_copies((new.name, shard)) if copy.is_active]
         if not holders:
-            reindex.failure = f"unavailable_shards_exception: [{new.name}][{shard}]"
+            lost.append(shard)
             continue
         target.acknowledged, target.in_sync = source.acknowledged, {copy.aid for copy in holders}
         for copy in holders:
             copy.documents = source.acknowledged
     cluster.rebuild_routing_table()
-    return f"{reindex.new} has the documents of {reindex.old}"
+    return lost
 
 
 # These names are stored in simulation files and must not change.

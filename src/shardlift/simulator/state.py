@@ -26,6 +26,7 @@ from shardlift.simulator.entities import (
 )
 from shardlift.simulator.routing import NodeShardUsage, RoutingTable
 from shardlift.simulator.settings import EffectiveSettings
+from shardlift.simulator.surroundings import Surroundings
 from shardlift.timing.clock import Clock
 
 Event = Callable[[], str]
@@ -83,6 +84,7 @@ class SimClusterState:
         self.repository_shared = True
         self.may_verify = True
         self.ailments = Ailments()
+        self.surroundings = Surroundings()
         self.recovers_at_s: float | None = None
         self.clock = clock
         self.speed = 1.0
@@ -142,7 +144,19 @@ class SimClusterState:
         return self.routing.get_node_usage(name, self.indices)
 
     def get_used_bytes(self, node: SimNode) -> int:
-        return node.filler_bytes + self.get_node_usage(node.name).bytes
+        used = node.filler_bytes + self.get_node_usage(node.name).bytes
+        if partial := self.measure_partial_copies():
+            used += sum(partial.get(copy.index, 0) for copy in self.get_allocated_copies(node.name))
+        return used
+
+    def measure_partial_copies(self) -> dict[str, int]:
+        """Return the size of each shard of the indices that an unfinished reindex task has written to."""
+        sizes = dict(self.ailments.partial_bytes)
+        for task in self.reindexing.values():
+            if task.running and task.total and task.old in self.indices:
+                size = int(self.indices[task.old].copy_bytes * task.count_copied(self.now_s) / task.total)
+                sizes[task.new] = max(size, sizes.get(task.new, 0))
+        return sizes
 
     def get_setting(self, key: str) -> str:
         return self.transient.get(key, self.persistent.get(key, self.configured.get(key, "")))

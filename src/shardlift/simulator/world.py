@@ -57,13 +57,22 @@ class SimWorld(SimClusterState):
         super().__init__(nodes, indices, copies, clock)
         self.on_event: Callable[[str], None] = lambda _line: None
         self.storage = Storage()
+        self._is_advancing = False
 
     # Time and events
 
     def advance(self) -> None:
-        """Run all scheduled events that are due."""
+        """Run all scheduled events that are due. An event that changes the cluster does not run the later ones."""
+        if self._is_advancing:
+            return
         self.storage.refresh()
-        until_s = self.clock.elapsed_s()
+        self._is_advancing = True
+        try:
+            self._run_due_events(self.clock.elapsed_s())
+        finally:
+            self._is_advancing = False
+
+    def _run_due_events(self, until_s: float) -> None:
         while self.due and self.due[0][0] <= until_s:
             at_s, _, event = heapq.heappop(self.due)
             self._run_due_writes(at_s)
@@ -189,6 +198,8 @@ class SimWorld(SimClusterState):
         self.advance()
         del self.indices[name]
         self.restores.pop(name, None)
+        self.ailments.partial_bytes.pop(name, None)
+        self.surroundings.forget_index(name)
         self.copies[:] = [copy for copy in self.copies if copy.index != name]
         self.shards = {group: shard for group, shard in self.shards.items() if group[0] != name}
         self.moves = [move for move in self.moves if move.copy.index != name]

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import asdict
 from datetime import datetime
 from typing import Any
 
@@ -15,6 +16,7 @@ from shardlift.messages.remedy import advise
 from shardlift.model import Rebuild, Task, TaskStatus, Wait
 from shardlift.model.comparison import Comparison
 from shardlift.model.job import Job, JobKind, JobStatus, LastHop
+from shardlift.model.reindexing import RebuildResult
 from shardlift.store.cluster_status import find_running_task, make_task_conflict_error, require_available_in_transaction
 from shardlift.store.codec import (
     decode_rebuild,
@@ -150,6 +152,9 @@ class JobJournal(Journal):
         """
         return await self._update_active_job(job_id, rebuilds=[encode_rebuild(rebuild) for rebuild in rebuilds])
 
+    async def record_job_results(self, job_id: str, results: Iterable[RebuildResult]) -> None:
+        await self._update_active_job(job_id, results=[asdict(result) for result in results])
+
     async def record_job_comparison(self, job_id: str, comparison: Comparison) -> None:
         await self._update_active_job(job_id, comparison=to_json(comparison))
 
@@ -220,7 +225,7 @@ async def _insert_job(connection: AsyncConnection, new: Job) -> None:
     if new.kind is not JobKind.UPGRADE and await find_running_task(connection, new.cluster_id) is not None:
         raise make_task_conflict_error(new.cluster_id)
     rebuilds = [encode_rebuild(rebuild) for rebuild in new.rebuilds]
-    values = to_row(job, new, request=encode_request(new.request), rebuilds=rebuilds)
+    values = to_row(job, new, request=encode_request(new.request), rebuilds=rebuilds, results=None)
     # A worker of an earlier release must not rebuild for such a request, because it would copy protected indices.
     values |= {"snapshot": new.request.snapshot, "reindex": new.request.reindex and not new.request.system_indices}
     values |= {"comparison": new.comparison and to_json(new.comparison), "waiting_for": encode_wait(new.waits)}
@@ -234,4 +239,5 @@ def _decode_job(row: Row[Any]) -> Job:
     reindex = row.reindex or row.request.get("system_indices", False)
     request = decode_request({**row.request, "snapshot": row.snapshot, "reindex": reindex})
     rebuilds = tuple(map(decode_rebuild, row.rebuilds))
-    return from_row(Job, row, request=request, last_hop=hop, waits=wait, comparison=comparison, rebuilds=rebuilds)
+    decoded = {"last_hop": hop, "waits": wait, "comparison": comparison, "rebuilds": rebuilds}
+    return from_row(Job, row, request=request, results=row.results or (), **decoded)

@@ -57,9 +57,8 @@ class SavedIndexJournal(Journal):
         return [IndexDocument(*values) for values in json.loads(text)]
 
     async def save_page(self, name: str, page: int, documents: Sequence[IndexDocument]) -> None:
-        await self._save_text(
-            name, page, json.dumps([(document.id, document.source, document.routing) for document in documents])
-        )
+        rows = [(document.id, document.source, document.routing, document.version) for document in documents]
+        await self._save_text(name, page, json.dumps(rows))
 
     async def discard(self, name: str) -> None:
         """Delete the state and all documents of an index."""

@@ -347,6 +347,7 @@ job = Table(
     Column("ended_at", UtcTime),
     Column("comparison", Text),
     Column("worker", Text),
+    Column("results", JSON(none_as_null=True)),
     _build_unique_index("uq_job_running", "cluster_id", "kind", where="status = 'RUNNING' AND NOT aborting"),
 )
 

@@ -33,7 +33,9 @@ async def scene_rebuild(stage: SceneContext) -> None:
         return
     indices = stage.admin.indices
     await stage.create_index("books", {}, pages=1, aliases={"shelf": {}})
-    await stage.send_request("PUT books/_doc/routed?routing=r&refresh=true", {"page": 9})
+    await stage.send_request(
+        "PUT books/_doc/routed?routing=r&refresh=true&version=900&version_type=external", {"page": 9}
+    )
     old = await indices.fetch_index("books")
     assert old is not None
     assert (old.settings["index.number_of_shards"], old.aliases, old.data_stream) == ("1", {"shelf": {}}, None)
@@ -61,6 +63,7 @@ async def scene_rebuild(stage: SceneContext) -> None:
     await indices.flush(NEW.name)
     assert await indices.count_stored_documents(NEW.name, 1) == 11, "a flush also updates the statistics"
     assert await indices.count(NEW.name) == 11
+    await stage.wait_until(f"{NEW.name}/_doc/routed?routing=r", lambda document: document["_version"] == 900)
     await indices.put_settings("books", {WRITE_BLOCK: None})
     await indices.replace("books", NEW.name, {"books": {}, "shelf": {}})
     assert (await indices.fetch_index("books"), await indices.count("shelf")) == (None, 11)
@@ -114,6 +117,26 @@ async def scene_rebuild_marker(stage: SceneContext) -> None:
     updated = replace(before, mappings={**before.mappings, "_meta": {"shardlift": {"max_seq_nos": [1]}}})
     await indices.put_meta(updated)
     assert await indices.fetch_index("books") == updated
+
+
+async def scene_rebuild_surroundings(stage: SceneContext) -> None:
+    """Keep templates away from a new index, and find that an index has neither a follower nor a policy."""
+    if not stage.facts.is_at_least("7.8.0"):
+        return
+    indices = stage.admin.indices
+    await stage.send_request("PUT _template/strict", {"index_patterns": ["rebuilt-*"], "mappings": {"dynamic": False}})
+    assert not await indices.has_template("shield")
+    await indices.put_empty_template("shield", [NEW.name])
+    assert await indices.has_template("shield")
+    await indices.create(NEW)
+    for _ in range(2):
+        await indices.delete_template("shield")
+    await stage.send_request("DELETE _template/strict")
+    created = await indices.fetch_index(NEW.name)
+    assert created is not None
+    assert created.mappings == NEW.mappings
+    assert await indices.list_followed_indices([NEW.name]) == frozenset(), "its own shards have leases"
+    assert await indices.fetch_policy_step(NEW.name) is None
 
 
 async def scene_indexed_values(stage: SceneContext) -> None:
@@ -324,9 +347,9 @@ async def scene_rollover(stage: SceneContext) -> None:
         return
     await stage.send_request("PUT _index_template/events", {"index_patterns": ["events"], "data_stream": {}})
     await stage.send_request("PUT _data_stream/events")
-    first = await indices.fetch_write_index("events")
+    first = ".ds-events-000001"
     await indices.rollover("events", first)
-    assert (first, await indices.fetch_write_index("events")) == (".ds-events-000001", ".ds-events-000002")
+    assert (await stage.admin.objects.read_metadata()).data_streams["events"] == (first, ".ds-events-000002")
     body = await indices.fetch_index(first)
     assert body is not None
     assert body.data_stream == "events"

@@ -231,6 +231,8 @@ async def scene_objects(stage: SceneContext) -> None:
     links = saved.indices["logs-1"]
     assert (links.settings["index.default_pipeline"], "index.creation_date" in links.settings) == ("own", True)
     assert (links.rolled_over_ms is not None) == typeless
+    assert links.routing_shards == 1024 or not typeless
+    assert links.rolled_over_aliases == ("logs",) * typeless
     assert (saved.unreadable, limited.unreadable) == ((), ("alias definitions",) if facts.secured else ())
     assert limited.aliases["logs-1"].keys() == {"logs", "some"}
 

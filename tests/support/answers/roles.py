@@ -19,7 +19,8 @@ UNGRANTED_CALLS = {
             "calls.build_delete_index_call",
         ),
         *("calls.build_write_block_call", "calls.WRITE_TASKS", "calls.build_refresh_call"),
-        "calls.build_flush_index_call",
+        *("calls.build_flush_index_call", "indices.build_template_call", "indices.build_lease_sources_call"),
+        *("cluster_objects.build_policy_step_call", "cluster_objects.build_move_to_step_call"),
         *("indices.build_document_stats_call", "calls.build_put_meta_call", "indexed_values._make_search"),
         *(
             "calls.build_reindex_call",
@@ -30,7 +31,6 @@ UNGRANTED_CALLS = {
         *("calls.build_rethrottle_call", "calls.build_cancel_task_call"),
         *("calls.build_open_scroll_call", "calls.build_next_scroll_page_call", "calls.build_bulk_call"),
         *(
-            "calls.build_get_data_stream_call",
             "calls.build_rollover_call",
             "calls.build_rollover_info_call",
             "calls.build_modify_data_stream_call",

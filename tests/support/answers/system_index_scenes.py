@@ -44,9 +44,11 @@ async def scene_system_indices(stage: SceneContext) -> None:
     valid, invalid = IndexDocument("valid", {"page": 1}, "team"), IndexDocument("invalid", {"page": "secret"})
     assert await api.create_documents(_INDEX, [valid, invalid]) == {"invalid": "mapper_parsing_exception"}
     assert await api.create_documents(_INDEX, [replace(valid, source={"page": 2})]) == {}
+    assert await api.create_documents(_INDEX, [replace(valid, version=7)], keeps_versions=True) == {}
     await stage.admin.indices.flush(_INDEX)
     assert await stage.admin.indices.count(_INDEX) == 1
-    assert [page async for page in api.scroll_documents(_INDEX)] == [[valid]]
+    ((found,),) = [page async for page in api.scroll_documents(_INDEX)]
+    assert (found, found.version) == (valid, 7)
     assert await api.fetch_documents(_INDEX, [valid, invalid]) == [valid, None]
     await api.reload_security([stage.a, stage.b])
     token = replace(build_token_index(), name=".token")

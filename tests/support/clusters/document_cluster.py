@@ -17,7 +17,8 @@ from shardlift.model.system_indices import IndexDocument
 from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.calls import SimCalls
 from shardlift.simulator.engine import SimEngine
-from shardlift.simulator.indices import SimIndices, create_index
+from shardlift.simulator.index_creation import create_index
+from shardlift.simulator.indices import SimIndices
 from shardlift.simulator.world import SimWorld
 
 _PAGE_SIZE = 2
@@ -87,13 +88,19 @@ class DocumentIndices(SimIndices):
     async def fetch_documents(self, index: str, wanted: Sequence[IndexDocument]) -> list[IndexDocument | None]:
         return [self._state.documents[index].get(document.id) for document in wanted]
 
-    async def create_documents(self, index: str, documents: Sequence[IndexDocument]) -> dict[str, str]:
+    async def create_documents(
+        self, index: str, documents: Sequence[IndexDocument], *, keeps_versions: bool = False
+    ) -> dict[str, str]:
         rejected = {doc.id: "mapper_parsing_exception" for doc in documents if doc.id in self._state.invalid}
 
         def apply(_world: SimWorld) -> None:
             for document in documents:
-                if document.id not in rejected:
-                    self._state.documents[index].setdefault(document.id, document)
+                stored = self._state.documents[index].get(document.id)
+                replaces = stored is None or (keeps_versions and stored.version <= document.version)
+                if replaces and document.id not in rejected:
+                    self._state.documents[index][document.id] = (
+                        document if keeps_versions else replace(document, version=1)
+                    )
 
         await self._calls.change("create_documents", index, apply)
         return rejected

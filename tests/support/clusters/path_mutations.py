@@ -80,8 +80,8 @@ def drop_upgrade_option() -> Any:
 def skip_reindex_wait() -> Iterator[None]:
     """Replace the old index with the new one while reindexing is still in progress."""
 
-    async def start_reindex_only(self: DocumentCopier, old: str, new: str) -> None:
-        await self._requests.indices.start_reindex(old, new, self.rate)
+    async def start_reindex_only(self: DocumentCopier, old: IndexBody, new: str, _size_bytes: int | None) -> None:
+        await self._requests.indices.start_reindex(old.name, new, self.rate)
 
     with (
         patch.object(DocumentCopier, "copy_documents", start_reindex_only),
@@ -97,9 +97,9 @@ def undo_unanswered_swap() -> Iterator[None]:
     async def swap_once(self: IndexSwap) -> None:
         await self._check_and_send()
 
-    async def delete_copy(self: RebuildUndo, _old: IndexBody, new: IndexBody) -> None:
+    async def delete_copy(self: RebuildUndo, old: IndexBody, new: IndexBody) -> None:
         await self.requests.indices.delete(new.name)
-        await self._allow_writes()
+        await self._allow_writes(old)
 
     with patch.object(IndexSwap, "run", swap_once), patch.object(RebuildUndo, "_discard_copy", delete_copy):
         yield

@@ -45,6 +45,9 @@ _UNIT = f"{_HOSTS}test_remedies_fix_unit_that_would_not_start"
 _MODULE = "the archives for tests lack the module {}"
 _AGENT, _COMPOSE = "long/hosts/test_agent.py::", "long/compose/"
 _REBUILD = "long/engines/test_reindexing.py::test_remedies_fix_name_conflict_and_leftover_write_block"
+_SERIES = "long/engines/test_twins.py::test_advice_keeps_an_unusual_series_on_its_names"
+_REAL_ILM = "long/engines/test_lifecycle_calls.py::test_advice_starts_ilm_and_removes_a_policy"
+_UNDO, _SIMULATED = "unit/reindex/test_undo.py::", "it runs only on the simulator"
 _ARCHIVED = f"{_REAL}test_printed_requests_remove_archived_cluster_settings"
 _RESTORES, _NO_ISM = "long/engines/test_application_restores.py::", "ISM, of which no build is available"
 _DELETED = f"{_RESTORES}test_restoring_indices_creates_only_their_dependencies"
@@ -142,7 +145,25 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
         1, "long/engines/test_rejection_closed_index.py::test_canary_rejection_preserves_shards_of_closed_index"
     ),
     "obstacles._UNFOLLOW": UnverifiedRemedy(4, _MODULE.format("x-pack-ccr")),
-    "rebuilder._make_name_conflict_error": VerifiedRemedy(1, _REBUILD),
+    "creation.make_name_conflict_error": VerifiedRemedy(1, _REBUILD),
+    "series_advice._advise_rollover": VerifiedRemedy(2, _SERIES),
+    "series_advice._iter_steps": VerifiedRemedy(2, _SERIES),
+    "policies.find_policy_obstacle": VerifiedRemedy(
+        2, _REAL_ILM, "the origination date, which Elasticsearch 6.8 lacks, is reset only on the simulator"
+    ),
+    "policies.warn_about_repeated_phases": VerifiedRemedy(1, _REAL_ILM),
+    "handover._attach_without_date": VerifiedRemedy(
+        1, "unit/reindex/test_policy_handover.py::test_refused_date_causes_a_warning_with_its_request", _SIMULATED
+    ),
+    "rebuilder._delete_replaced_backing_index": VerifiedRemedy(
+        3, f"{_UNDO}test_advice_for_a_backing_index_that_must_stay_lets_the_rebuild_end", _SIMULATED
+    ),
+    "undo._remove_orphan": VerifiedRemedy(
+        1, f"{_UNDO}test_copy_stays_and_is_reported_if_an_operator_has_deleted_the_original", _SIMULATED
+    ),
+    "undo._require_intact_original": VerifiedRemedy(
+        1, f"{_UNDO}test_copy_stays_if_the_original_has_lost_documents", _SIMULATED
+    ),
     "date_obstacle._advise_manual_rebuild": VerifiedRemedy(
         6, "long/engines/test_rebuilt_dates.py::test_dates_from_6_survive_rebuild_or_printed_remedy"
     ),
@@ -150,7 +171,9 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "obstacles.advise_write_block": VerifiedRemedy(
         1, "long/hosts/test_legacy_elasticsearch.py::test_legacy_node_reaches_9_with_all_documents", but="data streams"
     ),
-    "obstacles._check_index_type": UnverifiedRemedy(2, _MODULE.format("searchable-snapshots, and frozen-indices")),
+    "obstacles._check_index_type": UnverifiedRemedy(
+        3, _MODULE.format("searchable-snapshots, frozen-indices, and cross-cluster-replication")
+    ),
     "obstacles._check_index_state": VerifiedRemedy(3),
     "rebuilder._undo_rebuild": VerifiedRemedy(1, _REBUILD),
     "runbook._iter_last_copy_actions": VerifiedRemedy(1, _RUNBOOK),

@@ -12,6 +12,7 @@ import pytest
 
 from shardlift.engine.calls import Call
 from shardlift.engine.client_reindex import ClientReindexer
+from shardlift.engine.parsers import find_reindex_task_id, parse_running_tasks
 
 pytestmark = pytest.mark.slow
 
@@ -28,20 +29,32 @@ class FakeBulkTransport:
     async def request(self, call: Call) -> Any:
         if call.path.endswith("/_bulk"):
             self.requests.append(str(call.body))
-            return {"items": [{"create": {"status": 201}}] * (str(call.body).count("\n") // 2)}
+            return {"items": [{"index": {"status": 201}}] * (str(call.body).count("\n") // 2)}
         first = call.path.endswith("/_search")
-        hits = [{"_id": name, "_source": {"text": text}} for name, text in DOCUMENTS.items()] if first else []
+        hits = (
+            [{"_id": name, "_version": 1, "_source": {"text": text}} for name, text in DOCUMENTS.items()]
+            if first
+            else []
+        )
         return {"_scroll_id": "s", "hits": {"total": {"value": len(DOCUMENTS)}, "hits": hits}}
 
 
 async def test_large_documents_are_split_across_bulk_requests() -> None:
     engine = FakeBulkTransport()
-    copying = ClientReindexer(cast("Any", engine), "old", "new", per_second=1_000_000)
+    copying = ClientReindexer(cast("Any", engine), "old", "new", per_second=1_000_000, hits_max=1000)
     await copying._task
     assert (copying.state.copied, copying.state.failure) == (len(DOCUMENTS), "")
     assert len(engine.requests) > 1
     assert max(len(body.encode()) for body in engine.requests) < 100_000_000
     lines = [json.loads(line) for body in engine.requests for line in body.splitlines()]
     assert {
-        action["create"]["_id"]: source["text"] for action, source in zip(lines[::2], lines[1::2], strict=True)
+        action["index"]["_id"]: source["text"] for action, source in zip(lines[::2], lines[1::2], strict=True)
     } == DOCUMENTS
+
+
+def test_canceled_task_that_stays_listed_is_not_waited_for() -> None:
+    """OpenSearch 2.19 never ends a task that is canceled while the flood stage makes it repeat a bulk request."""
+    task = {"node": "n", "id": 7, "description": "reindex from [old] to [new]"}
+    running, canceled = ({"tasks": [task | {"cancelled": flag}]} for flag in (False, True))
+    assert (find_reindex_task_id(running, "new"), find_reindex_task_id(canceled, "new")) == ("n:7", None)
+    assert parse_running_tasks(canceled) == (), "it would block every upgrade"

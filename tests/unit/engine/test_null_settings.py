@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from shardlift.engine import authentication, parsers, readiness, snapshots
+from shardlift.engine.cluster_objects import parse_cluster_objects
 from shardlift.model import IndexBody, Strategy
-from shardlift.planning.reindex.plan import build_deferred_settings
+from shardlift.planning.reindex.policies import plan_policy_handover
 from shardlift.planning.rules.reallocation import copies_can_return
 from tests.support.clusters.observations import make_rule_input
 
@@ -60,4 +61,5 @@ def test_null_ldap_option_has_its_default():
 def test_rebuilt_index_keeps_its_age_if_origination_date_is_null():
     date = "index.lifecycle.origination_date"
     old = IndexBody("logs", {"index.lifecycle.name": "logs", "index.creation_date": "1000", date: None})
-    assert build_deferred_settings(old, blocked=False, rolled_over_ms=None)[date] == "1000"
+    objects = parse_cluster_objects({"metadata": {"indices": {"logs": {"settings": old.settings}}}})
+    assert plan_policy_handover(old, objects).settings[date] == "1000"

@@ -45,7 +45,7 @@ ENGINE_SPECIFIC = {
         *("readiness.DEPRECATIONS_6", "readiness.parse_v6_deprecations"),
         *("readiness.DATE_FORMATS", "readiness.parse_date_formats"),
         *("restores.PRIVILEGES", "restores.parse_missing_privileges"),
-        *("index_roles.ROLES", "index_roles.parse_index_roles"),
+        *("index_roles.ROLES", "index_roles.parse_index_roles", "cluster_objects.build_move_to_step_call"),
         *("read_filters.PRIVILEGES", "read_filters.parse_privilege_filters"),
         "read_filters._interpret_error",  # long/engines/test_filtered_accounts.py runs it on OpenSearch
     },
@@ -74,8 +74,7 @@ ENGINE_SPECIFIC = {
 # Calls and parsers for Elasticsearch features that none of its test archives has.
 CLASSES = {
     "calls.build_legacy_voting_exclusion_call": "RestAddVotingConfigExclusionAction, from 7.0 to 7.7",
-    "calls.build_get_data_stream_call": "GetDataStreamAction",
-    "indices.RestIndices.fetch_write_index": "GetDataStreamAction.Response",
+    "cluster_objects.build_move_to_step_call": "RestMoveToStepAction; long/engines/test_lifecycle_calls.py runs it",
     "calls.build_modify_data_stream_call": "DataStreamAction",
     "readiness.parse_deprecations": "DeprecationInfoAction.Response",
     "readiness._parse_deprecation": "DeprecationIssue",
@@ -95,6 +94,9 @@ FIELDS = {
     "data_stream_aliases": "DataStreamMetadata",
     "stored_scripts": "ScriptMetadata; long/engines/test_application_restores.py reads real ones",
     **dict.fromkeys(("index_lifecycle", "policies", "policy"), "IndexLifecycleMetadata; the same test"),
+    **dict.fromkeys(("ilm", "phase", "step", "creation_date"), "LifecycleExecutionState"),
+    "operation_mode": "IndexLifecycleMetadata",
+    **dict.fromkeys(("lifecycle_operation", "ilm_operation_mode"), "LifecycleOperationMetadata"),
     "rolesearch_enabled": "LDAPAuthorizationBackend; long/engines/test_logins.py reads a real one",
     "policy_id": "ExplainResponse of ISM",
     "failed_indices": "ISMStatusResponse",

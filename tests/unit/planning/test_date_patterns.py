@@ -8,9 +8,10 @@ import pytest
 
 from shardlift.model import EngineKind, IndexBody, Severity, Version
 from shardlift.planning.paths.upgrade_path import plan_hops
-from shardlift.planning.reindex.forecast import RebuildInput, predict_rebuild_findings
+from shardlift.planning.reindex.definitions import build_replacement_index
+from shardlift.planning.reindex.forecast import RebuildInput, predict_rebuilds
 from shardlift.planning.reindex.index_conversion import convert_definition
-from shardlift.planning.reindex.plan import build_replacement_index, plan_rebuilds
+from shardlift.planning.reindex.plan import plan_rebuilds
 from shardlift.simulator.builder import make_sim_image
 from tests.support.clusters.observations import NAMES, make_observation, make_observed_index, make_observed_node
 from tests.support.planning.joda_formats import EXACT, INEXACT
@@ -109,7 +110,7 @@ def test_path_warns_once_before_its_first_hop(wording):
     observation = observe_index_from_6("6.8.23")
     hops = plan_hops((ES, Version(6, 8, 23)), (ES_7, ES_8, ES_9), observation.indices)
     rebuild_input = RebuildInput({"books": make_mappings("yy-MM-dd")})
-    first, (finding,), last = (predict_rebuild_findings(observation, hop, rebuild_input) for hop in hops)
+    first, (finding,), last = (predict_rebuilds(observation, hop, rebuild_input).warnings for hop in hops)
     assert (first, finding.severity, last) == ((), Severity.WARN, ())
     assert f"{finding.reason}\n{finding.evidence}\n{finding.remedy}" == wording
 

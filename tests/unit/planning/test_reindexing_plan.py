@@ -5,17 +5,21 @@ from __future__ import annotations
 import pytest
 
 from shardlift.model import EngineKind, IndexBody, ObservedIndex, ReindexPlan, Version
+from shardlift.model.cluster_objects import IndexLinks
 from shardlift.planning.estimates.recovery_rate import LoadLevel
-from shardlift.planning.reindex.marker import is_replacement_for
-from shardlift.planning.reindex.plan import (
-    RATE_MAX,
-    RATE_MIN,
+from shardlift.planning.reindex.definitions import (
     build_deferred_settings,
     build_replacement_aliases,
     build_replacement_index,
+    keep_shard_routing,
+)
+from shardlift.planning.reindex.marker import is_replacement_for
+from shardlift.planning.reindex.names import make_rebuilt_index_name
+from shardlift.planning.reindex.plan import (
+    RATE_MAX,
+    RATE_MIN,
     compute_next_reindex_rate,
     find_rebuild_problem,
-    make_rebuilt_index_name,
     plan_rebuilds,
 )
 from shardlift.simulator.builder import make_sim_image
@@ -141,28 +145,21 @@ def test_new_index_inherits_settings_except_internal_ones() -> None:
     assert (new.mappings["properties"], new.mappings["_meta"]["own"]) == ({}, 1)
     assert is_replacement_for(new, old)
     assert not is_replacement_for(new, IndexBody("books", {"index.uuid": "another"}))
-    assert build_deferred_settings(old, blocked=True, rolled_over_ms=None) == {
+    assert build_deferred_settings(old) == {
         "index.default_pipeline": "enrich",
-        "index.lifecycle.name": "logs",
-        "index.lifecycle.origination_date": "1600000000000",
-        "index.blocks.write": "true",
+        "index.final_pipeline": None,
+        "index.blocks.write": None,
     }
-    after_rollover = build_deferred_settings(old, blocked=False, rolled_over_ms=1_700_000_000_000)
-    assert after_rollover["index.lifecycle.origination_date"] == 1_700_000_000_000
-    assert after_rollover["index.lifecycle.indexing_complete"] == "true"
     assert build_replacement_aliases(old) == {"all": {"routing": "x"}, "books": {}}
 
 
-def test_index_that_has_yet_to_roll_over_gets_no_origination_date() -> None:
-    lifecycle = {"index.lifecycle.name": "logs", "index.lifecycle.rollover_alias": "logs"}
-    old = IndexBody("logs-000001", {"index.creation_date": "1600000000000", **lifecycle}, aliases={"logs": {}})
-    assert build_deferred_settings(old, blocked=False, rolled_over_ms=None) == {"index.lifecycle.name": "logs"}
-
-
-def test_backing_index_keeps_origination_date_without_policy() -> None:
-    old = IndexBody(".ds-logs-000001", {"index.creation_date": "1600000000000"}, data_stream="logs")
-    result = build_deferred_settings(old, blocked=False, rolled_over_ms=1_700_000_000_000)
-    assert result == {"index.lifecycle.origination_date": 1_700_000_000_000}
+@pytest.mark.parametrize(
+    ("shards", "routing_shards", "kept"), [(3, 30, "30"), (5, 5, "5"), (3, 768, None), (1, 1, None)]
+)
+def test_copy_routes_documents_like_the_original(shards: int, routing_shards: int, kept: str | None) -> None:
+    definition = IndexBody("new", {"index.number_of_shards": str(shards)})
+    settings = keep_shard_routing(definition, IndexLinks(routing_shards=routing_shards)).settings
+    assert settings.get("index.number_of_routing_shards") == kept
 
 
 def test_swap_always_names_the_copy_so_that_it_fails_without_it() -> None:

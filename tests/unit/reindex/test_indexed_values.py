@@ -13,7 +13,7 @@ import pytest
 from shardlift.errors import EngineError, RefusedError
 from shardlift.model import EngineKind, Rebuild, Version
 from shardlift.simulator.builder import make_sim_image
-from tests.support.clusters.rebuilds import create_rebuilder
+from tests.support.clusters.rebuilds import convert_to_earlier_release, create_rebuilder
 from tests.support.clusters.worlds import Crash, SimulationLab
 
 VIRTUAL_TIME = True
@@ -133,5 +133,6 @@ async def test_copy_with_joda_patterns_from_earlier_release_is_redone(lab: Simul
     with pytest.raises(Crash):
         await rebuild(lab)
     lab.world.indices[NEW].mappings["properties"] = FIELDS
+    convert_to_earlier_release(lab, new=NEW)
     await rebuild(lab)
     assert lab.world.indices[NEW].mappings["properties"]["at"]["format"] == "uuuu-MM-dd"

@@ -16,7 +16,7 @@ from shardlift.model.read_filters import FilterKind, ReadFilter, ReadFilters
 from shardlift.planning.reindex.copy_evidence import find_filter_obstacle
 from shardlift.reindex.rebuilder import IndexRebuilder
 from shardlift.simulator.reindexing import count_documents
-from tests.support.clusters.rebuilds import create_rebuilder
+from tests.support.clusters.rebuilds import convert_to_earlier_release, create_rebuilder
 from tests.support.clusters.worlds import Crash, SimulationLab
 
 VIRTUAL_TIME = True
@@ -118,8 +118,7 @@ async def test_reindex_started_by_older_release_is_redone(lab: SimulationLab) ->
     with pytest.raises(Crash):
         await rebuilder.rebuild_index(REBUILD)
     unchecked = lab.world.indices["rebuilt-2-index-0"]
-    for field in ("unfiltered", "max_seq_nos", "swapping"):
-        del unchecked.mappings["_meta"]["shardlift"][field]
+    convert_to_earlier_release(lab, "unfiltered", "max_seq_nos", "swapping")
     await rebuilder.rebuild_index(REBUILD)
     new = lab.world.indices["rebuilt-2-index-0"]
     assert new is not unchecked

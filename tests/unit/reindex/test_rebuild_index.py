@@ -11,8 +11,9 @@ from shardlift.errors import EngineError, FencedError, RefusedError, ShardliftEr
 from shardlift.model import EngineKind, IndexBody, ReindexPlan, Version
 from shardlift.planning.reindex.plan import list_incompatible_indices, plan_rebuilds
 from shardlift.simulator.builder import make_sim_image
+from shardlift.simulator.index_creation import find_write_index
 from shardlift.simulator.reindexing import count_documents
-from tests.support.clusters.rebuilds import STREAM, create_data_stream, create_rebuilder
+from tests.support.clusters.rebuilds import STREAM, crash_at_each_point, create_data_stream, create_rebuilder
 from tests.support.clusters.worlds import Crash, SimulationLab
 
 VIRTUAL_TIME = True
@@ -34,7 +35,8 @@ async def build_plan(lab: SimulationLab) -> ReindexPlan:
     engine = lab.service.backend.open_engine(lab.cluster)
     observation = await engine.observe()
     bodies = [await engine.indices.fetch_index(index.name) for index in list_incompatible_indices(observation, ES_9)]
-    return plan_rebuilds(observation, ES_9, {body.name: body for body in bodies if body is not None})
+    objects = await engine.objects.read_metadata()
+    return plan_rebuilds(observation, ES_9, {body.name: body for body in bodies if body is not None}, objects=objects)
 
 
 async def rebuild_indices(lab: SimulationLab, check: Callable[[], None] = lambda: None) -> None:
@@ -72,14 +74,7 @@ async def test_rebuild_preserves_documents_aliases_mappings_and_settings(lab: Si
 async def test_crash_at_any_point_loses_no_documents(lab: SimulationLab) -> None:
     make_indices_outdated(lab)
     documents = {name: count_documents(lab.world, name) for name in ("index-0", "index-1")}
-    reached: set[object] = set()
-
-    def crash_once(*point: str) -> None:
-        if point not in reached:
-            reached.add(point)
-            raise Crash
-
-    lab.fault = crash_once
+    reached = crash_at_each_point(lab)
     while (await build_plan(lab)).rebuilds:
         try:
             await rebuild_indices(lab)
@@ -94,29 +89,18 @@ async def test_crash_at_any_point_loses_no_documents(lab: SimulationLab) -> None
 
 async def test_data_stream_stays_writable_and_complete_after_crashes(lab: SimulationLab) -> None:
     await create_data_stream(lab)
-    reached: set[object] = set()
-
-    def crash_once(*point: str) -> None:
-        if point not in reached:
-            reached.add(point)
-            raise Crash
-
-    lab.fault = crash_once
+    reached = crash_at_each_point(lab)
     while (await build_plan(lab)).rebuilds:
         try:
             await rebuild_indices(lab)
         except Crash:
-            assert lab.world.indices[await fetch_write_index(lab)].is_writable
+            assert find_write_index(lab.world, "logs").is_writable
         assert len(reached) < 100, "the rebuild must terminate"
     assert {effect for _, effect, _ in reached} >= {"rollover", "replace_in_stream", "delete_index"}
     members = {name for name, index in lab.world.indices.items() if index.data_stream == "logs"}
     assert f".rebuilt-8-{STREAM[1:]}" in members
     assert STREAM not in lab.world.indices
     assert count_documents(lab.world, f".rebuilt-8-{STREAM[1:]}") == 1
-
-
-async def fetch_write_index(lab: SimulationLab) -> str:
-    return await lab.service.backend.open_engine(lab.cluster).indices.fetch_write_index("logs")
 
 
 @pytest.mark.parametrize("call", ["create_index", "block_writes", "begin_reindex", "replace_index"])

@@ -18,6 +18,7 @@ from tests.support.clusters.rebuilds import (
     OLD,
     REBUILD,
     assert_unchanged,
+    convert_to_earlier_release,
     crash_before,
     create_rebuilder,
     fail_before,
@@ -68,8 +69,7 @@ async def test_abort_completes_a_swap_that_has_begun(lab: SimulationLab) -> None
 async def test_undo_of_earlier_build_fails_if_its_swap_comes_first(lab: SimulationLab, resume: str) -> None:
     documents = count_documents(lab.world, OLD)
     await crash_before(lab, "replace_index")
-    marker = lab.world.indices[NEW].mappings["_meta"]["shardlift"]
-    del marker["max_seq_nos"], marker["swapping"]
+    convert_to_earlier_release(lab, "max_seq_nos", "swapping")
     engine = lab.service.backend.open_engine(lab.cluster)
     delete_copy = engine.indices.delete_copy
 

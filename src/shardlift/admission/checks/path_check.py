@@ -17,7 +17,7 @@ from shardlift.model.index_roles import IndexRoles
 from shardlift.planning.paths.later_hops import predict_rule_input
 from shardlift.planning.paths.upgrade_path import find_upgrade_path, plan_hops
 from shardlift.planning.plan.dry_run import plan_and_forecast
-from shardlift.planning.reindex.forecast import RebuildInput, predict_rebuild_findings
+from shardlift.planning.reindex.forecast import RebuildInput, predict_rebuilds
 from shardlift.planning.reindex.index_conversion import INSPECTED_MAPPING_PATHS
 from shardlift.planning.reindex.plan import list_incompatible_indices, list_indices_without_snapshot
 from shardlift.planning.rules.rule_input import RuleInput
@@ -60,13 +60,17 @@ def make_no_upgrade_path_error(cluster: Cluster, target: Image, via: Sequence[st
 async def fetch_rebuild_input(
     engine: Engine, observation: Observation, target: Image, *, system_indices: bool
 ) -> RebuildInput:
-    """Read the mappings and roles, but only if some index is too old for the path's final target."""
-    if not list_incompatible_indices(observation, target):
+    """Read the mappings, roles and aliases, but only if some index is too old for the path's final target."""
+    if not (old := list_incompatible_indices(observation, target)):
         return RebuildInput()
     roles = await engine.indices.fetch_roles() if target.engine is EngineKind.ELASTICSEARCH else IndexRoles()
     rebuild_input = RebuildInput(roles=roles, system_indices=system_indices)
     try:
-        return replace(rebuild_input, mappings=await engine.indices.fetch_mapping_parts(INSPECTED_MAPPING_PATHS))
+        mappings = await engine.indices.fetch_mapping_parts(INSPECTED_MAPPING_PATHS)
+        objects = await engine.objects.read_metadata()
+        if any(index.name in objects.aliases for index in old):  # the cluster state has only their names
+            objects = await engine.objects.read(EngineKind.ELASTICSEARCH)  # this omits ISM's indices
+        return replace(rebuild_input, mappings=mappings, objects=objects)
     except EngineError as error:
         return replace(rebuild_input, read_error=error.message)
 
@@ -82,9 +86,10 @@ async def check_hops(
     cluster = rule_input.cluster
     planned = plan_hops((cluster.engine, cluster.version), images, rule_input.observation.indices)
     before = await run_in_thread_if_large(
-        rule_input.observation, predict_rebuild_findings, rule_input.observation, planned[0], rebuilds
+        rule_input.observation, predict_rebuilds, rule_input.observation, planned[0], rebuilds
     )
-    checks = [first if rule_input.rebuilds_first else replace(first, findings=(*first.findings, *before))]
+    checks = [first if rule_input.rebuilds_first else replace(first, findings=(*first.findings, *before.warnings))]
+    predictions = [before]
     rule_input = await add_deprecation_logs(hosts, rule_input, images[-1])
     for at, image in enumerate(images[1:], 1):
         later = predict_rule_input(rule_input, planned[: at + 1], images[at - 1])
@@ -95,10 +100,11 @@ async def check_hops(
         known = {_make_key(finding) for check in checks for finding in check.findings}
         check = await run_in_thread_if_large(later.observation, _check_later_hop, later, known)
         between = await run_in_thread_if_large(
-            later.observation, predict_rebuild_findings, rule_input.observation, planned[at], rebuilds
+            later.observation, predict_rebuilds, rule_input.observation, planned[at], rebuilds
         )
-        between += tuple(warn_about_kibana_between_hops(later))
-        checks.append(replace(check, findings=(*between, *check.findings)))
+        predictions.append(between)
+        findings = (*between.warnings, *warn_about_kibana_between_hops(later), *check.findings)
+        checks.append(replace(check, findings=findings))
     return tuple(
         [
             HopReport(
@@ -106,8 +112,9 @@ async def check_hops(
                 check,
                 await _get_download_size(hosts, hop.image),
                 _list_indices_without_backup(hop.rebuild, rule_input),
+                prediction.rebuilds,
             )
-            for hop, check in zip(planned, checks, strict=True)
+            for hop, check, prediction in zip(planned, checks, predictions, strict=True)
         ]
     )
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from shardlift.model import Finding, Forecast, Plan, PlannedHop, Severity, Strategy, TaskKind
+from shardlift.model import Finding, Forecast, Plan, PlannedHop, Rebuild, Severity, Strategy, TaskKind
 from shardlift.model.finding import FindingTag
 from shardlift.planning.paths.versions import find_breaking_changes_url
 from shardlift.planning.recovery_method import RecoveryMethod, choose_recovery_method
@@ -112,12 +112,24 @@ class HopReport:
 
     `download_bytes`: the size of the image, or 0 if it is already downloaded.
     `not_in_snapshot`: the indices to rebuild that have no backup; None if unknown.
+    `rebuilds`: the rebuilds that Shardlift would perform before the hop.
+    `can_snapshot`: the request allows rebuilds, one of them may have no backup, and a snapshot is possible.
     """
 
     hop: PlannedHop
     check: CheckReport
     download_bytes: int
     not_in_snapshot: tuple[str, ...] | None = None
+    rebuilds: tuple[Rebuild, ...] = ()
+    can_snapshot: bool = False
+
+    @property
+    def new_names(self) -> tuple[str, ...]:
+        return tuple(str(rebuild.new) for rebuild in self.rebuilds if rebuild.is_renaming)
+
+    @property
+    def rollovers(self) -> tuple[str, ...]:
+        return tuple(rebuild.rollover for rebuild in self.rebuilds if rebuild.rollover)
 
     @property
     def cannot_rebuild(self) -> tuple[str, ...]:

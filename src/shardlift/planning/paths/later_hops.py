@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from shardlift.model import Cluster, ClusterSettings, HostReport, Image, Observation, ObservedIndex, PlannedHop
-from shardlift.planning.reindex.plan import is_copied_on_rebuild
+from shardlift.planning.reindex.definitions import is_copied_on_rebuild
 from shardlift.planning.rules.archived_settings import find_dropped_settings
 from shardlift.planning.rules.rule_input import RuleInput
 

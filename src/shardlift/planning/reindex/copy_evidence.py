@@ -26,11 +26,19 @@ _PROTECTED_INDEX = (
 
 @dataclass(frozen=True, slots=True)
 class CopyObstacle:
-    """A reason why the copy of an index could be incomplete."""
+    """A reason why the copy of an index could be incomplete, or could not take its place."""
 
     reason: str
     evidence: str
     remedy: str = UNFILTERED_ACCOUNT
+
+
+FOLLOWED_INDEX = CopyObstacle(
+    "another cluster replicates it, and cannot follow a new index",
+    "its shards have a follower's retention lease",
+    "stop the replication on the follower's cluster, rebuild the index, and then replicate the new index. If the "
+    "follower no longer exists, its lease expires by itself, after 12 hours by default",
+)
 
 
 def find_filter_obstacle(index: IndexBody, filters: ReadFilters) -> CopyObstacle | None:

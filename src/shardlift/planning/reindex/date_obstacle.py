@@ -11,6 +11,7 @@ from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name, request
 from shardlift.messages.remedy import Remedy, advise, join_remedies
 from shardlift.model import WRITE_BLOCK, Finding, IndexBody
+from shardlift.model.cluster_objects import ILM_POLICY
 from shardlift.planning.reindex.date_patterns import translate_joda_format
 from shardlift.planning.reindex.index_conversion import find_inexact_date_formats
 from shardlift.planning.reindex.indexed_fields import list_indexed_fields
@@ -18,7 +19,6 @@ from shardlift.planning.reindex.obstacles import build_rebuild_finding
 
 DATE_REASON = "a Joda date pattern has no exact java.time equivalent, so its dates could change"
 _DEFINITION_CHARS_MAX = 20_000
-_LIFECYCLE_POLICY = "index.lifecycle.name"
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ def _advise_manual_rebuild(old: IndexBody, manual: ManualRebuild, names: Collect
     copy = {"source": {"index": old.name}, "dest": {"index": new, "type": "_doc"}}
     statistics, unchecked = _build_date_statistics(old, names)
     comparison = {"size": 0, "aggs": {"indices": {"terms": {"field": "_index"}, "aggs": statistics}}}
-    pipelines = {key: value for key, value in manual.deferred_settings.items() if key != _LIFECYCLE_POLICY}
+    pipelines = {key: value for key, value in manual.deferred_settings.items() if key != ILM_POLICY}
     added = [{"add": {"index": new, "alias": alias, **fields}} for alias, fields in manual.aliases.items()]
     preparation = (
         creation,
@@ -70,7 +70,7 @@ def _advise_manual_rebuild(old: IndexBody, manual: ManualRebuild, names: Collect
         join_remedies(", then ", preparation),
         f", and your queries on {format_names(unchecked)} find the same documents" if unchecked else "",
         request("POST _aliases", body={"actions": [{"remove_index": {"index": old.name}}, *added]}),
-        "; then attach its lifecycle policy again" if _LIFECYCLE_POLICY in manual.deferred_settings else "",
+        "; then attach its lifecycle policy again" if ILM_POLICY in manual.deferred_settings else "",
     )
 
 

@@ -9,7 +9,8 @@ from typing import Any
 
 from shardlift.messages.formatting import format_names, format_release
 from shardlift.messages.remedy import advise
-from shardlift.model import EngineKind, Finding, IndexBody, Observation, PlannedHop, Severity
+from shardlift.model import EngineKind, IndexBody, Observation, PlannedHop, ReindexPlan, Severity
+from shardlift.model.cluster_objects import ClusterObjects, IndexLinks
 from shardlift.model.finding import FindingTag
 from shardlift.model.index_roles import IndexRoles
 from shardlift.planning.advice.system_indices import is_plugin_index
@@ -25,6 +26,7 @@ class RebuildInput:
     """The data for a prediction, besides the observation.
 
     `mappings`: the `INSPECTED_MAPPING_PATHS` of each index that has any. `read_error` is why they are unknown.
+    `objects`: the templates, policies and aliases.
     `system_indices`: whether the request also rebuilds OpenSearch's system indices.
     """
 
@@ -32,33 +34,27 @@ class RebuildInput:
     read_error: str = ""
     roles: IndexRoles = field(default_factory=IndexRoles)
     system_indices: bool = False
+    objects: ClusterObjects = field(default_factory=ClusterObjects)
 
 
-def predict_rebuild_findings(
-    observation: Observation, hop: PlannedHop, rebuild_input: RebuildInput
-) -> tuple[Finding, ...]:
-    """Return the findings that `reindex` would report before this hop.
+def predict_rebuilds(observation: Observation, hop: PlannedHop, rebuild_input: RebuildInput) -> ReindexPlan:
+    """Return the plan that `reindex` would make before this hop.
 
-    All are warnings, because the path can wait before the hop, and some remedies only work at that point.
+    All its findings are warnings, because the path can wait before the hop, and some remedies only work at that point.
     """
     names = set(hop.rebuild)
     indices = tuple(index for index in observation.indices if index.name in names)
     if not indices or not observation.nodes:
-        return ()
+        return ReindexPlan(())
     nodes = tuple(replace(node, engine=hop.engine, version=hop.version) for node in observation.nodes)
-    bodies = {
-        name: IndexBody(
-            name, {"index.uuid": ""}, rebuild_input.mappings.get(name, {}), data_stream=_infer_data_stream(name)
-        )
-        for name in names
-    }
+    bodies = {name: _build_partial_body(name, rebuild_input) for name in names}
     is_opensearch = hop.engine is EngineKind.OPENSEARCH
     in_place = {
         index.name for index in indices if is_opensearch and rebuild_input.system_indices and is_plugin_index(index)
     }
     roles = IndexRoles() if is_opensearch else rebuild_input.roles
     then = replace(observation, nodes=nodes, indices=indices)
-    plan = plan_rebuilds(then, hop.image, bodies, in_place, secured=roles.may_be_secured)
+    plan = plan_rebuilds(then, hop.image, bodies, in_place, secured=roles.may_be_secured, objects=rebuild_input.objects)
     findings = [
         replace(
             finding,
@@ -78,7 +74,15 @@ def predict_rebuild_findings(
                 rule="index_compatible",
             )
         )
-    return *findings, *check_role_coverage(plan.rebuilds, roles, hop.version)
+    warnings = (*findings, *plan.warnings, *check_role_coverage(plan.rebuilds, roles, hop.version))
+    return ReindexPlan(plan.rebuilds, warnings=warnings)
+
+
+def _build_partial_body(name: str, rebuild_input: RebuildInput) -> IndexBody:
+    objects = rebuild_input.objects
+    settings = {"index.uuid": "", **objects.indices.get(name, IndexLinks()).settings}
+    aliases = {alias: body for alias, body in objects.aliases.get(name, {}).items() if body is not None}
+    return IndexBody(name, settings, rebuild_input.mappings.get(name, {}), aliases, _infer_data_stream(name))
 
 
 def _infer_data_stream(index: str) -> str | None:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from shardlift.model import IndexBody
-from shardlift.model.reindexing import DocumentKey, FieldGroup, IndexedValues
+from shardlift.model.reindexing import HITS_MAX, DocumentKey, FieldGroup, IndexedValues
 
 _SAMPLE_SIZE = 200
 _DATE_TYPES = frozenset({"date", "date_nanos", "date_range"})
@@ -59,13 +59,17 @@ def _iter_fields(parent: Mapping[str, Any], prefix: str, nested_path: str | None
         yield from _iter_fields(definition, f"{field.name}.", field.name if field.type == "nested" else nested_path)
 
 
+def get_hits_max(index: IndexBody) -> int:
+    return _limit(index, "index.max_result_window", HITS_MAX)
+
+
 def get_sample_size(index: IndexBody) -> int:
     return _limit(index, "index.max_result_window", _SAMPLE_SIZE)
 
 
 def group_fields(index: IndexBody, fields: Sequence[IndexedField]) -> list[FieldGroup]:
     """Split the comparable fields into searches that stay within the index's limits."""
-    hits_max = _limit(index, "index.max_result_window", 1000)
+    hits_max = get_hits_max(index)
     inner_hits_max = _limit(index, "index.max_inner_result_window", 100)
     fields_max = _limit(index, "index.max_docvalue_fields_search", 100)
     groups = []

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from functools import cached_property
 
-from shardlift.messages.formatting import format_names, format_size
+from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import request
 from shardlift.messages.remedy import advise, join_remedies
 from shardlift.model import (
@@ -18,8 +19,8 @@ from shardlift.model import (
     ObservedNode,
     ShardCopy,
     Version,
-    get_low_watermark_headroom,
 )
+from shardlift.model.observation import OPENSEARCH_LEADER
 from shardlift.planning.advice.remedy_requests import format_index_deletion
 from shardlift.planning.advice.system_indices import (
     UPGRADE_ASSISTANT,
@@ -28,6 +29,7 @@ from shardlift.planning.advice.system_indices import (
     is_system_index,
 )
 from shardlift.planning.paths.versions import can_open_read_only
+from shardlift.planning.reindex.disk_space import CopyPlacement
 from shardlift.planning.reindex.index_conversion import iter_unconvertible_parts
 from shardlift.planning.rules.rule_input import blocks, format_index_setting_request
 
@@ -51,7 +53,6 @@ class RebuildCheck:
         self.oldest = min(observation.nodes, key=lambda node: node.release)
         self._observation = observation
         self._image = image
-        self._free_bytes = _sum_free_bytes(observation)
         self._copies: dict[str, list[ShardCopy]] = {}
         for copy in observation.shards:
             self._copies.setdefault(copy.index, []).append(copy)
@@ -77,15 +78,12 @@ class RebuildCheck:
         return build_rebuild_finding(index.name, *obstacles[0]) if obstacles else None
 
     def _check_disk_space(self, index: ObservedIndex, alternative: str) -> Iterator[tuple[str, str, str]]:
-        size_bytes = self.get_size_bytes(index.name)
-        free_bytes = self._free_bytes
-        if size_bytes is not None and free_bytes is not None and size_bytes > free_bytes:
-            free = format_size(free_bytes)
-            yield (
-                "there is not enough disk space for a second copy of it",
-                f"its size is {format_size(size_bytes)}, and {free} are free below the low watermark",
-                advise("{}free up disk space, or add a data node", alternative),
-            )
+        if obstacle := self._placement.find_obstacle(index.name):
+            yield obstacle.reason, obstacle.evidence, advise("{}{}", alternative, obstacle.remedy)
+
+    @cached_property
+    def _placement(self) -> CopyPlacement:
+        return CopyPlacement(self._observation)
 
 
 def advise_write_block(index: ObservedIndex, image: Image, running: Version) -> str:
@@ -145,13 +143,15 @@ def _check_index_type(index: ObservedIndex, image: Image) -> Iterator[tuple[str,
             request("POST {}/_unfreeze", index.name),
         )
     if index.is_follower:
+        requests = (
+            [request("POST _plugins/_replication/{}/_stop", index.name, body={})]
+            if OPENSEARCH_LEADER in index.settings
+            else [request(template, index.name) for template in _UNFOLLOW]
+        )
         yield (
             "it follows an index in a remote cluster",
             "a CCR follower",
-            advise(
-                "to convert it to a regular index permanently: {}",
-                join_remedies(", ", (request(template, index.name) for template in _UNFOLLOW)),
-            ),
+            advise("to convert it to a regular index permanently: {}", join_remedies(", ", requests)),
         )
     if is_stack_index(index, image):
         yield (
@@ -191,18 +191,3 @@ def _check_index_content(
             name,
             advise("{}reindex it into an index with a shorter name{}", alternative, deletion),
         )
-
-
-def _sum_free_bytes(observation: Observation) -> int | None:
-    """Return the total free bytes below the low watermark on all data nodes, or None if any disk is unknown."""
-    free = 0
-    for node in observation.nodes:
-        if node.is_data_node:
-            if node.disk_total_bytes is None or node.disk_available_bytes is None:
-                return None
-            free += max(
-                0,
-                node.disk_available_bytes
-                - (get_low_watermark_headroom(observation.settings, node.disk_total_bytes) or 0),
-            )
-    return free

@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from shardlift.messages.quoting import request
-from shardlift.model.cluster_objects import Body, ClusterObjects, IndexLinks, ObjectKind
+from shardlift.model.cluster_objects import ILM_POLICY, Body, ClusterObjects, ObjectKind
+from shardlift.planning.lifecycle_dates import parse_ms, predict_deletion_ms
 from shardlift.planning.restore.patterns import PatternIndex
 
-ILM_POLICY = "index.lifecycle.name"
 # Before OpenSearch 3.4, the first of these has no effect without the second.
 ISM_OFF = {f"index.{prefix}.index_state_management.auto_manage": False for prefix in ("plugins", "opendistro")}
 _GRACE_MS = 24 * 3600 * 1000  # an operator needs time to use the data, or to change the policy
-_AGE = re.compile(r"(\d{1,18})(d|h|m|s|ms|micros|nanos)?")
-_UNIT_MS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1000, "ms": 1}
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,11 +51,11 @@ def find_policy_assignments(
     for old, new in restored.items():
         if (index := target.indices.get(new)) is None:
             continue
-        created_ms = _parse_ms(index.settings.get("index.creation_date", "0"))
+        created_ms = parse_ms(index.settings.get("index.creation_date", "0"))
         rolled_ms = index.rolled_over_ms or (now_ms if new in write_indices else created_ms)
         if policy := index.settings.get(ILM_POLICY):
-            due_ms = _predict_ilm_deletion_ms(
-                _get_policy_body(ObjectKind.ILM_POLICY, policy, saved, target), index, created_ms, rolled_ms
+            due_ms = predict_deletion_ms(
+                index, _get_policy_body(ObjectKind.ILM_POLICY, policy, saved, target), rolled_ms
             )
             yield PolicyAssignment(new, ObjectKind.ILM_POLICY, policy, _is_due_soon(due_ms, now_ms), attached=True)
         current = target.ism_policies.get(new) or ism_templates.find_policy(streams.get(new, new), created_ms)
@@ -87,15 +84,6 @@ def _find_write_indices(target: ClusterObjects) -> set[str]:
         for index, definition in members.items()
         if (definition or {}).get("is_write_index", len(members) == 1)
     }
-
-
-def _predict_ilm_deletion_ms(policy: Body, index: IndexLinks, created_ms: int, rolled_ms: int) -> int | None:
-    phases = policy.get("phases", {})
-    if "delete" not in phases.get("delete", {}).get("actions", {}):
-        return None
-    rolls_over = "rollover" in phases.get("hot", {}).get("actions", {})
-    origin_ms = _parse_ms(index.settings.get("index.lifecycle.origination_date", ""))
-    return (origin_ms or (rolled_ms if rolls_over else created_ms)) + _parse_ms(phases["delete"].get("min_age", ""))
 
 
 class _IsmTemplates:
@@ -132,9 +120,7 @@ def _predict_ism_deletion_ms(policy: Body, created_ms: int, rolled_ms: int) -> i
             conditions = transition.get("conditions") or {}
             following = transition["state_name"]
             since = {"min_index_age": created_ms, "min_rollover_age": rolled_ms}
-            at_ms = max(
-                [reached[name], *(since[key] + _parse_ms(conditions[key]) for key in since.keys() & conditions)]
-            )
+            at_ms = max([reached[name], *(since[key] + parse_ms(conditions[key]) for key in since.keys() & conditions)])
             if following not in reached or at_ms < reached[following]:
                 reached[following] = at_ms
                 todo.append(following)
@@ -142,9 +128,3 @@ def _predict_ism_deletion_ms(policy: Body, created_ms: int, rolled_ms: int) -> i
         name for name, state in states.items() if any("delete" in action for action in state.get("actions", ()))
     )
     return min((reached[name] for name in deleting if name in reached), default=None)
-
-
-def _parse_ms(value: str) -> int:
-    """Parse a number with an optional time unit into milliseconds. Return 0 if it is invalid."""
-    match = _AGE.fullmatch(value)
-    return int(match[1]) * _UNIT_MS.get(match[2] or "ms", 0) if match else 0

@@ -12,7 +12,7 @@ from shardlift.model import EngineKind, Finding, ObservedIndex, Readiness
 from shardlift.model.finding import FindingTag, Prediction
 from shardlift.planning.advice.remedy_requests import format_index_deletion, format_index_update
 from shardlift.planning.paths.versions import find_index_incompatibility
-from shardlift.planning.reindex.plan import is_copied_on_rebuild
+from shardlift.planning.reindex.definitions import is_copied_on_rebuild
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_readiness_data, rule
 from shardlift.releases.removed_settings import RemovedSetting, find_removed_setting

@@ -9,7 +9,7 @@ from typing import Any
 
 from shardlift.model import WRITE_BLOCK, IndexBody
 from shardlift.model.system_indices import SavedIndex
-from shardlift.planning.reindex.plan import build_replacement_index
+from shardlift.planning.reindex.definitions import build_replacement_index
 
 _DEFAULT_PIPELINE = "index.default_pipeline"
 _FINAL_PIPELINE = "index.final_pipeline"

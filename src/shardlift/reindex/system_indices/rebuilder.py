@@ -34,10 +34,14 @@ from shardlift.execution.changes import ChangeSender
 from shardlift.messages.formatting import format_names
 from shardlift.model import WRITE_BLOCK, IndexBody, Rebuild
 from shardlift.model.changes import ClusterChange, IndexResult, format_index_subject
+from shardlift.model.reindexing import RebuildResult
 from shardlift.model.system_indices import SavedIndex
 from shardlift.planning.reindex.marker import is_replacement_for
 from shardlift.planning.reindex.obstacles import has_complete_source
+from shardlift.planning.reindex.templates import MatchingTemplate
 from shardlift.reindex.copier import ProgressCallback
+from shardlift.reindex.precondition import require_deletable
+from shardlift.reindex.requests import RebuildRequests
 from shardlift.reindex.system_indices.definitions import (
     build_final_settings,
     build_ingest_blocked_index,
@@ -47,8 +51,9 @@ from shardlift.reindex.system_indices.definitions import (
     has_same_creation_version,
     is_guarded,
 )
-from shardlift.reindex.system_indices.documents import DocumentTransfer
+from shardlift.reindex.system_indices.documents import DocumentTransfer, SavedCopy
 from shardlift.reindex.system_indices.requirements import build_certificate_obstacle, is_security_index
+from shardlift.reindex.template_shield import add_shield, remove_shield, require_requested_definition
 from shardlift.store.database import StoreError
 from shardlift.store.saved_indices import SavedIndexJournal
 
@@ -93,6 +98,7 @@ class SystemIndexRebuilder:
         self._journal = journal
         self._clock = engine.clock
         self._changes = ChangeSender.from_journal(journal, engine)
+        self._requests = RebuildRequests(self._changes)
         self._require_ready = require_ready
         self._documents = DocumentTransfer(engine.indices, engine.system_indices, journal, report)
 
@@ -108,8 +114,8 @@ class SystemIndexRebuilder:
         self._journal.lease.check()
         return self._system_api
 
-    async def rebuild_index(self, rebuild: Rebuild) -> None:
-        """Rebuild an index, or resume its rebuild. Does nothing if it is already done."""
+    async def rebuild_index(self, rebuild: Rebuild) -> RebuildResult:
+        """Rebuild an index, or resume its rebuild. Changes nothing if it is already done."""
         try:
             await self._retry_while_unavailable(lambda: self._advance(rebuild))
         except (FencedError, StoreError):
@@ -125,6 +131,7 @@ class SystemIndexRebuilder:
                 f"the rebuild of {rebuild.index} is unfinished, but its documents are safe: {error.message}",
                 remedy=(error.remedy or "fix the cause") + "; then repeat the rebuild with --system-indices",
             ) from error
+        return RebuildResult(rebuild.index, rebuild.new)
 
     async def cancel_rebuild(self, rebuild: Rebuild) -> None:
         """Make the index complete and writable if its rebuild is unfinished. Raises if that fails."""
@@ -144,7 +151,7 @@ class SystemIndexRebuilder:
             max_seq_nos = await self._block_writes(current)
             _log_step(saved, RebuildStep.BLOCKED)
             saved = await self._save_original_documents(saved, current)
-            saved = await self._replace_index(current, max_seq_nos, saved)
+            saved = await self._replace_index(saved.definition, max_seq_nos, saved)
         if saved.documents is None:  # another client has deleted the index
             await self._complete_or_undo_rebuild(rebuild.index)
         else:
@@ -237,16 +244,20 @@ class SystemIndexRebuilder:
     async def _test_index_definition(self, old: IndexBody) -> None:
         trial = build_validation_index(old)
         await self._delete_trial_index(old)
+        templates = await self._shield_from_templates(old)
         await self._create_helper_index(trial)
-        created = await self._find_index(trial.name)
+        await require_requested_definition(self._requests, old.name, trial, templates)
         copies = await self._count_started_copies(trial)
         await self._delete_trial_index(old)
-        if created is None or not copies:
+        if not copies:
             raise RefusedError(
                 f"the cluster did not allocate an empty index with the settings of {old.name}",
                 remedy="check the disk watermarks and the allocation filters, then try again",
             )
-        _require_complete_source(created)
+
+    async def _shield_from_templates(self, index: IndexBody) -> list[MatchingTemplate]:
+        names = (index.name, build_validation_index(index).name)
+        return await add_shield(self._requests, names, await self._engine.objects.read_metadata())
 
     async def _delete_trial_index(self, old: IndexBody) -> None:
         name = build_validation_index(old).name
@@ -272,12 +283,11 @@ class SystemIndexRebuilder:
         request that arrives before the deletion fails without effect.
         """
         saved, token = await self._issue_token(saved)
-        if await self._indices.fetch_max_seq_nos(obsolete.name, obsolete.primaries) != max_seq_nos:
-            raise ShardliftError(
-                f"another client wrote to {obsolete.name} while its write block was removed",
-                remedy="do not modify the index until it has been rebuilt",
-            )
-        await self._fetch_write_blocked_index(obsolete)
+        sets = (saved.documents, *saved.interim)  # a security index that the plugin has recreated is not saved
+        copies = (
+            SavedCopy(self._documents, saved.name, entry) for entry in sets if entry and entry.uuid == obsolete.uuid
+        )
+        await require_deletable(self._requests, obsolete, max_seq_nos, next(copies, None))
         new = build_ingest_blocked_index(saved.definition)
         deletion = asyncio.create_task(self._api.delete_with_token(obsolete.name, token))
         try:
@@ -301,16 +311,20 @@ class SystemIndexRebuilder:
             if current is not None and current.uuid == saved.definition.uuid:
                 raise EngineError(f"the cluster has not deleted {saved.name}")
             if current is not None and (saved.verified or has_same_creation_version(current, saved.definition)):
-                # A plugin has replaced the finished index or its marker, or an operator has restored a snapshot.
+                # The finished index has no marker. Or a plugin has replaced it, or an operator has restored a snapshot.
+                await remove_shield(self._requests)
                 return await self._journal.discard(saved.name)
             if saved.verified:
                 saved = replace(saved, verified=False)
                 await self._journal.save_state(saved)
             if interim := current or await self._find_index_named_like_alias(saved):
                 _log.warning("another client created an index during its rebuild", index=interim.name)
+                await self._shield_from_templates(saved.definition)
                 max_seq_nos = await self._block_writes(interim)
+                interim = await self._fetch_write_blocked_index(interim)
                 saved = await self._replace_index(interim, max_seq_nos, await self._save_interim_index(saved, interim))
             else:
+                await self._shield_from_templates(saved.definition)
                 await self._create_index(build_ingest_blocked_index(saved.definition))
         raise ShardliftError(
             f"another client keeps creating {saved.name}, or an alias with that name",
@@ -328,7 +342,7 @@ class SystemIndexRebuilder:
         if is_security_index(saved.definition):  # never keep a default configuration
             return saved
         _require_complete_source(index)
-        documents = await self._documents.save(await self._fetch_write_blocked_index(index), saved)
+        documents = await self._documents.save(index, saved)
         saved = replace(saved, interim=(documents, *(entry for entry in saved.interim if entry.uuid != index.uuid)))
         await self._journal.save_state(saved)
         return saved
@@ -358,6 +372,8 @@ class SystemIndexRebuilder:
                 f"shard copies of {new.name} have not started",
                 remedy="find the cause with GET _cluster/allocation/explain, and fix it",
             )
+        await remove_shield(self._requests)
+        await self._requests.remove_marker(new.name)
         await self._journal.discard(saved.name)
         _log.info("index rebuilt", index=new.name, new=new.name)
         if saved.conflicts:
@@ -378,15 +394,15 @@ class SystemIndexRebuilder:
             await self._api.delete_with_token(new.name, token)  # it is still empty
         _require_complete_source(new)
         assert saved.documents is not None, "the index is deleted only after its documents are saved"
-        rejected = await self._documents.restore_saved_documents(new.name, saved.documents)
+        rejected = await self._documents.restore_saved_documents(new.name, saved.documents, keeps_versions=True)
         conflicts = list[str]()
         for documents in saved.interim:
             await self._documents.restore_saved_documents(new.name, documents)
-            conflicts += await self._documents.list_differences(new.name, documents)
+            conflicts += await self._documents.list_differences(new.name, documents, saved.documents)
         await self._indices.flush(new.name)  # its translog may be asynchronous
         await self._indices.count(new.name)  # refreshes the index
         _log_step(saved, RebuildStep.WRITTEN)
-        if different := await self._documents.list_differences(new.name, saved.documents):
+        if different := await self._documents.list_differences(new.name, saved.documents, saved.documents):
             names = format_names([f"{doc_id} ({rejected.get(doc_id, 'missing or changed')})" for doc_id in different])
             raise ShardliftError(
                 f"the new {new.name} lacks documents: {names}",
