@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import io
 from contextlib import suppress
 from pathlib import Path
 
@@ -38,7 +39,67 @@ def test_reindex_shows_plan_and_rebuilds_after_confirmation(books, fast_home: Pa
     assert (code, plan["done"], len(plan["rebuilds"]), plan["not_in_snapshot"]) == (0, False, 5, [])
     code, done, err = books("reindex", "books", *target, "--yes", "--json")
     assert (code, done["done"]) == (0, True), err
+    assert {"index": "index-1", "new": "rebuilt-2-index-1", "warning": ""} in done["results"]
     assert books("check", "books", "--to", "opensearch:3.4.0")[0] == 0
+
+
+REINDEX = ("reindex", "books", "--for", "opensearch:3.4.0")
+UPGRADE = ("upgrade", "books", "--to", "opensearch:3.4.0", "--reindex")
+
+
+@pytest.fixture
+def answer(monkeypatch: pytest.MonkeyPatch, books, fast_home: Path):
+    """A function that runs a command on a cluster with old indices, and types the answers on its terminal."""
+    backdate_indices_on_disk(fast_home)
+    for module in ("display.prompts", "commands.groups"):
+        monkeypatch.setattr(f"shardlift.cli.{module}.is_interactive", lambda: True)
+
+    def run(words: tuple[str, ...], typed: str):
+        monkeypatch.setattr("sys.stdin", io.StringIO(typed))
+        return books(*words)
+
+    return run
+
+
+def count_snapshots(books) -> int:
+    return len(books("snapshot", "list", "books", "--json")[1]["snapshots"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("words", "typed", "expected"),
+    [
+        (REINDEX, "\n", (2, 0)),
+        (REINDEX, "y\n\n", (0, 1)),
+        (REINDEX, "y\nn\n", (0, 0)),
+        ((*REINDEX, "--yes"), "", (0, 0)),
+        (UPGRADE, "\n", (3, 0)),
+        (UPGRADE, "y\n\n", (0, 1)),
+    ],
+)
+def test_snapshot_is_offered_only_after_a_yes(books, answer, words, typed: str, expected: tuple) -> None:
+    """`expected`: the exit code and the number of snapshots."""
+    assert (answer(words, typed)[0], count_snapshots(books)) == expected
+
+
+@pytest.mark.slow
+def test_no_snapshot_is_offered_if_all_indices_are_in_one(books, answer) -> None:
+    books("snapshot", "create", "books")
+    code, _, err = answer(REINDEX, "y\n")
+    assert (code, "Take a snapshot" in err) == (0, False)
+
+
+@pytest.mark.slow
+def test_confirmation_and_result_give_the_new_names(answer, wording) -> None:
+    _, out, err = answer(REINDEX, "y\nn\n")
+    assert "rebuilt-2-index-1" in out
+    assert [err.partition("[Y/n]")[0], err[err.index("Rebuilt 5") :]] == wording(name="reindex")
+
+
+@pytest.mark.slow
+def test_confirmation_of_an_upgrade_gives_the_new_names(answer, wording) -> None:
+    err = answer(UPGRADE, "\n")[2]
+    assert err[err.index("books has") :] == wording
 
 
 async def wait_for_operation(lab: SimulationLab, operation_id: str) -> OperationStatus:

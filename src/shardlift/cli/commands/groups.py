@@ -22,10 +22,12 @@ from shardlift.cli.display.announcements import (
     hold_for_warnings,
     select_new_warnings,
 )
+from shardlift.cli.display.check import describe_hop_rebuilds
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.outcome import CommandResult
 from shardlift.cli.display.output import make_stdout_console, print_notice
 from shardlift.cli.display.prompts import is_interactive
+from shardlift.cli.display.snapshots import offer_snapshot
 from shardlift.cli.display.summary import add_summary
 from shardlift.cli.display.upgrade_path import format_path_watch_command, print_upgrade_path
 from shardlift.cli.display.watch_cluster import follow_group_members
@@ -37,7 +39,6 @@ from shardlift.messages.quoting import command
 from shardlift.messages.remedy import advise, list_findings
 from shardlift.model import UpgradePathStatus
 from shardlift.model.wait import CHECK_STAGE
-from shardlift.summary.rebuilds import describe_missing_snapshots
 
 if TYPE_CHECKING:
     from shardlift.cli.connection import responses as api
@@ -103,6 +104,9 @@ def _preview_group(session: Session, body: Document, *, as_json: bool) -> None:
         _confirm_rebuild(preview, as_json=as_json)
     elif holds:
         hold_for_warnings(session, preview, warnings)
+    for cluster in preview["clusters"]:
+        if any(hop.get("can_snapshot") for hop in cluster["hops"]):  # its rebuild has just been confirmed
+            offer_snapshot(client, cluster["name"])
 
 
 def _announce_preview_warnings(session: Session, preview: api.GroupCheckDocument) -> list[Mapping[str, Any]]:
@@ -143,11 +147,9 @@ def _print_rebuilds(group: api.GroupCheckDocument, *, reindex: bool) -> None:
     for cluster in clusters:
         names = dict.fromkeys(name for hop in cluster["hops"] for name in hop["rebuild_first"])
         print_notice(f"{cluster['name']} has {pluralize(len(names), 'old index', 'old indices')}: {', '.join(names)}")
-        warnings = (
-            describe_missing_snapshots(hop.get("not_in_snapshot")) for hop in cluster["hops"] if hop["rebuild_first"]
-        )
-        for warning in dict.fromkeys(filter(None, warnings)) if reindex else ():
-            print_notice(f"{cluster['name']}: {warning}")
+        notes = (note for hop in cluster["hops"] if hop["rebuild_first"] for note in describe_hop_rebuilds(hop))
+        for note in dict.fromkeys(notes) if reindex else ():
+            print_notice(f"{cluster['name']}: {note}")
     if clusters:
         print_notice(
             "Shardlift copies each old index into a new one, then deletes it. The index is read-only during the copy"

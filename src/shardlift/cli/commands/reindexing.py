@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -12,10 +13,12 @@ from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.operations import wait_for_operation_or_abort
 from shardlift.cli.display.output import AsJson, make_stderr_console, print_json, print_notice, print_table
 from shardlift.cli.display.prompts import require_confirmation
+from shardlift.cli.display.snapshots import offer_snapshot
 from shardlift.cli.options.common import ClusterRef, SystemIndices
 from shardlift.errors import RefusedError
 from shardlift.messages.formatting import format_names, format_size
 from shardlift.messages.quoting import command
+from shardlift.messages.rebuilds import UPDATE_DELETION_JOBS, describe_rollovers
 from shardlift.messages.remedy import advise
 from shardlift.model.job import JobKind
 from shardlift.summary.rebuilds import STOP_DASHBOARDS, describe_missing_snapshots
@@ -39,8 +42,8 @@ def reindex(
 ) -> None:
     """Rebuild the indices that a newer version cannot open. Ctrl-C stops the rebuild and allows writes again.
 
-    The new indices have the same documents, mappings, settings and aliases, and the old names become aliases for them.
-    System indices keep their names.
+    The new indices have the same documents, mappings, settings and aliases. Their names have the prefix `rebuilt-`, and
+    the old names become aliases for them. System indices keep their names.
     """
     client = get_api_client(context)
     body = {"image": image, **({"system_indices": True} if system_indices else {})}  # older servers reject it
@@ -49,35 +52,56 @@ def reindex(
         _print_reindex_plan(plan, cluster, image)
     if any(rebuild["new"] == rebuild["index"] for rebuild in plan["rebuilds"]):
         print_notice(STOP_DASHBOARDS)
-    done = False
+    results = None
     if plan["rebuilds"] and not check:
         if not yes:
-            old = format_count(len(plan["rebuilds"]), "old index", "old indices")
-            rerun_command = (
+            rerun = (
                 command("shardlift reindex {} --for {} --yes", cluster, image) + " --system-indices" * system_indices
             )
-            names = plan.get("not_in_snapshot")  # an older server omits it
-            unsaved = f" (not in any snapshot: {format_names(names)})" if names else ""
-            require_confirmation(f"Rebuild {old}?", f"this deletes {old} after copying them{unsaved}", rerun_command)
+            _confirm_rebuilds(plan, rerun)
+            if plan.get("can_snapshot"):  # an older server omits it
+                offer_snapshot(client, cluster)
         cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
         with get_cli_session(context).run_cluster_tasks(cluster_id, [JobKind.REINDEX]):
-            operation = client.post("clusters", cluster, "reindex", body=body)
-            wait_for_operation_or_abort(
+            operation = wait_for_operation_or_abort(
                 client,
-                operation,
+                client.post("clusters", cluster, "reindex", body=body),
                 "stopping the rebuild and allowing writes again; a swap that was already sent is completed ...",
                 "the indices that were already rebuilt are kept. Run the command again for the rest",
                 "the cleanup is not finished, so an index may still reject writes. Keep its write block and its "
                 "rebuilt- copy, and run the command again",
             )
-        done = True
+        results = operation.get("results") or [  # an older server omits them
+            {"index": rebuild["index"], "new": rebuild["new"], "warning": ""} for rebuild in plan["rebuilds"]
+        ]
     if as_json:
-        print_json(plan | {"done": done})
-    elif done:
-        rebuilt = format_count(len(plan["rebuilds"]), "index", "indices")
-        OutputBuffer(make_stderr_console()).add_headline("ok", f"Rebuilt {rebuilt} of {cluster} for {image}.").print()
+        print_json(plan | {"done": results is not None, "results": results or []})
+    elif results is not None:
+        _print_results(results, cluster, image)
     if plan["findings"]:
         raise typer.Exit(RefusedError.exit_code)
+
+
+def _confirm_rebuilds(plan: api.ReindexPlanDocument, rerun_command: str) -> None:
+    old = format_count(len(plan["rebuilds"]), "old index", "old indices")
+    names = plan.get("not_in_snapshot")  # an older server omits it
+    unsaved = f" (not in any snapshot: {format_names(names)})" if names else ""
+    require_confirmation(f"Rebuild {old}?", f"this deletes {old} after copying them{unsaved}", rerun_command)
+
+
+def _print_results(results: Sequence[api.RebuildResultDocument], cluster: str, image: str) -> None:
+    skipped = sum(result["new"] is None and bool(result["warning"]) for result in results)
+    rebuilt = format_count(len(results) - skipped, "index", "indices")
+    output = OutputBuffer(make_stderr_console()).add_headline("ok", f"Rebuilt {rebuilt} of {cluster} for {image}.")
+    renamed = [result for result in results if result["new"] not in {None, result["index"]}]
+    for result in renamed:
+        output.text(f"{result['index']} is now {result['new']}", indent=2)
+    if renamed:
+        output.text(UPDATE_DELETION_JOBS)
+    for result in results:
+        if result["warning"]:
+            output.add_headline("warn", f"{result['warning']}.")
+    output.print()
 
 
 def _print_reindex_plan(plan: api.ReindexPlanDocument, cluster: str, image: str) -> None:
@@ -93,6 +117,10 @@ def _print_reindex_plan(plan: api.ReindexPlanDocument, cluster: str, image: str)
     none = f"{image} can open all indices" if not plan["findings"] else "Shardlift cannot rebuild any of these indices:"
     print_table(["INDEX", "NEW INDEX", "SIZE", "WRITES"], rows, empty=none, drop=["SIZE"])
     output = OutputBuffer(make_stderr_console())
+    if rollovers := [target for rebuild in plan["rebuilds"] if (target := rebuild.get("rollover"))]:
+        output.add_blank_line().text(describe_rollovers(rollovers))
+    if any(rebuild["new"] not in {None, rebuild["index"]} for rebuild in plan["rebuilds"]):
+        output.add_blank_line().text(UPDATE_DELETION_JOBS)
     if plan["rebuilds"] and (warning := describe_missing_snapshots(plan.get("not_in_snapshot"))):
         add_remedy(
             output.add_blank_line().text(warning),

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from contextlib import suppress
-from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
@@ -23,14 +21,20 @@ from shardlift.cli.display.output import (
 )
 from shardlift.cli.display.prompts import confirm_by_typing_name, require_terminal
 from shardlift.cli.display.restores import print_restore_result, print_restore_statuses, wait_for_restore
+from shardlift.cli.display.snapshots import (
+    UPGRADE_DOCS,
+    format_snapshot_state,
+    is_no_backup,
+    needs_new_version,
+    print_snapshot_result,
+    take_snapshot,
+)
 from shardlift.cli.display.termination import InterruptedCommandError
 from shardlift.cli.options.common import ClusterRef
 from shardlift.cli.options.completion import complete_snapshot_name
-from shardlift.errors import NotFoundError, ShardliftError, UsageError
+from shardlift.errors import ShardliftError, UsageError
 from shardlift.messages.formatting import format_timestamp, pluralize
 from shardlift.messages.quoting import command, quote_name
-from shardlift.model import SnapshotState
-from shardlift.model.snapshot import VerificationStatus
 from shardlift.summary.wording import to_sentence
 
 if TYPE_CHECKING:
@@ -40,15 +44,8 @@ app = typer.Typer(no_args_is_help=True)
 
 SnapshotRef = Annotated[str, typer.Argument(help="Snapshot name or ID.", autocompletion=complete_snapshot_name)]
 
-_POLL_INTERVAL_S = 1.0
-_UPGRADE_DOCS = "shardlift docs snapshots#during-an-upgrade"
 _FINAL_STATUSES = {"ok": "SUCCESS", "trouble": "FAILED"}
 _RestorePath = tuple[Literal["clusters"], str, Literal["snapshots"], str, Literal["restore"]]
-_STATE_LABELS: Mapping[str, str] = {SnapshotState.RUNNING: "in progress", SnapshotState.SUCCESS: "complete"}
-_VERIFICATIONS: Mapping[str, str] = {
-    VerificationStatus.FAILED: ", failed verification",
-    VerificationStatus.UNVERIFIED: ", unverified",
-}
 
 
 @app.command("create")
@@ -69,25 +66,12 @@ def create(
     It first verifies the repository, and exits with code 3 if that fails.
     """
     client = get_api_client(context)
-    snapshot_name = name or f"snapshot-{datetime.now(UTC):%Y%m%d-%H%M%S}"
-    body = {"name": snapshot_name, "description": description, "indices": indices}
-    snapshot = client.post("clusters", cluster, "snapshots", body=body)
-    if skipped := snapshot.get("skipped"):
-        print_notice(f"warning: could not save the {' and '.join(skipped)}; see `shardlift docs restore#permissions`")
-    if error := snapshot.get("verification_error"):
-        print_notice(f"warning: could not verify the repository: {error}; see `shardlift docs snapshots#verification`")
-    while snapshot["state"] == SnapshotState.RUNNING and not no_wait:  # the engine always finishes a snapshot
-        client.sleep(_POLL_INTERVAL_S)
-        snapshot = _get_listed_snapshot(snapshot, client.get("clusters", cluster, "snapshots")["snapshots"])
+    snapshot = take_snapshot(client, cluster, name, waits=not no_wait, description=description, indices=indices)
     if as_json:
-        print_json(snapshot | ({"skipped": skipped} if skipped else {}))
+        print_json(snapshot)
     else:
-        _print_snapshot_result(snapshot, cluster)
-    if (
-        snapshot["state"] in {SnapshotState.PARTIAL, SnapshotState.FAILED}
-        or snapshot.get("unsafe")
-        or _has_failed_verification(snapshot)
-    ):
+        print_snapshot_result(snapshot, cluster, make_stdout_console())
+    if is_no_backup(snapshot):
         raise typer.Exit(1)
 
 
@@ -108,16 +92,16 @@ def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) 
             format_timestamp(snapshot["started_at"]),
             snapshot.get("version"),
             len(snapshot["indices"]),
-            _format_snapshot_state(snapshot),
+            format_snapshot_state(snapshot),
         )
         for snapshot in response["snapshots"]
     ]
     empty = f"no snapshots yet; take one with `{command('shardlift snapshot create {}', cluster)}`"
     print_table(["NAME", "STARTED", "VERSION", "INDICES", "STATE"], rows, empty=empty, drop=("INDICES",))
-    if any(map(_needs_new_version, response["snapshots"])):
+    if any(map(needs_new_version, response["snapshots"])):
         OutputBuffer(make_stdout_console()).text(
             'A snapshot marked "needs" cannot be used for a rollback to an earlier version:'
-        ).command(_UPGRADE_DOCS).print()
+        ).command(UPGRADE_DOCS).print()
     print_restore_statuses(cluster, restores or [])
 
 
@@ -239,56 +223,3 @@ def _confirm_restore(consequence: str, cluster: str) -> None:
     require_terminal(consequence, "repeat the command with --yes")
     OutputBuffer(make_stderr_console()).add_headline("warn", to_sentence(consequence)).print()
     confirm_by_typing_name(cluster, f"Type {cluster} to continue", "nothing was changed")
-
-
-def _get_listed_snapshot(wanted: api.SnapshotDocument, listed: list[api.SnapshotDocument]) -> api.SnapshotDocument:
-    for snapshot in listed:
-        if snapshot["snapshot_id"] == wanted["snapshot_id"]:
-            return snapshot
-    raise NotFoundError(f"another client deleted snapshot {wanted['name']} meanwhile", remedy="take a new snapshot")
-
-
-def _print_snapshot_result(snapshot: api.SnapshotDocument, cluster: str) -> None:
-    output = OutputBuffer(make_stdout_console())
-    name = snapshot["name"]
-    state = snapshot["state"]
-    indices = pluralize(len(snapshot["indices"]), "index", "indices")
-    if snapshot.get("unsafe"):
-        output.add_headline("trouble", f"The snapshot {name} does not count as a backup.")
-        output.text("It may reuse files from a rolled-back upgrade. Rotate the repository, then take a new snapshot:")
-        output.command(command("shardlift snapshot rotate {}", cluster))
-    elif _has_failed_verification(snapshot):
-        output.add_headline("trouble", f"The snapshot {name} does not count as a backup.")
-        output.text("Its repository failed verification, and has not passed since:")
-        output.command("shardlift docs snapshots#verification")
-    elif state == SnapshotState.RUNNING:
-        output.add_headline("running", f"Taking the snapshot {name} of {indices}.")
-        output.text("Check its progress:").command(command("shardlift snapshot list {}", cluster))
-    elif state == SnapshotState.SUCCESS:
-        output.add_headline("ok", f"The snapshot {name} is complete, with {indices}.")
-        if _needs_new_version(snapshot):
-            output.text(f"It needs version {snapshot['required_version']}, and cannot be used for a rollback:")
-            output.command(_UPGRADE_DOCS)
-    else:
-        output.add_headline("trouble", f"The snapshot {name} is incomplete: {_format_snapshot_state(snapshot)}.")
-        output.text("Check the cluster for missing shards:").command(command("shardlift status {}", cluster))
-    output.print()
-
-
-def _has_failed_verification(snapshot: api.SnapshotDocument) -> bool:
-    return bool(snapshot.get("verification") == VerificationStatus.FAILED)
-
-
-def _needs_new_version(snapshot: api.SnapshotDocument) -> bool:
-    """Return whether to show the required version. An unsafe snapshot does not count for any version."""
-    return bool(snapshot.get("required_version")) and not snapshot.get("unsafe")
-
-
-def _format_snapshot_state(snapshot: api.SnapshotDocument) -> str:
-    missing = f"{snapshot['failed_shards']} of {pluralize(snapshot['shards'], 'shard')} missing"
-    label = _STATE_LABELS.get(snapshot["state"], snapshot["state"].lower())
-    label += ", unsafe after rollback" if snapshot.get("unsafe") else ""
-    label += f", needs {snapshot['required_version']}" if _needs_new_version(snapshot) else ""
-    if snapshot["state"] == SnapshotState.SUCCESS:
-        label += _VERIFICATIONS.get(snapshot.get("verification", ""), "")
-    return f"{label}, {missing}" if snapshot["failed_shards"] else label

@@ -18,6 +18,7 @@ from shardlift.cli.display.operations import pull_upgrade_image
 from shardlift.cli.display.outcome import CommandResult
 from shardlift.cli.display.output import AsJson, print_json, print_notice
 from shardlift.cli.display.prompts import is_interactive
+from shardlift.cli.display.snapshots import offer_snapshot
 from shardlift.cli.display.upgrade_path import format_path_watch_command, print_upgrade_path
 from shardlift.cli.display.watch_cluster import follow_upgrade_path_in_group
 from shardlift.cli.display.watch_path import follow_upgrade_path, print_upgrade_path_after_watch
@@ -130,6 +131,8 @@ def start_upgrade_path(
         )
     if not yes and not _confirm_upgrade_path(report, as_json=as_json):
         raise typer.Exit(_report_missing_confirmation(ref, body, report, as_json=as_json))
+    if not yes and any(hop.get("can_snapshot") for hop in hops):
+        offer_snapshot(client, ref)
     pull_upgrade_image(client, ref, hops[0]["image_id"])
     started: api.StartedPathDocument = post_and_show_progress(
         client, ref, "route", body=body, announce=partial(announce_progress, session, ref)

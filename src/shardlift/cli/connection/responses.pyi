@@ -285,23 +285,6 @@ class OmittedDocument(TypedDict):
     count: int
     names: list[str]
 
-class OperationDocument(TypedDict):
-    operation_id: str
-    action: str
-    subject: str
-    status: str
-    stage: str
-    done_bytes: int | None
-    total_bytes: int | None
-    done_documents: int | None
-    total_documents: int | None
-    done_queries: int | None
-    total_queries: int | None
-    cluster_id: str | None
-    begun_at: str
-    ended_at: str | None
-    error: dict[str, Any] | None
-
 class PageLink(TypedDict):
     url: str
     only_here: NotRequired[bool]
@@ -356,6 +339,12 @@ class RebuildDocument(TypedDict):
     size_bytes: int | None
     data_stream: str | None
     blocks_writes: bool
+    rollover: str | None
+
+class RebuildResultDocument(TypedDict):
+    index: str
+    new: str | None
+    warning: str
 
 class ReportDocument(TypedDict):
     task_id: str
@@ -698,6 +687,24 @@ class NodeDiagnosisDocument(TypedDict):
     target: str | None
     reason: str
 
+class OperationDocument(TypedDict):
+    operation_id: str
+    action: str
+    subject: str
+    status: str
+    stage: str
+    done_bytes: int | None
+    total_bytes: int | None
+    done_documents: int | None
+    total_documents: int | None
+    results: list[RebuildResultDocument]
+    done_queries: int | None
+    total_queries: int | None
+    cluster_id: str | None
+    begun_at: str
+    ended_at: str | None
+    error: dict[str, Any] | None
+
 class PlanDocument(TypedDict):
     strategy: str
     image_id: str
@@ -718,6 +725,7 @@ class ReindexPlanDocument(TypedDict):
     findings: list[FindingDocument]
     warnings: list[FindingDocument]
     not_in_snapshot: list[str] | None
+    can_snapshot: bool
 
 class RestoreDocument(TypedDict):
     snapshot: str
@@ -928,6 +936,9 @@ HopReportDocument = TypedDict(
         "rebuild_first": list[str],
         "not_in_snapshot": list[str] | None,
         "cannot_rebuild": list[str],
+        "new_names": list[str],
+        "rollovers": list[str],
+        "can_snapshot": bool,
         "findings": list[BareFindingDocument],
         "commands": list[str],
         "finding_details": list[list[str]],

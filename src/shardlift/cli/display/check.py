@@ -12,6 +12,7 @@ from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console
 from shardlift.messages.formatting import format_names, format_release, format_size, pluralize
 from shardlift.messages.quoting import command
+from shardlift.messages.rebuilds import describe_new_names, describe_rollovers
 from shardlift.messages.remedy import advise, list_findings
 from shardlift.summary.rebuilds import describe_missing_snapshots
 
@@ -122,8 +123,18 @@ def _add_upgrade_path_section(
                 )
             )
             add_remedy(output, remedy, [how], indent=5)
-            if reindex and (warning := describe_missing_snapshots(hop.get("not_in_snapshot"))):
-                output.text(warning, indent=5)
+            for note in describe_hop_rebuilds(hop) if reindex else ():
+                output.text(note, indent=5)
+
+
+def describe_hop_rebuilds(hop: api.HopReportDocument) -> list[str]:
+    """Return what an operator must know before confirming the rebuilds. An older server omits these fields."""
+    notes = (
+        describe_rollovers(hop.get("rollovers", ())),
+        describe_new_names(hop.get("new_names", ())),
+        describe_missing_snapshots(hop.get("not_in_snapshot")),
+    )
+    return list(filter(None, notes))
 
 
 def _add_passed_check_count(output: OutputBuffer, hops: Sequence[Check]) -> None:

@@ -50,14 +50,14 @@ def wait_for_operation(client: NativeApiClient, operation: api.OperationDocument
 
 def wait_for_operation_or_abort(
     client: NativeApiClient, operation: api.OperationDocument, stopping: str, stopped: str = "", unfinished: str = ""
-) -> None:
+) -> api.OperationDocument:
     """Wait for an operation, and abort it on Ctrl-C.
 
     The `stopping` message is printed before the abort request, and the `stopped` message after it. If the cleanup has
     not finished by then, `unfinished` is printed instead.
     """
     try:
-        wait_for_operation(client, operation)
+        return wait_for_operation(client, operation)
     except KeyboardInterrupt:
         print_notice(stopping)
         is_running = client.delete("operations", operation["operation_id"])["status"] == "RUNNING"

@@ -22,6 +22,14 @@ def _serialize_error(error: ShardliftError | None) -> dict[str, object] | None:
     return None if error is None else error.as_dict()
 
 
+class RebuildResultDocument(Document):
+    """An index whose rebuild has ended without an error."""
+
+    index: str = Field(description="Its old name")
+    new: str | None = Field(description="Name of the index that now has its documents; null if none has")
+    warning: str = Field(description="What an operator must know about it; empty if nothing")
+
+
 class OperationDocument(Document):
     """A background operation started by a request. Poll it until `status` is no longer RUNNING."""
 
@@ -34,6 +42,7 @@ class OperationDocument(Document):
     total_bytes: int | None = Field(description="Size of the download; null when unknown")
     done_documents: int | None = Field(description="Documents copied into a new index; null when none is rebuilt")
     total_documents: int | None = Field(description="Documents of the old index")
+    results: list[RebuildResultDocument] = Field(description="The indices of a rebuild that has ended")
     done_queries: int | None = Field(description="Queries completed on one version; null unless it is a comparison")
     total_queries: int | None = Field(description="Total number of queries")
     cluster_id: str | None = Field(description="ID of the new cluster, once it is complete")

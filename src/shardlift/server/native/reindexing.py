@@ -36,6 +36,7 @@ class RebuildDocument(Document):
     size_bytes: int | None = Field(description="Size of all its shard copies; null if unknown")
     data_stream: str | None = Field(description="The data stream that it belongs to; null for none")
     blocks_writes: bool = Field(description="Whether it is read-only until the new index is complete")
+    rollover: str | None = Field(description="The alias or data stream that is rolled over first; null for none")
 
 
 class ReindexPlanDocument(Document):
@@ -47,6 +48,9 @@ class ReindexPlanDocument(Document):
     not_in_snapshot: list[str] | None = Field(
         description="The indices to rebuild that are in no snapshot; null if the snapshots could not be read"
     )
+    can_snapshot: bool = Field(
+        default=False, description="Whether some index may be in no snapshot, and Shardlift can take one"
+    )
 
 
 @router.post(
@@ -57,9 +61,12 @@ async def check_reindex(caller: ClusterDep) -> ReindexPlanDocument:
     """List the indices that the target image cannot open. Only for administrators. Makes no changes."""
     body = parse_native_body(ReindexBody, caller.body)
     image = caller.service.backend.get_target_image(caller.cluster, body.image)
-    return ReindexPlanDocument.model_validate(
-        await caller.service.reindexing.plan(caller.cluster, image, system_indices=body.system_indices)
-    )
+    plan = await caller.service.reindexing.plan(caller.cluster, image, system_indices=body.system_indices)
+    document = ReindexPlanDocument.model_validate(plan)
+    if plan.not_in_snapshot == ():
+        return document
+    blocker = await caller.service.snapshots.find_snapshot_blocker(caller.cluster)
+    return document.model_copy(update={"can_snapshot": blocker is None})
 
 
 @router.post("", summary="Rebuilds these indices", status_code=202, openapi_extra=build_body_spec(ReindexBody))

@@ -12,6 +12,7 @@ from markupsafe import Markup
 from starlette.responses import HTMLResponse
 
 from shardlift import __version__
+from shardlift.messages import rebuilds
 from shardlift.messages.quoting import to_printable
 from shardlift.messages.remedy import get_commands, split_at_commands
 from shardlift.messages.scripts import format_script
@@ -88,6 +89,7 @@ def get_template_environment() -> Environment:
         "release": wording.format_engine_version,
         "nouns": wording.NOUNS,
         "nodes": nodes,
+        "rebuilds": rebuilds,
     }
     env.globals |= {"format_names": wording.format_node_list, "version": __version__, "Phase": Phase}
     return env

@@ -13,7 +13,7 @@ from shardlift.admission.admission import Admission
 from shardlift.errors import EngineError, RefusedError
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.remedy import advise, join_remedies
-from shardlift.model import Cluster, Finding, ReindexPlan, Severity
+from shardlift.model import Cluster, Finding, Rebuild, ReindexPlan, Severity
 from shardlift.model.requests import UpgradeRequest
 from shardlift.model.upgrade_command import format_upgrade_command
 from shardlift.planning.advice.old_indices import OldIndices
@@ -37,19 +37,19 @@ class FirstRebuildChecker:
 
     async def complete_findings(
         self, upgrade: ResolvedUpgrade, findings: Sequence[Finding], *, needs_downtime: bool
-    ) -> tuple[Finding, ...]:
-        """Return the findings of a check, with those about old indices replaced.
+    ) -> tuple[tuple[Finding, ...], tuple[Rebuild, ...]]:
+        """Return the findings of a check, with those about old indices replaced, and the planned rebuilds.
 
         If the request allows the rebuild, only its obstacles block. `needs_downtime` adds that option to the command.
         """
         if not (upgrade.hops and (upgrade.old_indices or any(map(is_old_index_block, findings)))):
-            return tuple(findings)
+            return tuple(findings), ()
         try:
             old, plan = await self._plan_rebuild(upgrade)
         except (EngineError, RefusedError):
             if upgrade.old_indices:  # the rule has not reported them
                 raise
-            return tuple(findings)
+            return tuple(findings), ()
         request = upgrade.request
         obstacles = {finding.subject: finding for finding in plan.findings if finding.subject not in old.plugin_indices}
         unmet = [finding for finding in plan.findings if finding.subject in old.plugin_indices]
@@ -72,7 +72,7 @@ class FirstRebuildChecker:
             elif steps or working != request:
                 blocks.append(report_old_index(index, old.image, remedy))
         others = (finding for finding in findings if not is_old_index_block(finding))
-        return *blocks, *others, *plan.warnings
+        return (*blocks, *others, *plan.warnings), plan.rebuilds
 
     async def _plan_rebuild(self, upgrade: ResolvedUpgrade) -> tuple[OldIndices, ReindexPlan]:
         backend, cluster, image = self._admission.backend, upgrade.cluster, upgrade.hops[0]

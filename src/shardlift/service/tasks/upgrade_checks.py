@@ -44,30 +44,42 @@ class UpgradeChecker:
         """
         first, *later = await self._check_hops(upgrade, as_path=as_path)
         hops = (await self._check_first_rebuild(upgrade, first), *later)
+        hops = await self._mark_possible_snapshots(upgrade, hops)
         if not self._admission.backend.get_cluster_driver(upgrade.cluster).inspects:
             return hops
         return tuple([await self._add_comparison_warnings(upgrade.cluster, hop) for hop in hops])
+
+    async def _mark_possible_snapshots(
+        self, upgrade: ResolvedUpgrade, hops: tuple[HopReport, ...]
+    ) -> tuple[HopReport, ...]:
+        lacks_backup = [upgrade.request.reindex and bool(hop.new_names) and hop.not_in_snapshot != () for hop in hops]
+        if not any(lacks_backup) or await self._snapshots.find_snapshot_blocker(upgrade.cluster):
+            return hops
+        return tuple(replace(hop, can_snapshot=lacks) for hop, lacks in zip(hops, lacks_backup, strict=True))
 
     async def _check_first_rebuild(self, upgrade: ResolvedUpgrade, report: HopReport) -> HopReport:
         check = report.check
         if report.hop.image not in upgrade.hops[:1]:  # a single task to a target that needs several
             return report
         rebuilds = FirstRebuildChecker(self._admission, self._snapshots)
-        findings = await rebuilds.complete_findings(upgrade, check.findings, needs_downtime=check.needs_downtime)
+        findings, planned = await rebuilds.complete_findings(
+            upgrade, check.findings, needs_downtime=check.needs_downtime
+        )
         is_blocked = any(finding.severity is Severity.BLOCK for finding in findings)
         report = replace(report, check=replace(check, findings=findings, plan=None if is_blocked else check.plan))
         if not upgrade.old_indices:
             return report
         missing = () if upgrade.request.snapshot else check.snapshots.missing if check.snapshots else None
         unsaved = None if missing is None else tuple(name for name in upgrade.old_indices if name in missing)
-        return replace(report, hop=replace(report.hop, rebuild=upgrade.old_indices), not_in_snapshot=unsaved)
+        hop = replace(report.hop, rebuild=upgrade.old_indices)
+        return replace(report, hop=hop, not_in_snapshot=unsaved, rebuilds=planned)
 
     async def complete_refusal(self, upgrade: ResolvedUpgrade, refusal: RefusedError) -> None:
         """Give a refused start the same findings about old indices as a check."""
         if any(map(is_old_index_block, refusal.findings)) and (upgrade.needs_path or len(upgrade.hops) == 1):
             needs_downtime = any(finding.tag is FindingTag.DOWNTIME_POSSIBLE for finding in refusal.findings)
             rebuilds = FirstRebuildChecker(self._admission, self._snapshots)
-            findings = await rebuilds.complete_findings(upgrade, refusal.findings, needs_downtime=needs_downtime)
+            findings, _ = await rebuilds.complete_findings(upgrade, refusal.findings, needs_downtime=needs_downtime)
             if blocking := tuple(finding for finding in findings if finding.severity is Severity.BLOCK):
                 refusal.findings = blocking
                 refusal.remedy = "; ".join(dict.fromkeys(finding.remedy for finding in blocking))

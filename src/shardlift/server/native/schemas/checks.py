@@ -275,6 +275,11 @@ class HopReportDocument(Document):
         default=None, description="Those of them that are in no snapshot; null if that is unknown"
     )
     cannot_rebuild: list[str] = Field(default=[], description="Those of them that Shardlift cannot rebuild")
+    new_names: list[str] = Field(default=[], description="The names that a rebuild gives the others")
+    rollovers: list[str] = Field(default=[], description="The aliases and data streams that it rolls over first")
+    can_snapshot: bool = Field(
+        default=False, description="Whether the request would rebuild an index without a backup, and can take one"
+    )
     findings: list[BareFindingDocument] = make_nested_field("check.findings", "Findings that no earlier hop has")
     commands: Annotated[list[str], BeforeValidator(_list_commands)] = make_nested_field(
         "check.findings", "The commands and requests in their remedies"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import asdict, replace
 from urllib.parse import urlencode
 
@@ -10,18 +11,19 @@ from starlette.responses import HTMLResponse, Response
 
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, authorize_as, require_permission
-from shardlift.errors import ShardliftError, UsageError
+from shardlift.errors import NotFoundError, ShardliftError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.jobs.operations import Progress
 from shardlift.messages.formatting import format_names
 from shardlift.model import Cluster, ObservedSnapshot, Snapshot, SnapshotState
+from shardlift.model.reindexing import RebuildResult
 from shardlift.model.restore import RestoreReport
 from shardlift.polling.monitor import FRESH_S
 from shardlift.restores.service import RestoreService, RestoreStatus, SnapshotRestoreState, parse_rename_template
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import register_live_route, serve_live_page
 from shardlift.server.web.rendering import PageContent, render_content, render_full_page
-from shardlift.server.web.routes.jobs import WebJob, track_job
+from shardlift.server.web.routes.jobs import WebJob, get_web_job, track_job
 from shardlift.server.web.routes.tasks import build_card_context, render_actions_page
 from shardlift.server.web.views.buttons import Button
 from shardlift.server.web.views.cluster import build_node_rows
@@ -255,7 +257,10 @@ async def restore_snapshot(visit: VisitorDep, name: str) -> Response:
 
 @router.get("/clusters/{name}/rebuild")
 @authorize_as(Permission.OPEN_PAGE)
-async def plan_rebuilds(visit: VisitorDep, name: str, image: str = "", system_indices: str = "") -> HTMLResponse:
+async def plan_rebuilds(
+    visit: VisitorDep, name: str, image: str = "", system_indices: str = "", job: str = ""
+) -> HTMLResponse:
+    """Show the old indices. `job` is the operation of a rebuild that has just ended."""
     cluster = await visit.load_cluster(name)
     service = visit.service
     plan = None
@@ -269,8 +274,12 @@ async def plan_rebuilds(visit: VisitorDep, name: str, image: str = "", system_in
     except ShardliftError as error:
         form.add_error(visit, error, "image")
     may_rebuild = visit.has_permission(Permission.REBUILD_INDICES)
+    results: tuple[RebuildResult, ...] = ()
+    with suppress(NotFoundError):  # the server has restarted since
+        if job and get_web_job(visit, job).cluster_id == cluster.id:
+            results = (await service.operations.show_own_operation(job)).results
     return form.render_page(
-        visit, "rebuild.html", cluster=cluster, releases=offered, plan=plan, may_rebuild=may_rebuild
+        visit, "rebuild.html", cluster=cluster, releases=offered, plan=plan, results=results, may_rebuild=may_rebuild
     )
 
 
@@ -287,7 +296,7 @@ async def rebuild(visit: VisitorDep, name: str, image: str = "", system_indices:
     job = WebJob(
         f"Rebuilding the old indices of {cluster.name}",
         f"{here}/rebuild?{query}",
-        lambda _: f"{here}/upgrade?{query}",
+        lambda ended: f"{here}/rebuild?{query}&job={ended.id}",
         cluster.id,
     )
     return await track_job(visit, operation, job)

@@ -1,0 +1,122 @@
+"""Takes a snapshot, waits for it and describes it, for `snapshot create` and for the offer before a rebuild."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING
+
+import typer
+
+from shardlift.cli.connection.client import NativeApiClient
+from shardlift.cli.display.layout import OutputBuffer
+from shardlift.cli.display.output import make_stderr_console, print_notice
+from shardlift.errors import NotFoundError, ShardliftError
+from shardlift.messages.formatting import pluralize
+from shardlift.messages.quoting import command, to_printable
+from shardlift.model import SnapshotState
+from shardlift.model.snapshot import VerificationStatus
+
+if TYPE_CHECKING:
+    from rich.console import Console
+
+    from shardlift.cli.connection import responses as api
+
+UPGRADE_DOCS = "shardlift docs snapshots#during-an-upgrade"
+_POLL_INTERVAL_S = 1.0
+_STATE_LABELS: Mapping[str, str] = {SnapshotState.RUNNING: "in progress", SnapshotState.SUCCESS: "complete"}
+_VERIFICATIONS: Mapping[str, str] = {
+    VerificationStatus.FAILED: ", failed verification",
+    VerificationStatus.UNVERIFIED: ", unverified",
+}
+
+
+def take_snapshot(
+    client: NativeApiClient, cluster: str, name: str | None = None, *, waits: bool = True, **fields: str
+) -> api.SnapshotDocument:
+    """Start a snapshot, and return it. `fields` are added to the request."""
+    body = {"name": name or f"snapshot-{datetime.now(UTC):%Y%m%d-%H%M%S}", **fields}
+    snapshot: api.SnapshotDocument = client.post("clusters", cluster, "snapshots", body=body)
+    if skipped := snapshot.get("skipped"):
+        print_notice(f"warning: could not save the {' and '.join(skipped)}; see `shardlift docs restore#permissions`")
+    if error := snapshot.get("verification_error"):
+        print_notice(f"warning: could not verify the repository: {error}; see `shardlift docs snapshots#verification`")
+    while snapshot["state"] == SnapshotState.RUNNING and waits:  # the engine always finishes a snapshot
+        client.sleep(_POLL_INTERVAL_S)
+        snapshot = _get_listed_snapshot(snapshot, client.get("clusters", cluster, "snapshots")["snapshots"])
+    if skipped:
+        snapshot["skipped"] = skipped
+    return snapshot
+
+
+def is_no_backup(snapshot: api.SnapshotDocument) -> bool:
+    """Return whether it is already known that the snapshot cannot be relied on."""
+    is_incomplete = snapshot["state"] in {SnapshotState.PARTIAL, SnapshotState.FAILED}
+    return is_incomplete or bool(snapshot.get("unsafe")) or _has_failed_verification(snapshot)
+
+
+def offer_snapshot(client: NativeApiClient, cluster: str) -> None:
+    """Ask whether to take a snapshot before a rebuild, and wait for it. Raises ShardliftError if it is no backup."""
+    if not typer.confirm(to_printable(f"Take a snapshot of {cluster} first?"), default=True, err=True):
+        return
+    print_notice(f"taking a snapshot of {cluster} ...")
+    snapshot = take_snapshot(client, cluster)
+    print_snapshot_result(snapshot, cluster, make_stderr_console())
+    if is_no_backup(snapshot):
+        raise ShardliftError(
+            f"the snapshot {snapshot['name']} is no backup, so no index was rebuilt",
+            remedy="fix the cause, then run the command again",
+        )
+
+
+def _get_listed_snapshot(wanted: api.SnapshotDocument, listed: list[api.SnapshotDocument]) -> api.SnapshotDocument:
+    for snapshot in listed:
+        if snapshot["snapshot_id"] == wanted["snapshot_id"]:
+            return snapshot
+    raise NotFoundError(f"another client deleted snapshot {wanted['name']} meanwhile", remedy="take a new snapshot")
+
+
+def print_snapshot_result(snapshot: api.SnapshotDocument, cluster: str, console: Console) -> None:
+    output = OutputBuffer(console)
+    name = snapshot["name"]
+    state = snapshot["state"]
+    indices = pluralize(len(snapshot["indices"]), "index", "indices")
+    if snapshot.get("unsafe"):
+        output.add_headline("trouble", f"The snapshot {name} does not count as a backup.")
+        output.text("It may reuse files from a rolled-back upgrade. Rotate the repository, then take a new snapshot:")
+        output.command(command("shardlift snapshot rotate {}", cluster))
+    elif _has_failed_verification(snapshot):
+        output.add_headline("trouble", f"The snapshot {name} does not count as a backup.")
+        output.text("Its repository failed verification, and has not passed since:")
+        output.command("shardlift docs snapshots#verification")
+    elif state == SnapshotState.RUNNING:
+        output.add_headline("running", f"Taking the snapshot {name} of {indices}.")
+        output.text("Check its progress:").command(command("shardlift snapshot list {}", cluster))
+    elif state == SnapshotState.SUCCESS:
+        output.add_headline("ok", f"The snapshot {name} is complete, with {indices}.")
+        if needs_new_version(snapshot):
+            output.text(f"It needs version {snapshot['required_version']}, and cannot be used for a rollback:")
+            output.command(UPGRADE_DOCS)
+    else:
+        output.add_headline("trouble", f"The snapshot {name} is incomplete: {format_snapshot_state(snapshot)}.")
+        output.text("Check the cluster for missing shards:").command(command("shardlift status {}", cluster))
+    output.print()
+
+
+def _has_failed_verification(snapshot: api.SnapshotDocument) -> bool:
+    return bool(snapshot.get("verification") == VerificationStatus.FAILED)
+
+
+def needs_new_version(snapshot: api.SnapshotDocument) -> bool:
+    """Return whether to show the required version. An unsafe snapshot does not count for any version."""
+    return bool(snapshot.get("required_version")) and not snapshot.get("unsafe")
+
+
+def format_snapshot_state(snapshot: api.SnapshotDocument) -> str:
+    missing = f"{snapshot['failed_shards']} of {pluralize(snapshot['shards'], 'shard')} missing"
+    label = _STATE_LABELS.get(snapshot["state"], snapshot["state"].lower())
+    label += ", unsafe after rollback" if snapshot.get("unsafe") else ""
+    label += f", needs {snapshot['required_version']}" if needs_new_version(snapshot) else ""
+    if snapshot["state"] == SnapshotState.SUCCESS:
+        label += _VERIFICATIONS.get(snapshot.get("verification", ""), "")
+    return f"{label}, {missing}" if snapshot["failed_shards"] else label
