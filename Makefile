@@ -137,6 +137,7 @@ else
 	@$(MAKE) sim SEEDS=2300
 	@$(MAKE) sim SEEDS=500 ARGS="--first 1000000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 3000000"
+	@$(MAKE) sim SEEDS=500 ARGS="--first 5000000"
 endif
 
 test-part: ## the next part of a long suite (SUITE=hosts); repeat it until all tests have passed
@@ -227,7 +228,7 @@ check: $(STAMP) ## format, lint, ShellCheck, types, import layers, tracked files
 serve: $(STAMP) ## the API and the runner, in the foreground
 	@$(BIN)/shardlift serve $(ARGS)
 
-sim: $(STAMP) ## simulated upgrades under faults (SEEDS=2000, or SEED=17 to repeat one with its transcript; ARGS="--first 1000000" for paths, 2000000 for rollbacks, 3000000 for reverts)
+sim: $(STAMP) ## simulated upgrades under faults (SEEDS=2000, or SEED=17 to repeat one with its transcript; ARGS="--first 1000000" for paths, 2000000 for rollbacks, 3000000 for reverts, 5000000 for rebuilds)
 	@$(BIN)/python -m trials $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),200)) $(ARGS)
 
 bench: ## run one benchmark (NAME=moves); docs/benchmarks.md describes them

@@ -16,6 +16,8 @@ import structlog
 
 from trials.paths.scenario import FIRST_SEED, generate_path_scenario
 from trials.paths.trial import PathTrial
+from trials.rebuilds.scenario import FIRST_REBUILD_SEED, generate_rebuild_scenario
+from trials.rebuilds.trial import RebuildTrial
 from trials.recovery.scenario import generate_recovery_scenario, is_recovery_seed
 from trials.recovery.trial import RecoveryTrial
 from trials.reverts import FIRST_REVERT_SEED, RevertTrial
@@ -42,6 +44,8 @@ def run_trial(seed: int, home: Path, template: Path) -> TrialResult:
     random.seed(seed)  # the runner's jitter uses the global generator
 
     async def select_and_run() -> TrialResult:
+        if seed >= FIRST_REBUILD_SEED:
+            return await RebuildTrial(generate_rebuild_scenario(seed), home, template).run()
         if seed >= FIRST_SUMMARY_SEED:
             return await create_summary_trial(seed, home, template).run()
         if seed >= FIRST_REVERT_SEED:

@@ -11,6 +11,7 @@ import pytest
 
 from tests.support.clusters.mutations import MUTATIONS
 from tests.support.clusters.path_mutations import PATH_MUTATIONS
+from tests.support.clusters.rebuild_mutations import REBUILD_MUTATIONS
 from tests.support.clusters.recovery_mutations import RECOVERY_MUTATIONS
 from tests.support.clusters.trials import template
 from trials.__main__ import main
@@ -55,8 +56,17 @@ SEED_BY_PATH_BUG = {
     "upgrade option is dropped": (1_000_073, "has the batch size 1"),
     "task does not prepare": (1_000_014, "without a good rehearsal"),
     "write block is leaked": (1_001_028, "half-built indices are left"),
-    "unanswered swap is undone": (1_250_001, "documents, and has 0"),
+    "unanswered swap is undone": (1_250_006, "documents, and has 0"),
     "lifted write block is ignored": (1_250_003, "documents, and has"),
+}
+SEED_BY_REBUILD_BUG = {
+    "damaged copy is swapped in": (5_000_031, "documents; it has 0"),
+    "implicit write index is overlooked": (5_000_002, "deleted before the end of its retention period"),
+    "series without a policy is renamed": (5_000_005, "has missed the template"),
+    "template changes the copy": (5_000_000, "'dynamic': 'strict'"),
+    "copy starts its policy again": (5_000_001, "repeats"),
+    "write block is not removed": (5_000_158, "shardlift_write_block"),
+    "disks are not watched": (5_000_093, "to the flood stage"),
 }
 SEED_BY_RECOVERY_BUG = {
     "exclusion ends with the upgrade": (240, "takes a shard copy with the new version"),
@@ -80,6 +90,14 @@ def test_trial_detects_injected_bug(bug: str, template: Path) -> None:
 def test_trial_detects_injected_upgrade_path_bug(bug: str, template: Path) -> None:
     seed, message = SEED_BY_PATH_BUG[bug]
     with PATH_MUTATIONS[bug]():
+        verdict = run_trial(seed, template.parent, template)
+    assert message in " ".join(verdict.violations), f"the seed {seed} no longer finds it"
+
+
+@pytest.mark.parametrize("bug", sorted(REBUILD_MUTATIONS))
+def test_trial_detects_injected_rebuild_bug(bug: str, template: Path) -> None:
+    seed, message = SEED_BY_REBUILD_BUG[bug]
+    with REBUILD_MUTATIONS[bug]():
         verdict = run_trial(seed, template.parent, template)
     assert message in " ".join(verdict.violations), f"the seed {seed} no longer finds it"
 
@@ -110,6 +128,7 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
         2_000_100,
         3_000_140,
         2_250_195,
+        5_000_275,
     ],
     ids=[
         "the wait for requests ends",
@@ -127,6 +146,7 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
         "a half-restored cluster takes a snapshot",
         "the clock is set back before the task ends",
         "an upgrade is finalized before its rollback",
+        "another program fills the disk of a copy",
     ],
 )
 def test_regression_seed_finds_no_violations(seed: int, template: Path) -> None:

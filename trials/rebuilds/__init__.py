@@ -1,0 +1,1 @@
+"""Trials of index rebuilds, and of the weeks that follow them."""
