@@ -151,21 +151,20 @@ async def list_indices(cluster: ManagedCluster) -> set[str]:
 
 
 async def assert_sample_refuses_different_values(cluster: ManagedCluster, image: Image) -> None:
-    """No table knows that a template changes the copy's fields, or that a document has a date that only Joda reads."""
+    """No table knows that a document has a date that only Joda reads. A template must not change the copy's fields."""
     fields = {"valid": {"type": "date_range", "format": "epoch_millis"}, "code": KEYWORD | {"normalizer": "lowercase"}}
     template = {"index_patterns": ["rebuilt-*-templated"], "mappings": {"properties": fields}}
     await cluster.request_engine("PUT", "/_template/meddling", template)
     error = str((await rebuild_indices(cluster, image)).error)
     log_progress(error)
     prefix = f"rebuilt-{cluster.real.image.version.major}-"
-    assert await list_indices(cluster) == {f"{prefix}orders", f"{prefix}patterns", "short-years", "sloppy", "templated"}
+    rebuilt = {prefix + name for name in ("orders", "patterns", "templated")}
+    assert await list_indices(cluster) == {*rebuilt, "short-years", "sloppy"}
     assert "has indexed different values" in error
-    for name in ("sloppy", "templated"):
-        await cluster.request_engine("PUT", f"/{name}/doc/writable", {})
+    assert await count_matches(cluster, "templated", "valid", 1_577_836_800_000) == 1
+    await cluster.request_engine("PUT", "/sloppy/doc/writable", {})
 
     await cluster.request_engine("PUT", "/sloppy/doc/0?refresh=true", {"day": "2020-01-05"})
-    error = str((await rebuild_indices(cluster, image)).error)
-    assert "different values: in valid, code, for 1 of 2 sampled documents" in error
     await cluster.request_engine("DELETE", "/_template/meddling")
     assert (await rebuild_indices(cluster, image)).error is None
     assert {name for name in await list_indices(cluster) if not name.startswith(prefix)} == {"short-years"}

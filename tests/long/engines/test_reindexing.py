@@ -98,7 +98,7 @@ async def test_rebuild_preserves_documents_mappings_settings_and_aliases(
         copied_here = bool(real.engine.indices._reindexers)
         assert copied_here is (images_at is get_minimal_images), "the engine copies the documents itself if it can"
         assert counts[-1] == (DOCUMENTS, DOCUMENTS)
-        assert [index.name for index in await real.engine.indices.list_rebuilt_indices()] == ["rebuilt-7-books"]
+        assert await real.engine.indices.list_rebuilt_indices() == (), "the marker is removed"
         response = await send_request(client, "GET", "/books?flat_settings=true")
         assert {*response} == {"rebuilt-7-books"}
         new = response["rebuilt-7-books"]

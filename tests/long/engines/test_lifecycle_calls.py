@@ -1,0 +1,81 @@
+"""Tests of the requests for ILM that a rebuild sends or prints. Only Elasticsearch 6.8 is available with a real ILM."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from shardlift.engine.clients import connect_to_cluster
+from shardlift.engine.rest import RestEngine
+from shardlift.errors import EngineError
+from shardlift.model.access import Access
+from shardlift.model.cluster_objects import ClusterObjects, PolicyStep
+from shardlift.planning.reindex.policies import find_policy_obstacle, warn_about_repeated_phases
+from tests.support.api.running_server import poll_until
+from tests.support.engine import full_distribution, secured
+from tests.support.engine.managed_cluster import extract_remedy_request
+
+pytestmark = pytest.mark.timeout(900)
+
+PHASES = {
+    "warm": {"min_age": "7d", "actions": {"readonly": {}}},
+    "cold": {"min_age": "30d", "actions": {"set_priority": {"priority": 3}}},
+    "delete": {"min_age": "90d", "actions": {"delete": {}}},
+}
+START = PolicyStep("new", "complete", "complete")
+
+
+def call_engine(cluster: secured.SecuredCluster, call: Callable[[RestEngine], Awaitable[Any]]) -> Any:
+    async def connect_and_call() -> Any:
+        authorization = f"Basic {base64.b64encode(':'.join(secured.ADMIN).encode()).decode()}"
+        engine, _ = await connect_to_cluster(Access((cluster.nodes[0].url,), authorization, unverified=True))
+        async with engine:
+            return await call(engine)
+
+    return asyncio.run(connect_and_call())
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[secured.SecuredCluster]:
+    unpack = full_distribution.copy_full_distribution
+    with secured.run_secured_cluster(full_distribution.ELASTICSEARCH_6, count=1, unpack=unpack) as cluster:
+        cluster.request("PUT", "/_ilm/policy/tiers", {"policy": {"phases": PHASES}}).raise_for_status()
+        yield cluster
+
+
+def explain(cluster: secured.SecuredCluster, index: str) -> dict:
+    return cluster.request("GET", f"/{index}/_ilm/explain").json()["indices"][index]
+
+
+def test_moved_index_skips_earlier_actions_and_cannot_be_moved_twice(cluster: secured.SecuredCluster) -> None:
+    def move(engine: RestEngine) -> Awaitable[None]:
+        return engine.indices.move_to_policy_step("logs", START, "cold", "complete")
+
+    cluster.request("PUT", "/logs", {"settings": {"lifecycle.name": "tiers"}}).raise_for_status()
+    poll_until(lambda: explain(cluster, "logs"), lambda found: found.get("step") == START.name)
+    call_engine(cluster, move)
+    assert (explain(cluster, "logs")["phase"], explain(cluster, "logs")["step"]) == ("cold", "complete")
+    assert cluster.request("GET", "/logs/_settings/index.blocks.*,index.priority").json() == {}
+    with pytest.raises(EngineError, match="not on current step"):
+        call_engine(cluster, move)
+
+
+def test_advice_starts_ilm_and_removes_a_policy(cluster: secured.SecuredCluster) -> None:
+    def read_objects() -> ClusterObjects:
+        return call_engine(cluster, lambda engine: engine.objects.read_metadata())
+
+    cluster.request("PUT", "/audit", {"settings": {"lifecycle.name": "tiers"}}).raise_for_status()
+    cluster.request("POST", "/_ilm/stop").raise_for_status()
+    (warning,) = warn_about_repeated_phases(["audit"], poll_until(read_objects, lambda found: found.is_ilm_stopped))
+    cluster.request(*extract_remedy_request(warning.remedy)).raise_for_status()
+    objects = poll_until(read_objects, lambda found: not found.is_ilm_stopped)
+
+    shrinking = replace(objects.indices["audit"], policy_step=PolicyStep("warm", "shrink", "shrink"))
+    obstacle = find_policy_obstacle("audit", replace(objects, indices={"audit": shrinking}), 0, rolls_over=False)
+    cluster.request(*extract_remedy_request(obstacle.remedy)).raise_for_status()
+    assert not explain(cluster, "audit")["managed"]

@@ -1,0 +1,194 @@
+"""Applies a history on a node of the previous major version, and restores it twice on a node of the current one."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+from collections.abc import AsyncIterator, Collection, Iterable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import httpx
+
+from tests.support.cli_process import ShardliftProcess, run_cli_command
+from tests.support.engine.cluster import get_shared_images_dir, run_real_cluster
+from tests.support.engine.reindex_module import prepare_images_with_reindex
+from tests.support.remedies.remedy_parser import parse_remedy_options
+from tests.support.twins.history import History, Request, generate_history
+from tests.support.twins.next_day import Answer, run_next_day
+
+_TIMEOUT_S = 300
+_REFUSED = 3
+# For each release that rebuilds: the one that creates the indices, and the one that cannot open them.
+_RELEASES = {
+    "opensearch:2.19.4": ("opensearch:1.3.20", "opensearch:3.4.0"),
+    "elasticsearch:7.17.29": ("elasticsearch:6.8.23", "elasticsearch:8.19.21"),
+    "elasticsearch:8.19.21": ("elasticsearch:7.17.29", "elasticsearch:9.2.4"),
+}
+
+
+@dataclass
+class TwinResult:
+    """`refused`: the evidence for each index that the first attempt refused. `differences` must be empty."""
+
+    indices: int
+    refused: list[str] = field(default_factory=list)
+    warned: set[str] = field(default_factory=set)
+    differences: list[str] = field(default_factory=list)
+
+
+@dataclass
+class _Node:
+    client: httpx.Client
+    has_types: bool = False
+
+    def send(self, method: str, path: str, body: Any = None) -> tuple[int, Any]:
+        """Send a request. A list is sent as newline-delimited JSON."""
+        if self.has_types and isinstance(body, dict) and "mappings" in body:
+            body = body | {"mappings": {"_doc": body["mappings"]}}
+        elif self.has_types:
+            path = path.replace("/_bulk", "/_doc/_bulk")
+        lines = body if isinstance(body, list) else [body] * (body is not None)
+        content = "".join(f"{json.dumps(line)}\n" for line in lines)
+        response = self.client.request(method, path, content=content, headers={"Content-Type": "application/json"})
+        return response.status_code, response.json()
+
+    def apply(self, requests: Iterable[Request]) -> Any:
+        answer = None
+        for method, path, body in requests:
+            status, answer = self.send(method, path, body)
+            assert status == 200, f"{method} {path} {body}: {answer}"
+            assert not answer.get("errors"), f"{method} {path}: {answer}"
+        return answer
+
+    def clear(self) -> None:
+        if names := ",".join(self.send("GET", "_alias")[1]):
+            self.apply([("DELETE", names, None)])
+        for name in ("_template/*", "_index_template/*"):
+            self.send("DELETE", name)
+
+    def find_repository_dir(self) -> Path:
+        (node,) = self.send("GET", "_nodes/settings")[1]["nodes"].values()
+        return Path(node["settings"]["path"]["repo"][0]) / "twin"
+
+    def register_repository(self, **settings: object) -> None:
+        body = {"type": "fs", "settings": {"location": str(self.find_repository_dir()), **settings}}
+        self.apply([("PUT", "_snapshot/twin", body)])
+
+
+@dataclass
+class Twins:
+    """The two nodes, and a state directory that knows the newer one as `twin`."""
+
+    old: _Node
+    new: _Node
+    home: Path
+    target: str
+
+    def compare(self, seed: int) -> TwinResult:
+        return self.compare_history(generate_history(seed, has_normalizers=not self.old.has_types), seed)
+
+    def compare_history(self, history: History, seed: int = 0) -> TwinResult:
+        """Run the next day with and without a rebuild. The advice for a refused index is followed on both twins."""
+        result = TwinResult(sum(len(family.names) for family in history.families))
+        self.take_snapshot(history)
+        self.restore(history)
+        advice = self._rebuild(result)
+        rebuilt = run_next_day(history, seed, self.new.send, result.warned)
+        self.restore(history)
+        self.new.apply(advice)
+        original = run_next_day(history, seed, self.new.send, result.warned)
+        result.differences = _list_differences(original, rebuilt)
+        return result
+
+    def take_snapshot(self, history: History) -> None:
+        self.old.clear()
+        self.old.apply([*history.templates, *history.requests])
+        self.old.register_repository()
+        self.old.apply([("PUT", "_snapshot/twin/old?wait_for_completion=true", {"include_global_state": False})])
+        self.old.apply([("DELETE", "_snapshot/twin", None)])
+        shutil.rmtree(target := self.new.find_repository_dir(), ignore_errors=True)
+        shutil.move(self.old.find_repository_dir(), target)
+        for path in (target, *target.rglob("*")):  # each cluster may have its own system user
+            path.chmod(0o755)
+
+    def restore(self, history: History) -> None:
+        self.new.clear()
+        self.new.register_repository(readonly=True)
+        self.new.apply([("POST", "_snapshot/twin/old/_restore?wait_for_completion=true", None)])
+        self.new.apply([("DELETE", "_snapshot/twin", None), *history.templates, *history.newer_templates])
+
+    def _rebuild(self, result: TwinResult) -> list[Request]:
+        """Rebuild all indices, and return the requests that Shardlift has advised for that."""
+        plan = self.reindex()
+        result.refused = [
+            re.sub(r"\S+-\d{6}|(?<=alias )all-\w+", "NAME", finding["evidence"]) for finding in plan["findings"]
+        ]
+        advice = [
+            request
+            for finding in plan["findings"]
+            for option in parse_remedy_options(finding["remedy"])
+            for request in option.requests
+        ]
+        plans = [plan]
+        if plan["findings"]:
+            self.new.apply(advice)
+            plans.append(self.reindex())
+            assert plans[1]["findings"] == [], "the advice must resolve the refusal"
+        subjects = (warning["subject"] for entry in plans for warning in entry["warnings"])
+        result.warned = {name for subject in subjects for name in subject.replace(" and ", ", ").split(", ")}
+        return advice
+
+    def start_reindex(self) -> ShardliftProcess:
+        output, errors = self.home.with_name("output"), self.home.with_name("errors")
+        for file in (output, errors):
+            file.unlink(missing_ok=True)
+        words = ("reindex", "twin", "--for", self.target, "--yes", "--json")
+        return ShardliftProcess(self.home, *words, output=output, errors=errors)
+
+    def reindex(self, codes: Collection[int] = (0, _REFUSED)) -> Any:
+        """Run `reindex`, and return its JSON output."""
+        return self.wait_for_reindex(self.start_reindex(), codes)
+
+    def wait_for_reindex(self, process: ShardliftProcess, codes: Collection[int]) -> Any:
+        assert process.wait(_TIMEOUT_S) in codes, process.errors.read_text()
+        return json.loads(self.home.with_name("output").read_text())
+
+
+def _list_differences(original: list[Answer], rebuilt: list[Answer]) -> list[str]:
+    pairs = zip(original, rebuilt, strict=True)
+    return [f"{label}: {_describe(expected, actual)}" for (label, expected), (_, actual) in pairs if expected != actual]
+
+
+def _describe(expected: Any, actual: Any) -> str:
+    """Describe the first part in which two answers differ."""
+    if isinstance(expected, tuple) and isinstance(actual, tuple):
+        return next(_describe(*pair) for pair in zip(expected, actual, strict=True) if pair[0] != pair[1])
+    if isinstance(expected, dict) and isinstance(actual, dict):
+        key = min(key for key in {*expected, *actual} if expected.get(key, "absent") != actual.get(key, "absent"))
+        return f"{key}: {_describe(expected.get(key, 'absent'), actual.get(key, 'absent'))}"
+    return f"{str(expected)[:100]} became {str(actual)[:100]}"
+
+
+@asynccontextmanager
+async def run_twins(reference: str, *, has_module: bool) -> AsyncIterator[Twins]:
+    """Start both nodes. Without the reindex module, Shardlift copies the documents with scroll and bulk requests."""
+
+    def prepare_images(home: Path) -> Path:
+        return prepare_images_with_reindex(home, reference) if has_module else get_shared_images_dir()
+
+    earlier, target = _RELEASES[reference]
+    async with (
+        run_real_cluster(earlier, count=1) as old,
+        run_real_cluster(reference, count=1, images_at=prepare_images) as new,
+    ):
+        with (
+            httpx.Client(base_url=old.nodes[0].url, timeout=_TIMEOUT_S) as old_client,
+            httpx.Client(base_url=new.nodes[0].url, timeout=_TIMEOUT_S) as new_client,
+        ):
+            home = new.home / "twin"
+            run_cli_command(home, "cluster", "adopt", "twin", new.nodes[0].url)
+            yield Twins(_Node(old_client, has_types=":6." in earlier), _Node(new_client), home, target)
