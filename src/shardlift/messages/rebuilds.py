@@ -8,13 +8,12 @@ UPDATE_DELETION_JOBS = (
     "Jobs that delete these indices by name or prefix must be updated to the new names, because an index cannot be "
     "deleted through an alias."
 )
-_NAMES_MAX = 100
 
 
-def describe_new_names(names: Sequence[str]) -> str:
+def describe_new_names(names: Sequence[str], names_max: int = 100) -> str:
     """Return sentences that give the new names and their consequence, or an empty string if there are none."""
-    more = f" and {len(names) - _NAMES_MAX} more" if len(names) > _NAMES_MAX else ""
-    return f"New names: {', '.join(names[:_NAMES_MAX])}{more}. {UPDATE_DELETION_JOBS}" if names else ""
+    more = f" and {len(names) - names_max} more" if len(names) > names_max else ""
+    return f"New names: {', '.join(names[:names_max])}{more}. {UPDATE_DELETION_JOBS}" if names else ""
 
 
 def describe_rollovers(targets: Sequence[str]) -> str:

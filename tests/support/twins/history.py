@@ -50,7 +50,7 @@ _INTRUSIVE = (
     {"mappings": {"properties": {"added": {"type": "keyword"}, "code": {"type": "keyword", "ignore_above": 1}}}},
     {"mappings": {"dynamic_templates": [{"all": {"match_mapping_type": "string", "mapping": {"type": "keyword"}}}]}},
     {"mappings": {"date_detection": False}, "aliases": {"everything": {}}},
-    {"settings": {"mapping.ignore_malformed": True, "max_result_window": 50}},
+    {"settings": {"mapping.ignore_malformed": True, "max_result_window": 450}},
 )
 
 

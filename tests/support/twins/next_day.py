@@ -104,6 +104,6 @@ def _search(target: str, send: Send) -> Iterator[Answer]:
     for query, response in zip((*_QUERIES, "terms"), send("POST", "_msearch", lines)[1]["responses"], strict=True):
         hits = response.get("hits", {}).get("hits", ())
         found = {hit["_id"]: (hit["_version"], hit.get("_routing"), hit["_source"]) for hit in hits}
-        buckets = response.get("aggregations", {}).get("values", {}).get("buckets")
+        buckets = response.get("aggregations", {}).get("values", {}).get("buckets", [])
         has_failed = "error" in response or response["_shards"]["failed"] > 0  # an additional empty index never fails
         yield f"search {target} for {query}", (has_failed, found, buckets)
