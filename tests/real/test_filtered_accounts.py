@@ -15,7 +15,7 @@ import pytest
 from tests.support.cli_process import ShardliftProcess, run_cli_command
 from tests.support.engine.cluster import create_engine_state_dir, run_real_cluster
 from tests.support.engine.reindex_module import install_reindex_module
-from tests.support.engine.secured import ADMIN, SecuredCluster, SecuredNode, run_secured_cluster
+from tests.support.engine.secured import SecuredCluster, SecuredNode, run_secured_cluster
 from tests.support.fake_hosts.certificates import make_client_ssl_context
 
 CREATED_ON, RUNNING, TARGET = "opensearch:1.3.20", "opensearch:2.19.4", "opensearch:3.4.0"
@@ -30,7 +30,14 @@ FILTERS = {
     "field-level security": {"fls": ["~author"]},
     "field masking": {"masked_fields": ["author"]},
 }
+HARMFUL_TEMPLATE = {"mappings": {"_source": {"excludes": ["author"]}}, "settings": {"default_pipeline": "missing"}}
 ACCOUNT = ("operator", "Filtered-horse-3")
+TEMPLATE_READER = ("builder", "Filtered-horse-4")
+# The security plugin counts the actions on templates as cluster permissions.
+TEMPLATE_READER_ROLE = {
+    "cluster_permissions": ["cluster:*", "cluster_composite_ops", "indices:data/*", "indices:admin/*template/get"],
+    "index_permissions": [{"index_patterns": ["*"], "allowed_actions": ["*"]}],
+}
 SECURITY = "/_plugins/_security/api"
 SETTINGS = f"""
 plugins.security.system_indices.enabled: true
@@ -76,6 +83,13 @@ class ReindexSite:
         self.root.put(f"{SECURITY}/roles/extra", json=role).raise_for_status()
         self.root.put(f"{SECURITY}/rolesmapping/extra", json={"users": [ACCOUNT[0]]}).raise_for_status()
 
+    def adopt_as_template_reader(self) -> None:
+        """Use an unfiltered account that may not create index templates, and so cannot neutralize one."""
+        self.root.put(f"{SECURITY}/roles/template_reader", json=TEMPLATE_READER_ROLE).raise_for_status()
+        user = {"password": TEMPLATE_READER[1], "opendistro_security_roles": ["template_reader"]}
+        self.root.put(f"{SECURITY}/internalusers/{TEMPLATE_READER[0]}", json=user).raise_for_status()
+        self.adopt(TEMPLATE_READER)
+
     def put_template(self, body: dict[str, Any]) -> None:
         self.root.put("/_template/copies", json={"index_patterns": ["rebuilt-*"], **body}).raise_for_status()
 
@@ -112,7 +126,7 @@ def test_index_rebuild_requires_unfiltered_account(tmp_path: Path) -> None:
     def configure_node(node: SecuredNode) -> None:
         shutil.copytree(tmp_path / "data", node.home / "data", dirs_exist_ok=True)
         settings = node.home / "config" / "opensearch.yml"
-        settings.write_text(settings.read_text() + SETTINGS)
+        settings.write_text(settings.read_text().replace("[all_access]", "[all_access, template_reader]") + SETTINGS)
         install_reindex_module(node.home / "engine", RUNNING)
 
     with (
@@ -136,12 +150,12 @@ def test_index_rebuild_requires_unfiltered_account(tmp_path: Path) -> None:
             site.grant_role(FILTERS["field masking"], hidden=True)
             assert_refused(site, "cannot read the definitions of its roles extra")
 
-            site.grant_role(FILTERS["field masking"], "orders-*")  # does not affect the other indices
-            site.put_template({"mappings": {"_source": {"excludes": ["author"]}}})
-            assert_refused(site, "filters _source")
+            site.put_template(HARMFUL_TEMPLATE)
+            site.adopt_as_template_reader()
+            assert_refused(site, "the index template copies changes")
 
-            site.put_template({"settings": {"default_pipeline": "missing"}})
-            site.adopt(ADMIN)
+            site.grant_role(FILTERS["field masking"], "orders-*")  # does not affect the other indices
+            site.adopt(ACCOUNT)
             code, output, errors = site.run_reindex()
             site.assert_intact("rebuilt-2-books")
             assert (code, [finding["subject"] for finding in json.loads(output)["findings"]]) == (3, [PROTECTED]), (
