@@ -47,6 +47,8 @@ class TrialInterceptor:
             await self._inject_request_failure(call, where, effect=effect)
         if effect:
             self._invariants.check_side_effect(self._process, call, where)
+        else:
+            self._invariants.record_read(call)
 
     async def after_call(self, call: str, where: str, *, effect: bool) -> None:
         lost, self._response_lost = self._response_lost, False

@@ -118,6 +118,9 @@ class Invariants:
         if call == "host.delete" and self.world.list_node_copies(where):
             self.report_violation(f"{where} is deleted with {len(self.world.list_node_copies(where))} copies on it")
 
+    def record_read(self, call: str) -> None:
+        """Note a read, for invariants that depend on what Shardlift can know."""
+
     def record_side_effect(self, call: str, where: str) -> None:
         self.log_event(f"  did {call} {where}".rstrip())
         if _starts_moves(call, where):

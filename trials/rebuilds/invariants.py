@@ -36,7 +36,7 @@ class _Data:
     `start_ms`: when the retention period began, or None if there is none or the index has yet to roll over.
     `sent_s`: when Shardlift last sent a request that deletes the original.
     `damaged_s`: when a fault last damaged its copy.
-    `actions`: what ILM had done to the original when its copy was created.
+    `actions`: what ILM had done to the original when Shardlift read its state for the copy.
     """
 
     kind: IndexKind
@@ -58,6 +58,7 @@ class RebuildInvariants(Invariants):
         self._is_watching_disks = scenario.has_only_faults(TIGHT_DISK, "snapshot")
         self._may_lose_block = has_delays(scenario.seed)  # someone on call lifts it
         self._templates = set(world.surroundings.templates)
+        self._known_action_count = 0
         self._data = {}
         for kind, spec in zip(scenario.kinds, scenario.indices, strict=True):
             index = world.indices[spec.name]
@@ -91,7 +92,11 @@ class RebuildInvariants(Invariants):
             if call in _DELETIONS:
                 data.sent_s = self.clock.elapsed_s()
             if call == "create_index":
-                data.actions = frozenset(self._list_actions(get_original_name(subject)))
+                data.actions = frozenset(self._list_actions(get_original_name(subject), self._known_action_count))
+
+    def record_read(self, call: str) -> None:
+        if call == "objects":
+            self._known_action_count = len(self.world.surroundings.actions)
 
     def record_side_effect(self, call: str, where: str) -> None:
         super().record_side_effect(call, where)
@@ -143,8 +148,9 @@ class RebuildInvariants(Invariants):
     def _get_age_days(self, data: _Data) -> float:
         return (self.world.to_wall_time_ms(self.world.now_s) - (data.start_ms or 0)) / 1000 / DAY_S
 
-    def _list_actions(self, index: str) -> list[tuple[str, str]]:
-        return [(phase, action) for name, phase, action in self.world.surroundings.actions if name == index]
+    def _list_actions(self, index: str, limit: int | None = None) -> list[tuple[str, str]]:
+        """Return what ILM has done to the index, among the first `limit` of all its actions."""
+        return [(phase, action) for name, phase, action in self.world.surroundings.actions[:limit] if name == index]
 
     # Final checks
 
