@@ -22,18 +22,24 @@ from shardlift.planning.reindex.marker import RebuildOwner, add_rebuild_marker, 
 from shardlift.planning.reindex.plan import find_lifecycle_obstacle
 from shardlift.planning.reindex.policies import plan_policy_handover
 from shardlift.planning.reindex.series import SeriesCheck
-from shardlift.planning.reindex.templates import MatchingTemplate
+from shardlift.planning.reindex.templates import MatchingTemplate, find_templates
 from shardlift.reindex.copy_checks import raise_if_obstructed
 from shardlift.reindex.precondition import IndexCopy
 from shardlift.reindex.requests import RebuildRequests
 from shardlift.reindex.swap import format_swap_subject
-from shardlift.reindex.template_shield import add_shield, remove_shield, require_requested_definition
+from shardlift.reindex.template_shield import add_shield, require_requested_definition
 
 _DISK_RETRY_DELAYS_S = (2.0, 10.0)  # the nodes may still be deleting the files of the previous index
+# The engine creates this index when its first reindex task ends. Elasticsearch 7 applies templates to it, so the
+# aliases of a catch-all template would return task results to applications.
+_TASK_RESULTS = ".tasks"
 
 
 async def create_copy(requests: RebuildRequests, owner: RebuildOwner, rebuild: Rebuild, name: str) -> IndexBody:
-    """Create the index `name` with the original's definition, and return it. Raises RefusedError or EngineError."""
+    """Create the index `name` with the original's definition, and return it. Raises RefusedError or EngineError.
+
+    The caller removes the template shield after it has copied the documents.
+    """
     await requests.changes.settle(format_swap_subject(name))  # the swap of an undone copy must not meet this one
     observation = await _observe_with_room(requests, rebuild.index)
     old, objects = await _leave_series(requests, rebuild, observation)
@@ -42,9 +48,9 @@ async def create_copy(requests: RebuildRequests, owner: RebuildOwner, rebuild: R
     definition = keep_shard_routing(definition, objects.indices.get(old.name, IndexLinks()))
     marker = replace(get_rebuild_marker(definition).assign(owner), policy=asdict(plan_policy_handover(old, objects)))
     definition = replace(definition, mappings=add_rebuild_marker(definition.mappings, marker))
-    templates = await add_shield(requests, [name], objects)
+    unshielded = await add_shield(requests, [name, _TASK_RESULTS], objects)
+    templates = [template for template in find_templates(objects, name) if template in unshielded]
     created = await _create_index(requests, old, definition)
-    await remove_shield(requests)
     await _correct_index(requests, definition, created, templates)
     created = await require_requested_definition(requests, old.name, definition, templates)
     await IndexCopy(requests, created).wait_for_shards(old, replicas=False)

@@ -93,6 +93,7 @@ async def _rebuild_all(
         if failures:
             raise _summarize_failures(failures, [results[entry.index] for entry in rebuilds if entry.index in results])
         with report_completed(["all indices were rebuilt"]):
+            await _remove_leftover_shield(ctx, engine)  # of an index that was deleted during its copy
             await _update_claim(ctx, engine, ClusterClaim.release)
 
 
@@ -129,10 +130,14 @@ async def cancel_rebuilds(ctx: JobContext, job: Job) -> None:
                 else index_rebuilder
             )
             await rebuilder.cancel_rebuild(rebuild)
-        await remove_shield(RebuildRequests(ChangeSender.from_journal(ctx.journal, engine)))
+        await _remove_leftover_shield(ctx, engine)
         if any(entry.in_place for entry in current.rebuilds):
             await clean_up_hosts_after_rebuild(ctx, engine)
         await _update_claim(ctx, engine, ClusterClaim.release)
+
+
+async def _remove_leftover_shield(ctx: JobContext, engine: Engine) -> None:
+    await remove_shield(RebuildRequests(ChangeSender.from_journal(ctx.journal, engine)))
 
 
 def get_rebuild_owner(claim: ClusterClaim) -> RebuildOwner:

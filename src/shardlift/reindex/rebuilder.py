@@ -52,6 +52,7 @@ from shardlift.reindex.precondition import (
 )
 from shardlift.reindex.requests import RebuildRequests
 from shardlift.reindex.swap import IndexSwap, UnfinishedSwapError, is_snapshot_refusal
+from shardlift.reindex.template_shield import remove_shield
 from shardlift.reindex.undo import UNBLOCKING, DamagedOriginalError, LeftoverCopyError, RebuildUndo
 from shardlift.reindex.value_checks import require_same_values
 
@@ -176,6 +177,7 @@ class IndexRebuilder:
         deferred = build_deferred_settings(old)
         await requests.put_settings(new.name, dict.fromkeys(deferred))  # an earlier attempt may have added them
         await self.copier.copy_documents(old, new.name, rebuild.size_bytes)
+        await remove_shield(requests)
         await requests.put_settings(new.name, deferred)
         await require_readable(requests, old)  # the account's roles may have changed during the copy
         max_seq_nos = get_rebuild_marker(new).max_seq_nos

@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 from shardlift.errors import RefusedError
+from shardlift.model import IndexBody
+from shardlift.simulator.index_creation import create_index
 from tests.support.clusters.rebuilds import NEW, OLD, REBUILD, assert_unchanged, crash_before, create_rebuilder
 from tests.support.clusters.worlds import SimulationLab
 
@@ -33,6 +35,17 @@ async def test_mapping_of_a_template_does_not_reach_the_copy(lab: SimulationLab)
     add_catch_all(lab, STRICT, may_shield=True)
     await create_rebuilder(lab).rebuild_index(REBUILD)
     assert lab.world.indices[NEW].mappings == {"_meta": {}}
+
+
+async def test_catch_all_template_does_not_reach_the_index_for_task_results(lab: SimulationLab) -> None:
+    def create_task_results(when: str, call: str, _where: str) -> None:
+        if (when, call) == ("after", "begin_reindex"):
+            create_index(lab.world, IndexBody(".tasks", {}, {}))
+
+    add_catch_all(lab, {"aliases": {"everything": {}}}, may_shield=True)
+    lab.fault = create_task_results
+    await create_rebuilder(lab).rebuild_index(REBUILD)
+    assert lab.world.indices[".tasks"].aliases == {}
 
 
 async def test_template_that_cannot_be_neutralized_is_named_before_writes_are_blocked(
