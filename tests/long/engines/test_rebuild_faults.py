@@ -54,6 +54,13 @@ def start_copying(twins: Twins) -> ShardliftProcess:
     return process
 
 
+def wait_for_all_documents(twins: Twins) -> None:
+    """Wait as long as the copy makes progress. On a busy machine, Shardlift throttles it."""
+    copied = 0
+    while copied < DOCUMENTS:
+        copied = poll_until(lambda: count_documents(twins, NEW), lambda count, before=copied: count > before)
+
+
 def kill(process: ShardliftProcess) -> None:
     process.kill()
     process.wait(60)
@@ -76,7 +83,7 @@ def test_original_stays_if_the_copy_turns_red_while_a_snapshot_delays_the_swap(t
     repository = {"type": "fs", "settings": {"location": location, "max_snapshot_bytes_per_sec": "700b"}}
     twins.new.apply([("PUT", "_snapshot/slow", repository), ("PUT", "_snapshot/slow/running", {"indices": OLD})])
     process = twins.start_reindex()
-    poll_until(lambda: count_documents(twins, NEW), lambda count: count == DOCUMENTS)
+    wait_for_all_documents(twins)
     poll_until(lambda: twins.new.send("GET", f"{NEW}/_mapping")[1], lambda mapping: "'swapping': True" in str(mapping))
 
     put_cluster_settings(twins, {"cluster.routing.allocation.enable": "none"})
