@@ -118,7 +118,8 @@ def test_copy_is_undone_when_its_disk_is_about_to_be_full(twins: Twins) -> None:
 
 def test_copy_is_undone_above_the_flood_stage(twins: Twins) -> None:
     kill(start_copying(twins))
-    twins.new.apply([("POST", "_tasks/_cancel?actions=*reindex&wait_for_completion=true", None)])
+    # Do not wait for completion: a task that an earlier test has canceled at the flood stage can stay listed forever.
+    twins.new.apply([("POST", "_tasks/_cancel?actions=*reindex", None)])
     reach_flood_stage(twins)
     poll_until(lambda: str(twins.new.send("GET", f"{NEW}/_settings")), lambda text: "read_only_allow_delete" in text)
     twins.reindex([1])
