@@ -11,6 +11,7 @@ from shardlift.model.finding import Finding
 WRITE_BLOCK = "index.blocks.write"
 FLOOD_BLOCK = "index.blocks.read_only_allow_delete"
 HITS_MAX = 1000
+TASKS_INDEX = ".tasks"  # where the engine stores the results of its tasks
 """The most documents that a rebuild asks for in one search. This is also the default of `_reindex`."""
 BLOCK_RECORD = "index.routing.allocation.exclude.shardlift_write_block"
 """The setting of an original that records that its write block is Shardlift's. Its value is the name of the copy.

@@ -13,6 +13,7 @@ from shardlift.messages.remedy import advise
 from shardlift.model import IndexBody, Observation, Rebuild
 from shardlift.model.changes import ClusterChange, IndexResult
 from shardlift.model.cluster_objects import ClusterObjects, IndexLinks
+from shardlift.model.reindexing import TASKS_INDEX
 from shardlift.planning.reindex.copy_evidence import CopyObstacle
 from shardlift.planning.reindex.definitions import build_replacement_index, keep_shard_routing
 from shardlift.planning.reindex.differences import find_setting_corrections
@@ -30,9 +31,6 @@ from shardlift.reindex.swap import format_swap_subject
 from shardlift.reindex.template_shield import add_shield, require_requested_definition
 
 _DISK_RETRY_DELAYS_S = (2.0, 10.0)  # the nodes may still be deleting the files of the previous index
-# The engine creates this index when its first reindex task ends. Elasticsearch 7 applies templates to it, so the
-# aliases of a catch-all template would return task results to applications.
-_TASK_RESULTS = ".tasks"
 
 
 async def create_copy(requests: RebuildRequests, owner: RebuildOwner, rebuild: Rebuild, name: str) -> IndexBody:
@@ -48,7 +46,9 @@ async def create_copy(requests: RebuildRequests, owner: RebuildOwner, rebuild: R
     definition = keep_shard_routing(definition, objects.indices.get(old.name, IndexLinks()))
     marker = replace(get_rebuild_marker(definition).assign(owner), policy=asdict(plan_policy_handover(old, objects)))
     definition = replace(definition, mappings=add_rebuild_marker(definition.mappings, marker))
-    unshielded = await add_shield(requests, [name, _TASK_RESULTS], objects)
+    # The engine creates `.tasks` when its first reindex task ends. Elasticsearch 7 applies templates to it, so the
+    # aliases of a catch-all template would return task results to applications.
+    unshielded = await add_shield(requests, [name, TASKS_INDEX], objects)
     templates = [template for template in find_templates(objects, name) if template in unshielded]
     created = await _create_index(requests, old, definition)
     await _correct_index(requests, definition, created, templates)

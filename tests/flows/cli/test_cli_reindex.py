@@ -143,6 +143,19 @@ async def test_crashed_rebuild_resumes_before_new_task_starts(lab: SimulationLab
     assert (await lab.reload_task(task)).begun_at is None
 
 
+@pytest.mark.slow
+@pytest.mark.lab(images=(ES_8, ES_9), runs=ES_8)
+async def test_resumed_job_removes_its_template_if_the_indices_were_deleted(lab: SimulationLab) -> None:
+    templates = lab.world.surroundings.templates
+    templates["all"] = {"index_patterns": ["*"], "template": {"aliases": {"everything": {}}}}
+    operation_id = await crash_during_rebuild(lab)
+    assert [*templates] == ["all", "shardlift-rebuild"]
+    for name in [*lab.world.indices]:
+        lab.world.delete_index(name)
+    assert await wait_for_operation(lab, operation_id) is OperationStatus.SUCCESS
+    assert [*templates] == ["all"]
+
+
 @pytest.mark.lab(images=(ES_8, ES_9), runs=ES_8)
 async def test_rebuild_respects_and_holds_the_claim(lab: SimulationLab) -> None:
     lab.world.persistent[f"{CLAIM_PREFIX}other"] = "books in state directory 0123456789ab"

@@ -11,6 +11,7 @@ from functools import cached_property
 from shardlift.messages.quoting import request
 from shardlift.messages.remedy import advise, join_remedies
 from shardlift.model import EngineKind, Image, Observation, ObservedIndex, ObservedNode
+from shardlift.model.reindexing import TASKS_INDEX
 from shardlift.planning.advice.remedy_requests import format_index_deletion
 from shardlift.planning.advice.system_indices import (
     UPGRADE_ASSISTANT,
@@ -55,7 +56,9 @@ class OldIndices:
         """The indices that need --system-indices. Without it, a rebuild would refuse or rename them."""
         if self._oldest.engine is not EngineKind.OPENSEARCH:
             return frozenset()
-        return frozenset(index.name for index in self.rebuildable if is_plugin_index(index) and index.name != ".tasks")
+        return frozenset(
+            index.name for index in self.rebuildable if is_plugin_index(index) and index.name != TASKS_INDEX
+        )
 
     def advise_manual_migration(self, index: ObservedIndex) -> str:
         """Return the remedy for an index that only the engine or Kibana can migrate, or an empty string."""

@@ -10,6 +10,7 @@ import re
 from shardlift.messages.quoting import request
 from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind, Image, Observation, ObservedIndex, ObservedNode, Version
+from shardlift.model.reindexing import TASKS_INDEX
 
 # Older releases do not mark these as system indices in the cluster state.
 _ELASTIC_SECURITY = ".security"
@@ -38,7 +39,7 @@ def is_plugin_index_name(name: str) -> bool:
 
     Task results, backing indices of data streams and Shardlift's own copies also start with a dot, but do not count.
     """
-    return name.startswith(".") and name != ".tasks" and not name.startswith((".ds-", ".rebuilt-"))
+    return name.startswith(".") and name != TASKS_INDEX and not name.startswith((".ds-", ".rebuilt-"))
 
 
 def is_stack_index(index: ObservedIndex, target: Image) -> bool:
@@ -52,7 +53,7 @@ def is_disposable_index(index: ObservedIndex, oldest: ObservedNode, *, secured: 
     With security, Elasticsearch 8 denies that even to `superuser`. Its own migration covers the index.
     """
     is_restricted = secured and oldest.engine is EngineKind.ELASTICSEARCH and oldest.version >= _FIRST_RESTRICTED
-    return index.name == ".tasks" and not is_restricted
+    return index.name == TASKS_INDEX and not is_restricted
 
 
 def can_rebuild_in_place(index: ObservedIndex, oldest: ObservedNode) -> bool:
