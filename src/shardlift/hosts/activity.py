@@ -86,6 +86,10 @@ def track_activity(node: str, description: str) -> Iterator[Activity]:
 
 
 def record_stage(line: str) -> None:
-    """Report that a stage has finished on all hosts, if the current request is recording activities."""
-    if (recorded := _recorded.get()) is not None:
+    """Report that a stage has finished on all hosts, if the current request is recording activities.
+
+    The line starts with the stage's name and a colon. A stage that is repeated after a snapshot keeps its first line.
+    """
+    name = line.partition(":")[0]
+    if (recorded := _recorded.get()) is not None and all(known.partition(":")[0] != name for known in recorded.stages):
         recorded.stages.append(line)

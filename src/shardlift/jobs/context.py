@@ -10,7 +10,7 @@ from shardlift.comparison.sandbox.sensitive_values import SensitiveValueCache
 from shardlift.errors import ShardliftError
 from shardlift.execution.context import AbortedError
 from shardlift.messages.remedy import get_commands
-from shardlift.model import Cluster, Image, Wait, WaitKind
+from shardlift.model import Cluster, Image, ObservedSnapshot, Wait, WaitKind
 from shardlift.model.job import Job
 from shardlift.model.wait import STAGES
 from shardlift.snapshots.service import SnapshotService
@@ -27,7 +27,7 @@ class JobContext:
     """Everything that a job needs to operate on a cluster while it holds the cluster lease.
 
     `stages`: one line for each stage that this attempt has found to be finished.
-    `rebuilt`: the indices that this attempt has rebuilt.
+    `own_snapshots`: the snapshots that the job has started for its next hop, by name.
     """
 
     cluster: Cluster
@@ -37,7 +37,7 @@ class JobContext:
     snapshots: SnapshotService
     sensitive_values: SensitiveValueCache
     stages: list[str] = field(default_factory=list)
-    rebuilt: list[str] = field(default_factory=list)
+    own_snapshots: dict[str, ObservedSnapshot] = field(default_factory=dict)
 
     def get_time_from_now(self, seconds: float) -> datetime:
         return self.admission.clock.now() + timedelta(seconds=seconds)
@@ -54,7 +54,8 @@ class JobContext:
         return Wait(WaitKind.HOP_BLOCKED, reason, names | evidence, self.get_time_from_now(retry_s))
 
     def add_stages(self, wait: Wait) -> Wait:
-        return replace(wait, evidence={**wait.evidence, STAGES: [*self.stages]}) if self.stages else wait
+        stages = [*dict.fromkeys(self.stages)]
+        return replace(wait, evidence={**wait.evidence, STAGES: stages}) if stages else wait
 
     async def raise_if_aborted(self, job: Job) -> None:
         """Raise AbortedError if the job was aborted after the runner loaded it."""

@@ -16,6 +16,7 @@ from shardlift.errors import BusyError, EngineError, FencedError, RefusedError, 
 from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.context import AbortedError
 from shardlift.jobs.context import LONG_RETRY_DELAY_S, RETRY_DELAY_S, JobContext, format_error_with_remedy
+from shardlift.jobs.snapshot_stages import take_snapshot_before_rebuild
 from shardlift.messages.formatting import format_names
 from shardlift.messages.rebuilds import describe_new_names
 from shardlift.messages.remedy import Remedy, advise
@@ -131,6 +132,9 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
         reason = f"Shardlift could not plan the rebuilds for {image.reference}: " + format_error_with_remedy(error)
         return ctx.make_blocked_hop_wait(image, reason, RETRY_DELAY_S)
     rebuilds = plan.rebuilds
+    is_new_round = not job.rebuilds and (rebuilds or plan.findings)  # a system index is refused without a snapshot
+    if is_new_round and (wait := await take_snapshot_before_rebuild(ctx, job, image, starts_now=bool(rebuilds))):
+        return wait
     if not rebuilds:
         return await _explain_refusal(ctx, job, image, plan)
     if not await ctx.journal.record_job_rebuilds(job.id, rebuilds):
@@ -140,11 +144,10 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
         reason = f"indices to be rebuilt, because {image.reference} cannot open the old ones: {progress['stage']}"
         await ctx.journal.record_job_wait(job.id, ctx.add_stages(Wait(WaitKind.OTHER, reason)))
 
-    wait = None
     try:
         results = await run_rebuilds(ctx, job, rebuilds, report_progress)
-        ctx.rebuilt.extend(rebuild.index for rebuild in rebuilds)
         ctx.stages.append(_describe_results(results))
+        wait = None
     except (FencedError, StoreError, AbortedError):
         raise
     except ShardliftError as error:
@@ -160,7 +163,7 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
 def _describe_results(results: Sequence[RebuildResult]) -> str:
     sentences = (
         f"Rebuild: finished for {format_names([result.index for result in results])}.",
-        describe_new_names([result.new for result in results if result.new and result.new != result.index]),
+        describe_new_names([result.new for result in results if result.new and result.new != result.index], 3),
         *(f"Warning: {result.warning}." for result in results if result.warning),
     )
     return " ".join(filter(None, sentences))

@@ -19,7 +19,7 @@ from shardlift.execution.context import AbortedError
 from shardlift.jobs.comparison_stage import clean_up_comparison, run_comparison_stage
 from shardlift.jobs.context import RETRY_DELAY_S, JobContext
 from shardlift.jobs.hop_stages import start_next_hop, wait_for_previous_hop, wait_for_previous_job
-from shardlift.jobs.snapshot_stages import finish_hop_snapshot, take_initial_snapshot, take_snapshot_after_rebuild
+from shardlift.jobs.snapshot_stages import finish_started_snapshots
 from shardlift.model import Wait, WaitKind
 from shardlift.model.job import Job, JobKind, JobStatus
 from shardlift.reindex.job_rebuilds import cancel_rebuilds
@@ -33,10 +33,8 @@ STAGES: Mapping[JobKind, tuple[Callable[[JobContext, Job], Awaitable[Wait | None
     JobKind.UPGRADE: (
         wait_for_previous_job,
         wait_for_previous_hop,
-        take_initial_snapshot,
+        finish_started_snapshots,
         rebuild_incompatible_indices,
-        take_snapshot_after_rebuild,
-        finish_hop_snapshot,
         start_next_hop,
     ),
     JobKind.REINDEX: (rebuild_indices,),

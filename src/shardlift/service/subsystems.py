@@ -17,6 +17,7 @@ from shardlift.execution.claims import ClusterClaim
 from shardlift.hosts.activity import Activities
 from shardlift.jobs.operations import Operations
 from shardlift.model import (
+    Cluster,
     Task,
 )
 from shardlift.polling.membership import MembershipCache
@@ -107,7 +108,7 @@ class Subsystems:
         self.adoption = Adoption(self.store, backend, self._encryption, clock, settings, hold_lease=self.leases.hold)
         self._objects = SnapshotObjectStore(database, self._encryption)
         self._jobs = JobStore(database)
-        self.upgrade_paths = UpgradePaths(self.store, self._jobs, clock, self._control)
+        self.upgrade_paths = UpgradePaths(self.store, self._jobs, clock, self._control, self._clean_up_hosts)
 
     @needs_permission(Permission.INTERNAL)
     def build_subsystems(self) -> None:
@@ -115,6 +116,9 @@ class Subsystems:
         for name, member in vars(Subsystems).items():
             if isinstance(member, cached_property):
                 getattr(self, name)
+
+    async def _clean_up_hosts(self, cluster: Cluster) -> None:
+        await self.admission.clean_up_hosts(cluster)
 
     async def _add_queue_position(self, task: Task) -> Task:
         return (await self._control.add_queue_positions((task,)))[0]

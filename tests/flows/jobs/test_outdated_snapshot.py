@@ -13,6 +13,7 @@ pytestmark = pytest.mark.slow
 
 async def test_blocked_upgrade_takes_one_new_snapshot_when_it_can_start(lab):
     await lab.service.upgrades.start(UpgradeRequest(lab.cluster.id, NEW.id, snapshot=True))
+    await lab.advance_jobs()
     lab.world.persistent["cluster.routing.allocation.enable"] = "none"
     for _ in range(4):
         await lab.advance_jobs()

@@ -425,26 +425,20 @@ async def test_request_options_apply_to_every_hop(lab: SimulationLab) -> None:
 
 @pytest.mark.slow
 @pytest.mark.lab(images=ALL, runs=OS_1, nodes=1, replicas=0)
-@pytest.mark.parametrize(
-    ("options", "snapshots"),
-    [({"policy": Policy(downtime=True, by_hand=True)}, 2), ({"policy": Policy(downtime=True)}, 1)],
-    ids=["without rollback data", "with rollback data"],
-)
-async def test_rebuilt_indices_are_snapshotted_only_if_next_upgrade_requires_it(
-    lab: SimulationLab, options: dict, snapshots: int
-) -> None:
-    await start_upgrade_path(lab, snapshot=True, reindex=True, **options)
+@pytest.mark.parametrize("by_hand", [True, False], ids=["without rollback data", "with rollback data"])
+async def test_full_cluster_restarts_get_the_same_snapshots(lab: SimulationLab, *, by_hand: bool) -> None:
+    await start_upgrade_path(lab, snapshot=True, reindex=True, policy=Policy(downtime=True, by_hand=by_hand))
     assert (await run_until_done_or_blocked(lab)).status is UpgradePathStatus.SUCCESS
-    assert len(lab.world.snapshots) == snapshots
+    assert len(lab.world.snapshots) == 3
 
 
 @pytest.mark.slow
 @pytest.mark.lab(images=ALL, runs=OS_1)
-async def test_backup_check_triggers_extra_snapshot_after_rebuild(lab: SimulationLab) -> None:
+async def test_backup_check_is_met_by_the_snapshot_after_a_rebuild(lab: SimulationLab) -> None:
     await start_upgrade_path(lab, snapshot=True, reindex=True, backup_check=True)
     assert (await run_until_done_or_blocked(lab)).status is UpgradePathStatus.SUCCESS
-    first, second = lab.world.snapshots.values()
-    assert ({*first.indices}, {*second.indices}) == ({"index-0", "index-1"}, {*lab.world.indices})
+    first, _, last = lab.world.snapshots.values()
+    assert ({*first.indices}, {*last.indices}) == ({"index-0", "index-1"}, {*lab.world.indices})
 
 
 async def run_until_done_or_blocked(lab: SimulationLab) -> UpgradePath:

@@ -71,9 +71,11 @@ def ignore_hop_result() -> Any:
 def drop_upgrade_option() -> Any:
     """Make later hops use the default batch size instead of the requested one."""
     original = hop_stages.build_upgrade_intent
-    return patch.object(
-        hop_stages, "build_upgrade_intent", lambda cluster, request: original(cluster, replace(request, batch_size=1))
-    )
+
+    def build_intent(cluster: Any, request: Any, **options: bool) -> Any:
+        return original(cluster, replace(request, batch_size=1), **options)
+
+    return patch.object(hop_stages, "build_upgrade_intent", build_intent)
 
 
 @contextmanager

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from shardlift.access.audit import set_audit_action
@@ -10,6 +11,7 @@ from shardlift.errors import NotFoundError, RefusedError
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, TaskStatus, UpgradePath, UpgradePathStatus
 from shardlift.model.job import JobKind
+from shardlift.model.reindexing import RebuildResult
 from shardlift.service.tasks.control import TaskControl
 from shardlift.store.jobs import JobStore
 from shardlift.store.store import Store
@@ -25,6 +27,7 @@ class UpgradePaths:
     _jobs: JobStore
     _clock: Clock
     _control: TaskControl
+    _clean_up_hosts: Callable[[Cluster], Awaitable[None]]
 
     @needs_permission(Permission.REBUILD_INDICES)
     async def allow_rebuilds(self, cluster: Cluster) -> None:
@@ -46,7 +49,7 @@ class UpgradePaths:
                 f"cluster {cluster.name} has no upgrade path",
                 field="cluster",
                 value=cluster.id,
-                remedy=advise("for a target that needs several hops, run `shardlift upgrade CLUSTER --to IMAGE`"),
+                remedy=advise("`shardlift status {}` shows its state, and its latest task", cluster.name),
             )
         return upgrade_paths[0].as_path()
 
@@ -54,6 +57,14 @@ class UpgradePaths:
     async def list_for_cluster(self, cluster: Cluster) -> tuple[UpgradePath, ...]:
         """Return the upgrade paths of the cluster, newest first."""
         return tuple(job.as_path() for job in await self._jobs.list_for_cluster(cluster.id, JobKind.UPGRADE))
+
+    @needs_permission(Permission.SEE)
+    async def list_rebuilds(self, path: UpgradePath) -> tuple[RebuildResult, ...]:
+        """Return the results of the path's rebuilds, and of those that an operator has requested while it waited."""
+        until = path.ended_at or self._clock.now()
+        requested = await self._jobs.list_for_cluster(path.cluster_id, JobKind.REINDEX)
+        jobs = [job for job in reversed(requested) if path.created_at <= job.created_at <= until]
+        return tuple(result for job in filter(None, (*jobs, await self._jobs.get(path.id))) for result in job.results)
 
     @needs_permission(Permission.RUN_TASKS)
     async def resume(self, cluster: Cluster) -> UpgradePath:
@@ -70,10 +81,12 @@ class UpgradePaths:
         await self._jobs.abort(upgrade_path.id, self._clock.now())
         # Reload the job: a hop may have started just before the abort. None can start after it.
         job = await self._jobs.get(upgrade_path.id)
-        if job is not None and job.task_id is not None:
-            task = await self._store.load_task(job.task_id)
-            if task.status in {TaskStatus.RUNNING, TaskStatus.FAILED} and not task.aborting:
+        task = None if job is None or job.task_id is None else await self._store.load_task(job.task_id)
+        if task is not None and task.status is not TaskStatus.SUCCESS:
+            if task.can_continue and not task.aborting:
                 await self._control.abort(task)
+        elif job is not None and job.request.snapshot and not job.rebuilds:
+            await self._clean_up_hosts(cluster)  # they keep the next hop's packages during its snapshot
         return await self.load_latest(cluster)
 
     async def _load_running_upgrade_path(self, cluster: Cluster) -> UpgradePath:
@@ -81,6 +94,6 @@ class UpgradePaths:
         if upgrade_path.status is not UpgradePathStatus.RUNNING:
             raise RefusedError(
                 f"the upgrade path of cluster {cluster.name} has ended: {upgrade_path.status}",
-                remedy=advise("run `shardlift upgrade CLUSTER --to IMAGE` to start a new one"),
+                remedy=advise("`shardlift status {}` shows what you can do next", cluster.name),
             )
         return upgrade_path

@@ -25,6 +25,7 @@ from shardlift.model.job import Job, JobKind
 from shardlift.model.requests import UpgradeKind, UpgradeRequest, build_upgrade_intent
 from shardlift.planning.advice.runbook import RunbookAction
 from shardlift.planning.full_restart_options import validate_full_restart_options
+from shardlift.planning.rules.hosts import target_starts
 from shardlift.planning.rules.ignoring import list_ignored_findings
 from shardlift.service.clusters.node_versions import NodeVersionTracker
 from shardlift.service.permissions import authorize_check, authorize_ignored_rules, authorize_policy
@@ -143,12 +144,15 @@ class Upgrades:
     async def _prepare_for_preflight_checks(self, upgrade: ResolvedUpgrade) -> ResolvedUpgrade:
         """Prepare an upgrade for the checks that run before it starts.
 
-        This verifies the snapshot repositories that the upgrade needs. It also disables the rehearsal for these checks,
-        because each hop runs its own when it starts.
+        This verifies the snapshot repositories that the upgrade needs. Each hop runs its own rehearsal, so these checks
+        include one only if the request ignores its rule: a job ignores only the findings that it was accepted with.
         """
-        intent = build_upgrade_intent(upgrade.cluster, upgrade.request, snapshot_first=upgrade.request.snapshot)
+        request = upgrade.request
+        can_rehearse = request.rehearse is not False and not request.policy.is_operator_managed
+        rehearse = can_rehearse and target_starts.id in request.ignore_rules
+        intent = build_upgrade_intent(upgrade.cluster, request, snapshot_first=request.snapshot)
         cluster = await self._admission.verify_snapshot_repositories(upgrade.cluster, intent)
-        return replace(upgrade, cluster=cluster, request=replace(upgrade.request, rehearse=False))
+        return replace(upgrade, cluster=cluster, request=replace(request, rehearse=rehearse))
 
     @needs_permission(Permission.RUN_TASKS)
     async def build_runbook(self, request: UpgradeRequest) -> tuple[RunbookAction, ...]:
