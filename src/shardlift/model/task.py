@@ -20,6 +20,11 @@ from shardlift.model.policy import Policy
 from shardlift.model.sub_step import SubStep
 from shardlift.model.wait import Wait, WaitKind, make_pause_wait
 
+SCRIPT_MUST_REJECT = (
+    "To reject the canary, your script must implement the fetch and reject actions. "
+    "Shardlift cannot verify that before it stops the node."
+)
+
 
 class TaskKind(StrEnum):
     """Task types, named as in the CSS `actions` field. The last two undo an upgrade and have no CSS equivalent."""
@@ -286,11 +291,7 @@ class Task:
         running = self.status is TaskStatus.RUNNING
         undecided = running and self.kind is TaskKind.UPGRADING and self.policy.canary and not self.approved
         if self.policy.host_command and (undecided or (running and self.kind is TaskKind.REJECTING)):
-            script = (
-                "To reject the canary, your script must implement the fetch and reject actions. "
-                "Shardlift cannot verify that before it stops the node."
-            )
-            return *self.plan.warnings, script
+            return *self.plan.warnings, SCRIPT_MUST_REJECT
         return self.plan.warnings if undecided or self.plan.undoes or self.plan.downtime else ()
 
     @property

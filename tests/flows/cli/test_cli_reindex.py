@@ -51,7 +51,7 @@ UPGRADE = ("upgrade", "books", "--to", "opensearch:3.4.0", "--reindex")
 def answer(monkeypatch: pytest.MonkeyPatch, books, fast_home: Path):
     """A function that runs a command on a cluster with old indices, and types the answers on its terminal."""
     backdate_indices_on_disk(fast_home)
-    for module in ("display.prompts", "commands.groups"):
+    for module in ("display.prompts", "commands.upgrade_start"):
         monkeypatch.setattr(f"shardlift.cli.{module}.is_interactive", lambda: True)
 
     def run(words: tuple[str, ...], typed: str):
@@ -98,8 +98,8 @@ def test_confirmation_and_result_give_the_new_names(answer, wording) -> None:
 
 @pytest.mark.slow
 def test_confirmation_of_an_upgrade_gives_the_new_names(answer, wording) -> None:
-    err = answer(UPGRADE, "\n")[2]
-    assert err[err.index("books has") :] == wording
+    _, out, err = answer(UPGRADE, "\n")
+    assert [out[out.index("OpenSearch 3.4.0 cannot") : out.index("Plan")], err[err.index("Rebuild these") :]] == wording
 
 
 async def wait_for_operation(lab: SimulationLab, operation_id: str) -> OperationStatus:

@@ -119,3 +119,60 @@ def test_hint_knows_that_another_command_runs_the_task(books) -> None:
         resumed = read_output(books, "task", "resume", "books")
     assert "paused" in paused.lower()
     assert ("another command is running the task" in resumed, "runs the task itself" in resumed) == (True, False)
+
+
+def test_snapshot_does_not_change_the_preview_of_a_path(books) -> None:
+    assert books("cluster", "create", "legacy", "--image", "1.3.20", "--driver", "sim", "--speed", "5000")[0] == 0
+    plain, with_snapshot = (
+        read_output(books, "upgrade", "legacy", "--to", "3.4.0", "--reindex", *options, code=3)
+        for options in ((), ("--snapshot",))
+    )
+    for text in (plain, with_snapshot):
+        assert all(part in text for part in ("Upgrade path: 2 hops", "Plan of hop 1", "Breaking changes"))
+    assert "--snapshot --reindex --yes" in with_snapshot
+
+
+def test_result_of_an_upgrade_with_a_snapshot_names_who_started_it(books) -> None:
+    assert books(*UPGRADE, "--snapshot", "--watch")[0] == 0
+    detail = books("task", "show", "books", "--json")[1]["summary"]["detail"]
+    assert ("started the upgrade" in detail, detail.startswith("Shardlift")) == (True, False)
+
+
+def test_commands_for_a_waiting_path_lead_to_the_one_that_runs_it(books) -> None:
+    assert books("cluster", "create", "legacy", "--image", "1.3.20", "--driver", "sim", "--speed", "5000")[0] == 0
+    upgrade = ("upgrade", "legacy", "--to", "3.4.0")
+    assert "index_compatible" in read_output(books, *upgrade, "--yes", "--watch", code=1)
+    assert books("reindex", "legacy", "--for", "3.4.0", "--yes")[0] == 0
+    resumed = read_output(books, "route", "resume", "legacy")
+    assert "index_compatible" not in resumed
+    checked, refused = read_output(books, "check", *upgrade[1:]), read_output(books, *upgrade, code=5)
+    assert all("shardlift route watch legacy" in text for text in (resumed, checked, refused))
+    assert "shardlift upgrade" not in checked
+    assert "index-1 is now rebuilt-2-index-1" in read_output(books, "route", "watch", "legacy")
+
+
+@pytest.mark.usefixtures("books")
+def test_ctrl_c_in_the_hold_says_that_nothing_was_changed(fast_home: Path) -> None:
+    with run_in_terminal([*UPGRADE, "--watch"], fast_home, rows=100) as terminal:
+        terminal.wait_for_screen("starts in 5[0-8] s")
+        terminal.send_keys("\x03")
+        assert terminal.wait_for_exit() == 130
+        assert "canceled, and nothing was changed" in terminal.screen
+
+
+@pytest.mark.usefixtures("books")
+def test_countdown_starts_over_after_ctrl_z(fast_home: Path) -> None:
+    with run_in_terminal([*UPGRADE, "--watch"], fast_home, rows=100) as terminal:
+        terminal.wait_for_screen("starts in 5[0-7] s")
+        terminal.received = b""
+        terminal.send_keys("\x1a")  # the kernel does not stop a process that has no shell, so it resumes immediately
+        terminal.wait_for_screen("starts in (60|59) s")
+        terminal.send_keys("\x03")
+        assert terminal.wait_for_exit() == 130
+
+
+@pytest.mark.usefixtures("books")
+def test_warning_about_the_script_precedes_the_hold(fast_home: Path) -> None:
+    words = [*UPGRADE, "--snapshot", "--canary", "--host-command", "/bin/true", "--watch"]
+    with run_in_terminal(words, fast_home, columns=200, rows=100) as terminal:
+        assert "your script must implement the fetch and reject actions" in terminal.wait_for_screen("starts in")

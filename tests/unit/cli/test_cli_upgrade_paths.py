@@ -84,7 +84,7 @@ def test_upgrade_path_prompts_for_confirmation_on_tty(books, monkeypatch, wordin
         def isatty(self) -> bool:
             return True
 
-    monkeypatch.setattr("shardlift.cli.commands.upgrade_paths.is_interactive", lambda: True)
+    monkeypatch.setattr("shardlift.cli.commands.upgrade_start.is_interactive", lambda: True)
     for answer, started in (("n\n", 0), ("y\n", 1)):
         monkeypatch.setattr("sys.stdin", FakeTerminal(answer))
         code, _, err = books("upgrade", "books", "--to", "opensearch:3.4.0")

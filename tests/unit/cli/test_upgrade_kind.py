@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from shardlift.cli.commands.upgrade_paths import resolve_upgrade_kind
+from shardlift.cli.commands.upgrade_start import resolve_upgrade_kind
 
 
 @dataclass
@@ -31,11 +31,11 @@ class FakeClient:
         (FakeClient({"upgrade_kind": "path", "hops_needed": 1}), {}, "path"),
         (FakeClient({"hops_needed": 1}), {}, "task"),
         (FakeClient({"hops_needed": 2}), {}, "path"),
-        (FakeClient({"hops_needed": 2}), {"snapshot": True}, "group"),
+        (FakeClient({"hops_needed": 2}), {"snapshot": True}, "path"),
         (FakeClient({}), {"via": ["2.19.6"]}, "path"),
         (FakeClient({}, hops=1), {}, "task"),
         (FakeClient({}, hops=2), {}, "path"),
     ],
 )
 def test_cli_infers_the_kind_only_if_the_server_reports_none(client, options: dict, kind: str) -> None:
-    assert resolve_upgrade_kind(client, ["books"], {"image": "3.4.0", "via": [], "snapshot": False} | options) == kind
+    assert resolve_upgrade_kind(client, "books", {"image": "3.4.0", "via": [], "snapshot": False} | options) == kind

@@ -39,7 +39,7 @@ def confirm_and_start_rollback(session: Session, ref: str, *, yes: bool, rehears
     skip = {} if rehearse else {"rehearse": False}  # older servers reject this field
     # Use the upgrade's ID, because `ref` may resolve to a different task by the time the user confirms.
     rollback: api.TaskDocument = post_and_show_progress(
-        client, name, "rollback", body={"confirm": name, **skip}, task=rollback_data["task_id"]
+        client, name, "rollback", body={"confirm": name, **skip}, resource=("tasks", rollback_data["task_id"])
     )
     return rollback
 

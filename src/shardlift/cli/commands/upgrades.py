@@ -14,34 +14,25 @@ import typer
 from shardlift.cli.commands.check_report import build_cluster_report, fetch_release_reference, write_report
 from shardlift.cli.commands.groups import OtherClusters, SnapshotFirst, upgrade_group
 from shardlift.cli.commands.idempotent_upgrade import upgrade_if_needed
-from shardlift.cli.commands.tasks import show_started_task
-from shardlift.cli.commands.upgrade_paths import (
-    Reindex,
-    Via,
-    Yes,
+from shardlift.cli.commands.upgrade_paths import Reindex, Via, Yes
+from shardlift.cli.commands.upgrade_start import (
     check_upgrade_path,
     resolve_upgrade_kind,
-    start_upgrade_path,
+    strip_upgrade_path_fields,
+    upgrade_cluster,
+    warn_about_unused_rebuild,
 )
 from shardlift.cli.commands.url_check import check_url
 from shardlift.cli.connection.client import Document, NativeApiClient
 from shardlift.cli.connection.fallbacks import NO_SUMMARY
+from shardlift.cli.connection.lookups import find_unfinished_path
 from shardlift.cli.connection.session import Session, get_api_client, get_cli_session, make_preparation_timeout_error
 from shardlift.cli.display.activities import post_and_show_progress
-from shardlift.cli.display.announcements import (
-    announce_progress,
-    announce_snapshot_warnings,
-    announce_task,
-    announce_warnings,
-    can_hold,
-    hold_for_warnings,
-)
 from shardlift.cli.display.check import render_check_report
-from shardlift.cli.display.operations import pull_upgrade_image
 from shardlift.cli.display.outcome import CommandResult, add_task_fields
 from shardlift.cli.display.output import AsJson, print_json, print_notice
 from shardlift.cli.display.runbook import print_runbook
-from shardlift.cli.display.watch import follow_task
+from shardlift.cli.display.upgrade_path import format_path_watch_command
 from shardlift.cli.options.common import (
     ByHand,
     ClusterRef,
@@ -67,7 +58,7 @@ from shardlift.cli.options.credentials import (
     build_cluster_access,
 )
 from shardlift.cli.options.watch_options import Timeout, Until, Watch
-from shardlift.errors import BusyError, NotFoundError, RefusedError, ShardliftError, UsageError
+from shardlift.errors import NotFoundError, RefusedError, ShardliftError, UsageError
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.formatting import format_release
 from shardlift.messages.quoting import command
@@ -76,7 +67,6 @@ from shardlift.model import Policy, Strategy, Version
 from shardlift.model.requests import RULE_FLAGS, UpgradeKind
 from shardlift.model.upgrade_command import format_upgrade_command
 from shardlift.planning.full_restart_options import validate_full_restart_options
-from shardlift.summary.rebuilds import STOP_DASHBOARDS
 
 if TYPE_CHECKING:
     from shardlift.cli.connection import responses as api
@@ -224,12 +214,11 @@ def _check_adopted_cluster(
 ) -> int:
     """Check an adopted cluster, print the result and return the exit code."""
     result: api.UpgradeCheckAnswer = post_and_show_progress(
-        client, cluster, "checks", body=_strip_upgrade_path_fields(body)
+        client, cluster, "checks", body=strip_upgrade_path_fields(body)
     )
     path_body = body | {"image": body.get("image") or result["image_id"]}
-    has_path = (body.get("image") or body["via"]) and resolve_upgrade_kind(
-        client, [cluster], path_body | {"snapshot": False}
-    ) is UpgradeKind.PATH
+    has_target = body.get("image") or body["via"]
+    has_path = has_target and resolve_upgrade_kind(client, cluster, path_body) is UpgradeKind.PATH
     path = check_upgrade_path(client, cluster, path_body) if has_path else None
     result["ok"] = result["ok"] and (path is None or path["ok"])
     if as_json:
@@ -253,11 +242,6 @@ def _build_body(
     return body | ({"ignore_rules": ignored} if ignored else {})
 
 
-def _strip_upgrade_path_fields(body: Document) -> Document:
-    """Return the request body without the fields that apply only to upgrade paths."""
-    return {name: value for name, value in body.items() if name not in {"via", "reindex", "system_indices"}}
-
-
 def _print_check_result(
     client: NativeApiClient,
     ref: str,
@@ -276,7 +260,10 @@ def _print_check_result(
     if not result["ok"] and (shown["ok"] or state == "ok"):
         reason = "the target requires more than one upgrade" if path else "there is nothing to upgrade"
         output.text(f"The exit code is 3, because {reason}.")
-    if (shown["ok"] and (path or result["plan"])) or result.get("downtime_forecast"):
+    if (unfinished := find_unfinished_path(client, ref)) is not None:
+        output.add_blank_line().text("An upgrade is already in progress. To continue it:")
+        output.command(format_path_watch_command(unfinished, ref))
+    elif (shown["ok"] and (path or result["plan"])) or result.get("downtime_forecast"):
         target = body.get("image") or fetch_release_reference(client, result["image_id"])
         policy = body["policy"] | {"by_hand": get_cluster_type(cluster["driver"]).by_hand}
         if result.get("downtime_forecast"):
@@ -400,54 +387,16 @@ def upgrade(
 
 
 def _print_commands(client: NativeApiClient, ref: str, body: Document, *, as_json: bool) -> None:
-    _warn_about_unused_rebuild(body, "the printed commands do not include a rebuild")
-    print_runbook(client.post("clusters", ref, "runbook", body=_strip_upgrade_path_fields(body)), as_json=as_json)
-
-
-def _warn_about_unused_rebuild(body: Document, reason: str) -> None:
-    if body["reindex"]:
-        print_notice(f"--reindex has no effect, because {reason}")
-    if body.get("system_indices"):
-        print_notice("--system-indices has no effect either")
+    warn_about_unused_rebuild(body, "the printed commands do not include a rebuild")
+    print_runbook(client.post("clusters", ref, "runbook", body=strip_upgrade_path_fields(body)), as_json=as_json)
 
 
 def _start_upgrade(
     session: Session, body: Document, refs: Sequence[str], *, yes: bool, watch: bool, as_json: bool
 ) -> CommandResult:
-    client = session.get_client()
-    ref = refs[0]
-    kind = resolve_upgrade_kind(client, refs, body)
-    if body.get("system_indices") and kind is not UpgradeKind.TASK:
-        print_notice(STOP_DASHBOARDS)
-    if kind is UpgradeKind.GROUP:
+    if refs[1:]:
         return upgrade_group(session, refs, body, yes=yes, watch=watch, as_json=as_json)
-    if kind is UpgradeKind.PATH:
-        return start_upgrade_path(session, ref, body, yes=yes, watch=watch, as_json=as_json)
-    _warn_about_unused_rebuild(body, "the server has found no index to rebuild")
-    body = _strip_upgrade_path_fields(body)
-    if can_hold(yes=yes, as_json=as_json):
-        _hold_before_task(session, ref, body)
-    pull_upgrade_image(client, ref, body["image"])
-    task: api.StartedTaskDocument = post_and_show_progress(
-        client, ref, "upgrade", body=body, announce=partial(announce_progress, session, ref)
-    )
-    announce_task(session, task, ref)
-    announce_snapshot_warnings(session, task)
-    if watch:
-        return follow_task(session, task["task_id"], can_prompt=not as_json, since=task["revision"])
-    return show_started_task(session, task, as_json=as_json, new=True)
-
-
-def _hold_before_task(session: Session, ref: str, body: Document) -> None:
-    """Show the warnings of a separate check, because a server starts the task as soon as its own check has passed."""
-    try:
-        report: api.UpgradeCheckAnswer = post_and_show_progress(
-            session.get_client(), ref, "checks", body=body | {"rehearse": None}
-        )
-    except (RefusedError, BusyError):  # the request to start reports the same
-        return
-    if report["ok"]:
-        hold_for_warnings(session, report, announce_warnings(session, report["findings"], ref))
+    return upgrade_cluster(session, refs[0], body, yes=yes, watch=watch, as_json=as_json)
 
 
 def _find_current_task(client: NativeApiClient, document: Mapping[str, Any]) -> api.TaskDocument | None:

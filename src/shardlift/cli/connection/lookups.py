@@ -20,6 +20,14 @@ def find_upgrade_path(client: NativeApiClient, ref: str) -> api.UpgradePathDocum
         return None
 
 
+def find_unfinished_path(client: NativeApiClient, ref: str) -> api.UpgradePathDocument | None:
+    """Return the cluster's running upgrade path, unless its last hop has succeeded."""
+    path = find_upgrade_path(client, ref)
+    if path is None or path["status"] != UpgradePathStatus.RUNNING or path["hops"][-1]["status"] == TaskStatus.SUCCESS:
+        return None
+    return path
+
+
 def find_pending_upgrade(client: NativeApiClient, ref: str) -> api.UpgradePathDocument | None:
     """Return the running upgrade path of the cluster `ref`, if it has not started its first task yet.
 

@@ -61,6 +61,11 @@ class ChangedDefaultDocument(TypedDict):
     effect: str
     description: str
 
+class ChangesDocument(TypedDict):
+    title: str
+    lines: list[str]
+    note: str
+
 class ComparisonGate(TypedDict):
     fail_on: list[str]
     passed: bool
@@ -332,6 +337,7 @@ class ProposedPlanDocument(TypedDict):
     downtime: bool
     downtime_s: float | None
     keeps: str | None
+    warnings: list[str]
 
 class RebuildDocument(TypedDict):
     index: str
@@ -514,6 +520,12 @@ class WaitDocument(TypedDict):
     until: str | None
     evidence: dict[str, Any]
     actions: list[str]
+    commands: list[str]
+
+class WayBackDocument(TypedDict):
+    version: str
+    snapshots: list[str]
+    text: str
     commands: list[str]
 
 class BegunDocument(TypedDict):
@@ -712,6 +724,7 @@ class PlanDocument(TypedDict):
     downtime: bool
     downtime_s: float | None
     keeps: str | None
+    warnings: list[str]
 
 class RecoveryStepDocument(TypedDict):
     kind: str
@@ -747,8 +760,10 @@ class SummaryDocument(TypedDict):
     actions: list[OfferDocument]
     detail_commands: list[str]
     way_back: list[NextStepDocument]
+    ways_back: list[WayBackDocument]
     last_resort: NextStepDocument | None
     afterward: list[NextStepDocument]
+    changes: list[ChangesDocument]
 
 class TaskDocument(TypedDict):
     task_id: str

@@ -134,8 +134,8 @@ class Session:
         self.has_reported_interruption = False
         self.is_stopping = False  # waiting for stopped nodes to rejoin before exiting
         self.has_shown_no_server_notice = False  # prints the notice only once, even for a group with several paths
-        self.shown_warnings: set[tuple[str, str, str]] = set()
-        self.shown_snapshot_warnings: set[str] = set()
+        self.shown_warnings: set[tuple[str, ...]] = set()
+        self.shown_notices: set[str] = set()
         self.shown_stages: set[str] = set()
         self._application = application
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Any
 
@@ -34,15 +34,15 @@ def post_and_show_progress(
     cluster: str,
     *path: str,
     body: Mapping[str, object],
-    task: str = "",
+    resource: Sequence[str] = (),
     announce: Callable[[api.ActivityList], object] | None = None,
 ) -> Any:
-    """Post to a cluster or one of its tasks, showing host activity until the response arrives.
+    """Post to a cluster, or to another `resource`, showing the cluster's host activity until the response arrives.
 
     `announce` receives the request's progress, to print its stages and warnings.
     """
     view = ActivityView(cluster, logs=not can_redraw())
-    only_checks = path[-1] == "checks"
+    only_checks = path[-1:] == ("checks",)
     if view.logs and not only_checks:
         print_log_line(f"checking {cluster} ...")
 
@@ -54,8 +54,7 @@ def post_and_show_progress(
             view.show(progress["activities"])
 
     with nullcontext() if view.logs else LiveDisplay(view.draw):
-        resource = ("tasks", task) if task else ("clusters", cluster)
-        response = client.post_with_progress(*resource, *path, body=body, on_poll=refresh)
+        response = client.post_with_progress(*(resource or ("clusters", cluster)), *path, body=body, on_poll=refresh)
     view.finish("checked" if only_checks else "" if announce else "prepared")
     return response
 

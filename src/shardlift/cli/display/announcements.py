@@ -2,28 +2,20 @@
 
 from __future__ import annotations
 
-import math
-import sys
-import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from shardlift.cli.connection.session import Session
 from shardlift.cli.display.findings import add_findings
-from shardlift.cli.display.key_input import open_key_reader
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stderr_console, print_notice
-from shardlift.cli.display.prompts import is_interactive
-from shardlift.cli.display.screen import LiveDisplay, can_redraw, print_log_line
-from shardlift.errors import RefusedError
+from shardlift.cli.display.screen import can_redraw, print_log_line
 from shardlift.messages.formatting import collapse_findings, merge_repeated_findings, pluralize
-from shardlift.model.finding import Severity, Timing
+from shardlift.model.finding import Severity
+from shardlift.model.task import SCRIPT_MUST_REJECT
 
 if TYPE_CHECKING:
     from shardlift.cli.connection import responses as api
-
-_HOLD_S = 60
-_KEY_POLL_S = 0.1
 
 FindingDocument = Mapping[str, Any]
 _CheckOrStart: TypeAlias = (
@@ -35,7 +27,8 @@ _CheckOrStart: TypeAlias = (
 def select_new_warnings(session: Session, findings: Iterable[FindingDocument]) -> list[FindingDocument]:
     """Return the warnings that this command has not shown yet, and remember them as shown.
 
-    The evidence is not compared, because it can change between two checks.
+    The evidence is not compared, because it can change between two checks. A warning about a later hop is shown again
+    if its remedy has become due.
     """
     warnings = collapse_findings(finding for finding in findings if finding["severity"] == Severity.WARN)
     new = [warning for warning in warnings if _get_key(warning) not in session.shown_warnings]
@@ -43,8 +36,8 @@ def select_new_warnings(session: Session, findings: Iterable[FindingDocument]) -
     return new
 
 
-def _get_key(finding: FindingDocument) -> tuple[str, str, str]:
-    return finding["rule"], finding["subject"], finding["reason"]
+def _get_key(finding: FindingDocument) -> tuple[str, ...]:
+    return finding["rule"], finding["subject"], finding["reason"], finding.get("timing", "")
 
 
 def announce_warnings(session: Session, findings: Iterable[FindingDocument], cluster: str) -> list[FindingDocument]:
@@ -59,10 +52,26 @@ def announce_warnings(session: Session, findings: Iterable[FindingDocument], clu
 
 def announce_snapshot_warnings(session: Session, response: _CheckOrStart) -> bool:
     """Warn about clusters without a snapshot, and return whether there is one. Older servers omit these warnings."""
-    warnings = response.get("snapshot_warnings", ())
+    return announce_notices(session, response.get("snapshot_warnings", ()))
+
+
+def announce_recovery_warnings(
+    session: Session, plans: Iterable[api.PlanDocument | None], policy: Mapping[str, Any]
+) -> bool:
+    """Warn about the risks in returning to the old version before the task does, and return whether there are any."""
+    warnings: list[str] = []
+    for plan in filter(None, plans):
+        has_canary = any(node["canary"] for batch in plan["batches"] for node in batch)
+        warnings += plan.get("warnings", ()) if has_canary or plan.get("downtime") else ()
+        warnings += [SCRIPT_MUST_REJECT] if has_canary and policy.get("host_command") else ()
+    return announce_notices(session, warnings)
+
+
+def announce_notices(session: Session, warnings: Sequence[str]) -> bool:
+    """Print each one-line warning that this command has not shown yet, and return whether there are any."""
     for warning in warnings:
-        if warning not in session.shown_snapshot_warnings:
-            session.shown_snapshot_warnings.add(warning)
+        if warning not in session.shown_notices:
+            session.shown_notices.add(warning)
             print_notice(warning, lead="warning: ")
     return bool(warnings)
 
@@ -84,34 +93,6 @@ def announce_task(session: Session, task: api.TaskDocument, cluster: str) -> Non
     announce_stages(session, task.get("stages", ()))
     session.shown_stages.clear()
     announce_warnings(session, task.get("findings", ()), cluster)
-
-
-def can_hold(*, yes: bool, as_json: bool) -> bool:
-    """Return whether an operator is at a terminal, and has not asked to go ahead."""
-    return not (yes or as_json) and is_interactive() and sys.stdout.isatty() and can_redraw()
-
-
-def hold_for_warnings(session: Session, check: _CheckOrStart, warnings: Iterable[FindingDocument]) -> None:
-    """Give the operator time to act on the warnings of a check that are due first, or on a missing snapshot.
-
-    Raises RefusedError if they cancel. An older server sends no timing, so nothing is due.
-    """
-    lacks_snapshot = announce_snapshot_warnings(session, check)
-    if not lacks_snapshot and all(warning.get("timing") != Timing.BEFORE for warning in warnings):
-        return
-    end_s = time.monotonic() + _HOLD_S
-
-    def draw(output: OutputBuffer) -> None:
-        left_s = math.ceil(max(end_s - time.monotonic(), 0))
-        output.text(f"The upgrade starts in {left_s} s. Press Enter to start now, or q to cancel.", style="bold")
-
-    with open_key_reader(sys.stdin) as keys, LiveDisplay(draw):
-        while time.monotonic() < end_s and (key := keys.poll_key()) not in {"\n", "\r"}:
-            if key == "q":
-                raise RefusedError(
-                    "the upgrade was canceled, and nothing was changed", remedy="run it again when ready"
-                )
-            session.get_client().sleep(_KEY_POLL_S)
 
 
 def announce_progress(session: Session, cluster: str, progress: api.ActivityList) -> None:

@@ -13,7 +13,7 @@ from shardlift.cli.display.output import make_stdout_console
 from shardlift.messages.formatting import format_names, format_release, format_size, pluralize
 from shardlift.messages.quoting import command
 from shardlift.messages.rebuilds import describe_new_names, describe_rollovers
-from shardlift.messages.remedy import advise, list_findings
+from shardlift.messages.remedy import list_findings
 from shardlift.summary.rebuilds import describe_missing_snapshots
 
 if TYPE_CHECKING:
@@ -52,9 +52,11 @@ def render_check_report(
             by_timing=is_upgrade,
         )
     _add_file_changes(output, extras.get("file_changes", ()))
-    if path_hops:
+    if path_hops[1:]:
         _add_upgrade_path_section(output, path_hops, cluster, reindex=reindex)
-    add_plan(output, hops[0], "Plan of hop 1" if path_hops else "Plan")
+    elif path_hops and path_hops[0]["rebuild_first"]:
+        _add_rebuilds(output.add_blank_line(), path_hops[0], cluster, reindex=reindex, indent=0)
+    add_plan(output, hops[0], "Plan of hop 1" if path_hops[1:] else "Plan")
     output.add_blank_line().add_fields(format_summary_facts(summary)).add_blank_line()
     _add_passed_check_count(output, hops)
     for page in dict.fromkeys(filter(None, (hop.get("read_first") for hop in hops))):
@@ -100,40 +102,42 @@ def _add_upgrade_path_section(
         rules = sorted({finding["rule"] for finding in hop["findings"] if finding["severity"] == "block"})
         blocked = [f"blocked by {format_names(rules)}"] if rules else []
         output.text("; ".join((f"{source} to {target}", *amounts, *blocked)), indent=2, lead=f"{number}  ")
-        manual = set(hop.get("cannot_rebuild", ()))  # an older server omits it
-        if old := hop["rebuild_first"]:
-            output.text(
-                f"This version cannot open {pluralize(len(old), 'index', 'indices')}: {format_names(old)}.", indent=5
-            )
-        if manual:
-            output.text(
-                f"The upgrade waits here until you resolve the warnings about {format_names(sorted(manual))}.", indent=5
-            )
-        if len(old) > len(manual):
-            each, them = ("each of the others", "the others") if manual else ("each one", "them")
-            how = command("shardlift reindex {} --for {}", cluster, hop["to"])
-            remedy = (
-                f"Shardlift first copies {each} into a new index, then deletes the old one. Each index is read-only "
-                "during its copy."
-                if reindex
-                else advise(
-                    "With --reindex, Shardlift rebuilds {}. Otherwise the upgrade waits here until you run `{}`",
-                    them,
-                    how,
-                )
-            )
-            add_remedy(output, remedy, [how], indent=5)
-            for note in describe_hop_rebuilds(hop) if reindex else ():
-                output.text(note, indent=5)
+        if hop["rebuild_first"]:
+            _add_rebuilds(output, hop, cluster, reindex=reindex, indent=5)
 
 
-def describe_hop_rebuilds(hop: api.HopReportDocument) -> list[str]:
-    """Return what an operator must know before confirming the rebuilds. An older server omits these fields."""
-    notes = (
-        describe_rollovers(hop.get("rollovers", ())),
-        describe_new_names(hop.get("new_names", ())),
-        describe_missing_snapshots(hop.get("not_in_snapshot")),
-    )
+def _add_rebuilds(
+    output: OutputBuffer, hop: api.HopReportDocument, cluster: str, *, reindex: bool, indent: int
+) -> None:
+    for note in describe_hop_rebuilds(hop, reindex=reindex):
+        output.text(note, indent=indent)
+    if not reindex and _can_rebuild_any(hop):
+        output.text("Otherwise, the upgrade waits here, and you can then run:", indent=indent)
+        output.command(command("shardlift reindex {} --for {}", cluster, hop["to"]), indent=indent + 2)
+
+
+def _can_rebuild_any(hop: api.HopReportDocument) -> bool:
+    return len(hop["rebuild_first"]) > len(set(hop.get("cannot_rebuild", ())))
+
+
+def describe_hop_rebuilds(hop: api.HopReportDocument, *, reindex: bool) -> list[str]:
+    """Return what an operator must know about a hop's old indices. An older server omits most of the fields."""
+    old = hop["rebuild_first"]
+    manual = sorted(set(hop.get("cannot_rebuild", ())))
+    count = pluralize(len(old), "old index", "old indices")
+    notes = [f"{format_release(hop['to'])} cannot open {count}: {format_names(old)}."]
+    if manual:
+        notes.append(f"The upgrade waits here until you resolve the warnings about {format_names(manual)}.")
+    if _can_rebuild_any(hop) and not reindex:
+        notes.append(f"With --reindex, Shardlift rebuilds {'the others' if manual else 'them'}.")
+    elif _can_rebuild_any(hop):
+        each = "each of the others" if manual else "each one"
+        notes += (
+            f"Shardlift first copies {each} into a new index, then deletes it. An index is read-only during its copy.",
+            describe_rollovers(hop.get("rollovers", ())),
+            describe_new_names(hop.get("new_names", ())),
+            describe_missing_snapshots(hop.get("not_in_snapshot")),
+        )
     return list(filter(None, notes))
 
 

@@ -67,14 +67,25 @@ def add_steps(
 
 
 def add_aftermath(output: OutputBuffer, summary: api.SummaryDocument) -> OutputBuffer:
-    """Add the way back through a snapshot, and what is left to do. Older servers send neither."""
-    if step := summary.get("last_resort"):
-        add_remedy(output.add_blank_line(), f"{step['title']}: {step['text']}", step["commands"], indent=0)
+    """Add the summary of a whole upgrade: its changes, what is left, and the ways back. Older servers send less."""
+    for changes in summary.get("changes", ()):
+        output.add_blank_line().text(f"{changes['title']}:", style="bold")
+        for line in changes["lines"]:
+            output.text(line, indent=2, hanging_indent=4)
+        if changes["note"]:
+            output.text(changes["note"])
     if steps := summary.get("afterward"):
-        output.add_blank_line().text("Left to do after the last node:", style="bold")
+        output.add_blank_line().text("Left to do:", style="bold")
         for step in steps:
             output.text(f"{step['title']}.", lead="- ")
             add_remedy(output, step["text"], step["commands"], indent=2)
+    ways_back = summary.get("ways_back", [])
+    if (latest := summary.get("last_resort")) and not ways_back[1:]:
+        add_remedy(output.add_blank_line(), f"{latest['title']}: {latest['text']}", latest["commands"], indent=0)
+    elif ways_back:
+        output.add_blank_line().text("Ways back, newest first:" if ways_back[1:] else "The way back:", style="bold")
+        for way_back in reversed(ways_back):
+            output.text(Remedy(way_back["text"], way_back["commands"]), lead="- ")
     return output
 
 

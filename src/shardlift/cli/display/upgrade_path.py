@@ -11,7 +11,7 @@ from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console, print_json
 from shardlift.messages.formatting import format_release
 from shardlift.messages.quoting import command
-from shardlift.model import TaskStatus, UpgradePathStatus
+from shardlift.model import TaskStatus, UpgradePathStatus, WaitKind
 
 if TYPE_CHECKING:
     from shardlift.cli.connection import responses as api
@@ -41,7 +41,8 @@ def print_upgrade_path(client: NativeApiClient, path: api.UpgradePathDocument, *
         rows.append((output.get_status_symbol(state), f"hop {number}", _format_hop_target(hop), label))
     if len(rows) > 1:
         output.add_blank_line().add_table([""] * 4, rows, indent=2).add_blank_line()
-    if is_running and path["waiting_for"] and not is_interrupted:
+    is_resumed = (path.get("waits") or NO_WAIT).get("kind") == WaitKind.HOP_BLOCKED and path["look_at"] is None
+    if is_running and path["waiting_for"] and not (is_interrupted or is_resumed):
         add_remedy(
             output, f"Waiting for {path['waiting_for']}", (path.get("waits") or NO_WAIT).get("commands"), indent=0
         )

@@ -97,6 +97,7 @@ class PlanDocument(Document):
     keeps: str | None = Field(
         default=None, description="The image that a rollback restores; null if no rollback data is saved"
     )
+    warnings: list[str] = Field(default=[], description="The risks in returning to the old version")
 
 
 class InflowDocument(Document):

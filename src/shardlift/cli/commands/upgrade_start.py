@@ -1,0 +1,219 @@
+"""The steps of `shardlift upgrade` for one cluster: preview, hold or confirm, start, and watch.
+
+What the operator sees depends on what the upgrade does: one hop, a rebuild before it, or several hops. A snapshot
+changes only the endpoint that starts it.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+import typer
+
+from shardlift.cli.commands.tasks import show_started_task
+from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.lookups import find_unfinished_path
+from shardlift.cli.connection.session import Session, format_watch_hint
+from shardlift.cli.display.activities import post_and_show_progress
+from shardlift.cli.display.announcements import (
+    announce_progress,
+    announce_recovery_warnings,
+    announce_snapshot_warnings,
+    announce_task,
+    announce_warnings,
+    select_new_warnings,
+)
+from shardlift.cli.display.check import render_check_report
+from shardlift.cli.display.hold import can_hold, hold_for_warnings
+from shardlift.cli.display.operations import pull_upgrade_image
+from shardlift.cli.display.outcome import CommandResult
+from shardlift.cli.display.output import print_json, print_notice
+from shardlift.cli.display.prompts import is_interactive
+from shardlift.cli.display.snapshots import offer_snapshot
+from shardlift.cli.display.upgrade_path import format_path_watch_command, print_upgrade_path
+from shardlift.cli.display.watch import follow_task
+from shardlift.cli.display.watch_path import follow_upgrade_path, print_upgrade_path_after_watch
+from shardlift.errors import BusyError, RefusedError
+from shardlift.messages.remedy import advise, list_findings
+from shardlift.model import Finding, TaskStatus
+from shardlift.model.requests import UpgradeKind
+from shardlift.model.upgrade_command import format_upgrade_command
+from shardlift.summary.rebuilds import STOP_DASHBOARDS
+
+if TYPE_CHECKING:
+    from shardlift.cli.connection import responses as api
+
+
+def upgrade_cluster(
+    session: Session, ref: str, body: Document, *, yes: bool, watch: bool, as_json: bool
+) -> CommandResult:
+    """Start the upgrade in `body`. Raises RefusedError if it is blocked, canceled or not confirmed."""
+    client = session.get_client()
+    kind = resolve_upgrade_kind(client, ref, body)
+    _require_no_waiting_path(client, ref)
+    first_image = body["image"]
+    if kind is UpgradeKind.TASK:
+        warn_about_unused_rebuild(body, "the server has found no index to rebuild")
+        if can_hold(yes=yes, as_json=as_json):
+            _preview_and_hold(session, ref, body)
+    else:
+        first_image = _preview_and_confirm(session, ref, body, yes=yes, as_json=as_json)["hops"][0]["image_id"]
+    pull_upgrade_image(client, ref, first_image)
+    if kind is UpgradeKind.TASK and not body["snapshot"]:
+        return _start_task(session, ref, body, watch=watch, as_json=as_json)
+    path = _start_path(session, ref, body, is_queued=body["snapshot"] or kind is UpgradeKind.GROUP)
+    if watch:
+        outcome = follow_upgrade_path(session, ref, can_prompt=not as_json, is_new=True)
+        if not as_json:
+            print_upgrade_path_after_watch(client, outcome)
+        return outcome
+    if not as_json:
+        print_upgrade_path(client, path, as_json=False)
+    print_notice(format_watch_hint(session, format_path_watch_command(path, ref), path["cluster_id"]))
+    return CommandResult(0, path)
+
+
+def resolve_upgrade_kind(client: NativeApiClient, ref: str, body: Document) -> UpgradeKind:
+    """Query the server for the kind that the upgrade has without a snapshot. GROUP is one hop after a rebuild."""
+    options = {"has_via": bool(body["via"])} | ({"reindex": True} if body.get("reindex") else {})
+    cluster = client.get("clusters", ref, states=False, to=body["image"], **options)
+    return UpgradeKind(cluster.get("upgrade_kind") or _infer_kind_for_older_server(client, cluster, body))
+
+
+def _infer_kind_for_older_server(client: NativeApiClient, cluster: api.ClusterDocument, body: Document) -> UpgradeKind:
+    if body["via"]:
+        return UpgradeKind.PATH
+    hops = cluster.get("hops_needed")
+    if hops is None:
+        hops = 1
+        with suppress(RefusedError):
+            hops = len(client.post("clusters", cluster["cluster_id"], "route", "checks", body=body)["hops"])
+    return UpgradeKind.PATH if hops > 1 else UpgradeKind.TASK
+
+
+def strip_upgrade_path_fields(body: Document) -> Document:
+    """Return the request body without the fields that apply only to upgrade paths."""
+    return {name: value for name, value in body.items() if name not in {"via", "reindex", "system_indices"}}
+
+
+def warn_about_unused_rebuild(body: Document, reason: str) -> None:
+    if body["reindex"]:
+        print_notice(f"--reindex has no effect, because {reason}")
+    if body.get("system_indices"):
+        print_notice("--system-indices has no effect either")
+
+
+def _require_no_waiting_path(client: NativeApiClient, ref: str) -> None:
+    """Raise BusyError before the preview, which passes while a path waits. The server reports a running task itself."""
+    path = find_unfinished_path(client, ref)
+    if path is not None and all(hop["status"] != TaskStatus.RUNNING for hop in path["hops"]):
+        raise BusyError(
+            f"an upgrade of cluster {ref} is already in progress",
+            field="cluster",
+            value=path["cluster_id"],
+            remedy=advise("continue that one with `{}`", format_path_watch_command(path, ref)),
+        )
+
+
+# Preview
+
+
+def _preview_and_hold(session: Session, ref: str, body: Document) -> None:
+    """Show the warnings of a separate check, because a server starts the task as soon as its own check has passed."""
+    try:
+        report: api.UpgradeCheckAnswer = post_and_show_progress(
+            session.get_client(), ref, "checks", body=strip_upgrade_path_fields(body) | {"rehearse": None}
+        )
+    except (RefusedError, BusyError):  # the request to start reports the same
+        return
+    if report["ok"]:
+        warnings = announce_warnings(session, report["findings"], ref)
+        has_risks = announce_recovery_warnings(session, [report["plan"]], body["policy"])
+        hold_for_warnings(session, warnings, lacks_recovery=announce_snapshot_warnings(session, report) or has_risks)
+
+
+def check_upgrade_path(client: NativeApiClient, ref: str, body: Document) -> api.UpgradePathReportDocument:
+    print_notice(f"checking the upgrade to {body['image']} ...")
+    report: api.UpgradePathReportDocument = post_and_show_progress(client, ref, "route", "checks", body=body)
+    return report
+
+
+def _preview_and_confirm(
+    session: Session, ref: str, body: Document, *, yes: bool, as_json: bool
+) -> api.UpgradePathReportDocument:
+    """Show the hops and the rebuilds, and return their check once the operator has confirmed them."""
+    client = session.get_client()
+    if body.get("system_indices"):
+        print_notice(STOP_DASHBOARDS)
+    report = check_upgrade_path(client, ref, body | {"rehearse": None})  # each hop is rehearsed when it starts
+    hops = report["hops"]
+    findings = [finding for hop in hops for finding in list_findings(hop)]
+    if not as_json:
+        name = client.get("clusters", ref, states=False)["name"]
+        render_check_report(report, name, reindex=body["reindex"]).print()
+        select_new_warnings(session, findings)
+    if not report["ok"]:
+        blocking = (Finding.from_dict(finding) for finding in findings if finding["severity"] == "block")
+        raise RefusedError(
+            f"the upgrade path of {len(hops)} hops cannot start now" if hops[1:] else "the upgrade cannot start now",
+            tuple(blocking) if as_json else (),  # otherwise they were just printed
+            remedy="fix the blocking issues, then run the command again",
+        )
+    announce_recovery_warnings(session, [hops[0].get("plan")], body["policy"])
+    if not yes:
+        _confirm_upgrade(ref, body, report, as_json=as_json)
+        if any(hop.get("can_snapshot") for hop in hops):
+            offer_snapshot(client, ref)
+    return report
+
+
+def _confirm_upgrade(ref: str, body: Document, report: api.UpgradePathReportDocument, *, as_json: bool) -> None:
+    hops = report["hops"]
+    if hops[1:]:
+        question, need = f"Run these {len(hops)} hops in order?", f"this requires an upgrade path of {len(hops)} hops"
+    elif hops[0]["rebuild_first"]:
+        question, need = "Rebuild these indices, and then upgrade?", "the upgrade must rebuild old indices first"
+    else:
+        question, need = "Start this upgrade?", "an upgrade with --via needs a confirmation"
+    if not as_json and is_interactive() and typer.confirm(question, default=False, err=True):
+        return
+    remedy = advise("to start without a prompt, use `{}`", format_upgrade_command(ref, body, "--yes"))
+    refusal = RefusedError(f"{need}; nothing was started", remedy=remedy)
+    if as_json:
+        print_json(refusal.as_dict() | {"route": report})
+    print_notice(refusal.message)
+    print_notice("remedy: " + remedy)
+    raise typer.Exit(refusal.exit_code)
+
+
+# Start
+
+
+def _start_task(session: Session, ref: str, body: Document, *, watch: bool, as_json: bool) -> CommandResult:
+    announce = partial(announce_progress, session, ref)
+    task: api.StartedTaskDocument = post_and_show_progress(
+        session.get_client(), ref, "upgrade", body=strip_upgrade_path_fields(body), announce=announce
+    )
+    announce_task(session, task, ref)
+    announce_snapshot_warnings(session, task)
+    if watch:
+        return follow_task(session, task["task_id"], can_prompt=not as_json, since=task["revision"])
+    return show_started_task(session, task, as_json=as_json, new=True)
+
+
+def _start_path(session: Session, ref: str, body: Document, *, is_queued: bool) -> api.UpgradePathDocument:
+    """Start an upgrade path. One that `is_queued` begins with a snapshot or a rebuild, and has no task yet.
+
+    That one is a group of one cluster, because on other endpoints an older server would silently ignore the snapshot.
+    """
+    post = partial(post_and_show_progress, session.get_client(), ref, announce=partial(announce_progress, session, ref))
+    if not is_queued:
+        path: api.StartedPathDocument = post("route", body=body)
+        announce_snapshot_warnings(session, path)
+        return path
+    group: api.StartedGroupDocument = post(body=body | {"clusters": [ref]}, resource=("groups",))
+    announce_warnings(session, group.get("findings", ()), group["clusters"][0]["name"])
+    announce_snapshot_warnings(session, group)
+    return group["clusters"][0]["route"]
