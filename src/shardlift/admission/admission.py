@@ -45,7 +45,7 @@ from shardlift.planning.rules.ignoring import list_ignored_findings
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.snapshots import summarize_snapshot_coverage
 from shardlift.snapshots.repository_verification import RepositoryVerifier
-from shardlift.store.cluster_status import require_idle, require_not_busy
+from shardlift.store.cluster_status import require_not_busy
 from shardlift.store.leases import Lease, Leases, retry_on_late_renewal
 from shardlift.store.snapshots import SnapshotStore
 from shardlift.store.store import Store
@@ -54,6 +54,7 @@ from shardlift.timing.clock import Clock
 SaveTask = Callable[[Task], Awaitable[None]]
 InitialCheck = Callable[[Cluster, Intent], Awaitable[tuple[CheckReport, RuleInput]]]
 
+_MISSING_SAMPLE_MAX = 100
 _ACTION_PHRASES = {
     TaskKind.UPGRADING: "be upgraded to {image}",
     TaskKind.AZ_MIGRATION: "change zones",
@@ -140,7 +141,6 @@ class Admission:
                 await claim.require_unclaimed()  # another task explains what the rules have found
                 draft = self._build_task(cluster, intent, report, rule_input)
                 progress.findings = (*warnings, *draft.plan.findings)
-                progress.stages.append(CHECK_STAGE)
                 intent = replace(intent, down_nodes=frozenset(node.name for node in rule_input.missing_nodes))
 
             async def try_admit_task() -> Task:
@@ -151,7 +151,8 @@ class Admission:
                     task, check = await self._prepare_and_check(
                         cluster, image, intent, draft=draft, lease=held_lease, deadline=deadline
                     )
-                    finished = tuple(dict.fromkeys((*progress.stages, CHECK_STAGE)))
+                    passed = () if check is None else (CHECK_STAGE,)  # the hosts can still refuse a draft
+                    finished = tuple(dict.fromkeys((*progress.stages, *passed)))
                     task = replace(
                         task, plan=replace(task.plan, findings=(*warnings, *task.plan.findings), stages=finished)
                     )
@@ -188,11 +189,14 @@ class Admission:
 
     @needs_permission(Permission.RUN_TASKS)
     async def check_with_rehearsal(self, cluster: Cluster, image: Image, intent: Intent) -> CheckReport:
-        """Run a check that includes a rehearsal, staging the image on the hosts and removing it afterwards."""
+        """Run a check that includes a rehearsal, staging the image on the hosts and removing it afterwards.
+
+        An upgrade path may be waiting. It cannot start its next hop meanwhile, because that needs the cluster lease.
+        """
 
         async def try_rehearsal() -> CheckReport:
             async with self._lock_hosts(cluster, None) as lease:
-                await require_idle(self.store.database, cluster)  # the cleanup would remove a task's image
+                require_not_busy(await self.store.load_cluster(cluster.id))  # the cleanup would remove a task's image
                 try:
                     if intent.kind is not TaskKind.REBOOTING:
                         await self.backend.get_cluster_driver(cluster).prepare_image(image)
@@ -314,7 +318,9 @@ class Admission:
 def _describe_backup(rule_input: RuleInput) -> PriorSnapshots | None:
     """Return the snapshots that can restore the old version, or None if there is nothing to restore."""
     coverage = summarize_snapshot_coverage(rule_input.observation, for_rollback=True)
-    return PriorSnapshots(coverage.names, coverage.oldest_at, len(coverage.missing or ())) if coverage.indices else None
+    missing = coverage.missing or ()
+    sample = missing[:: len(missing) // _MISSING_SAMPLE_MAX + 1]
+    return PriorSnapshots(coverage.names, coverage.oldest_at, len(missing), sample) if coverage.indices else None
 
 
 def _collapse_warnings(warnings: Iterable[Finding]) -> tuple[Finding, ...]:
@@ -322,7 +328,7 @@ def _collapse_warnings(warnings: Iterable[Finding]) -> tuple[Finding, ...]:
     return tuple(
         map(
             Finding.from_dict,
-            collapse_findings((finding.as_dict() for finding in warnings), "`shardlift check --json`"),
+            collapse_findings((finding.as_dict() for finding in warnings), "the JSON output of an earlier check"),
         )
     )
 

@@ -221,11 +221,13 @@ class PriorSnapshots:
     """The latest snapshots of all indices when an upgrade started.
 
     `snapshots`: their names, newest first. `ended_at`: when the oldest ended. `missing`: how many indices had none.
+    `missing_sample`: some of those indices, by which a later snapshot of them is recognized.
     """
 
     snapshots: tuple[str, ...]
     ended_at: datetime | None = None
     missing: int = 0
+    missing_sample: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
 from shardlift.model.host_report import parse_version
-from shardlift.model.image import Version
+from shardlift.model.image import EngineKind, Version
 from shardlift.model.observation import ObservedNode
 from shardlift.model.snapshot import ObservedSnapshot
 
@@ -52,6 +52,10 @@ UpgradePeriods = tuple[UpgradePeriod, ...]
 def get_release_order(version: Version) -> tuple[bool, Version]:
     """Return a sort key that places OpenSearch after Elasticsearch, like `ObservedNode.release`."""
     return version.major < _FIRST_ELASTICSEARCH_MAJOR, version
+
+
+def get_engine_of_version(version: Version) -> EngineKind:
+    return EngineKind.OPENSEARCH if version.major < _FIRST_ELASTICSEARCH_MAJOR else EngineKind.ELASTICSEARCH
 
 
 def is_newer(version: Version, other: Version) -> bool:

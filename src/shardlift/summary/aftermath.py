@@ -1,59 +1,121 @@
-"""What an operator must know at the approval and at the end of an upgrade: the way back, and what is left to do."""
+"""The summary of a whole upgrade, at each approval and at the end: its ways back, what is left, and its changes."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from datetime import datetime
+from itertools import zip_longest
 
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import command
-from shardlift.model import Finding, Task, TaskKind
+from shardlift.messages.rebuilds import UPDATE_DELETION_JOBS
+from shardlift.model import Finding, Task, TaskStatus
+from shardlift.model.finding import Timing
+from shardlift.model.reindexing import RebuildResult
+from shardlift.model.upgrade_periods import get_engine_of_version
+from shardlift.planning.paths.version_advice import is_advice_for_version
+from shardlift.planning.restore_points import RestorePoint, get_source_version
 from shardlift.summary.cluster_state import ClusterState
-from shardlift.summary.data import Step, Summary
+from shardlift.summary.data import Changes, Step, Summary, WayBack
 from shardlift.summary.phase import Phase
-from shardlift.summary.wording import as_message, format_count, format_rounded_duration, join_text, text, to_sentence
+from shardlift.summary.upgrade_record import UpgradeRecord
+from shardlift.summary.wording import (
+    as_message,
+    format_count,
+    format_engine_version,
+    format_rounded_duration,
+    join_text,
+    text,
+    to_sentence,
+)
 
 
-def add_aftermath(summary: Summary, cluster_state: ClusterState) -> Summary:
-    """Add the remaining steps to an upgrade that awaits approval or has succeeded, and the way back to the latter.
-
-    At the approval, the detail already describes the current snapshots.
-    """
-    task = cluster_state.task
-    phase = cluster_state.phase
-    if task is None or task.kind is not TaskKind.UPGRADING or cluster_state.undone_by is not None:
+def add_aftermath(summary: Summary, cluster_state: ClusterState, record: UpgradeRecord | None) -> Summary:
+    if record is None:
         return summary
-    if phase not in {Phase.APPROVAL, Phase.DONE}:
-        return summary
-    steps = tuple(dict.fromkeys(_build_step(finding) for finding in task.plan.findings if finding.afterward))
-    recovery = _describe_way_back(task, cluster_state.cluster.name, cluster_state.now) if phase is Phase.DONE else None
-    return replace(summary, afterward=steps, last_resort=recovery)
-
-
-def _build_step(finding: Finding) -> Step:
-    commands = tuple(line for line in finding.commands if line in finding.afterward)
-    title = as_message(to_sentence(finding.reason).removesuffix("."))
-    return Step(title, as_message(to_sentence(finding.afterward)), rule=finding.rule, commands=commands)
-
-
-def _describe_way_back(task: Task, cluster: str, now: datetime) -> Step | None:
-    """Describe the snapshots from before the upgrade. An earlier release has not recorded them."""
-    if (backup := task.plan.backup) is None:
-        return None
-    old = next((node.from_version for node in task.plan.nodes if node.from_version), "the old version")
-    title = "The way back after that" if task.plan.keeps else "The way back"
-    if not backup.snapshots:
-        listing = command("shardlift snapshot list {}", cluster)
-        advice = (
-            "No known snapshot held the indices when the upgrade started. "
-            f"For one that {old} can restore, see `{listing}`"
-        )
-        return Step(title, as_message(advice), commands=(listing,))
-    noun, pronoun = ("snapshot", "It") if len(backup.snapshots) == 1 else ("snapshots", "The oldest")
-    age = backup.ended_at and format_rounded_duration((now - backup.ended_at).total_seconds())
-    sentences = (
-        text("Restore the {} {} into a new cluster that runs {}.", noun, format_names(backup.snapshots), old),
-        text("{} is {} old, and later writes are lost.", pronoun, age) if age else "",
-        f"{format_count(backup.missing, 'index was', 'indices were')} in no snapshot." if backup.missing else "",
+    ways_back = tuple(_describe_way_back(point, cluster_state) for point in record.restore_points)
+    last_resort = None
+    if ways_back and cluster_state.phase is Phase.DONE:
+        latest = next((way for way in reversed(ways_back) if way.snapshots), ways_back[-1])
+        title = "The way back after that" if record.tasks[-1].plan.keeps else "The way back"
+        last_resort = Step(title, latest.text, commands=latest.commands)
+    return replace(
+        summary,
+        ways_back=ways_back,
+        last_resort=last_resort,
+        afterward=tuple(dict.fromkeys(_iter_remaining_steps(record))),
+        changes=tuple(changes for changes in _iter_changes(record) if changes.lines),
     )
-    return Step(title, join_text(sentences))
+
+
+# The ways back
+
+
+def _describe_way_back(point: RestorePoint, cluster_state: ClusterState) -> WayBack:
+    engine = get_engine_of_version(point.version)
+    reference = f"{engine}:{point.version}"
+    is_same_engine = engine is cluster_state.cluster.engine
+    version = str(point.version) if is_same_engine else format_engine_version(engine, point.version)
+    lost = text("The snapshot {} no longer exists, or cannot be restored.", format_names(point.lost))
+    if not point.snapshots:
+        listing = command("shardlift snapshot list {}", cluster_state.cluster.name)
+        cause = lost if point.lost else "No known snapshot holds the indices as they were before the upgrade."
+        advice = as_message(f"For one that {version} can restore, see `{listing}`")
+        return WayBack(reference, (), join_text((cause, advice)), (listing,))
+    noun, pronoun = ("snapshot", "It") if len(point.snapshots) == 1 else ("snapshots", "The oldest")
+    age = point.ended_at and format_rounded_duration((cluster_state.now - point.ended_at).total_seconds())
+    verb = "For the indices before their rebuild, restore" if point.is_before_rebuild else "Restore"
+    sentences = (
+        text("{} the {} {} into a new cluster that runs {}.", verb, noun, format_names(point.snapshots), version),
+        text("{} is {} old, and later writes are lost.", pronoun, age) if age else "",
+        f"{format_count(point.missing, 'index is', 'indices are')} in no snapshot." if point.missing else "",
+        lost if point.lost else "",
+        "" if point.is_verified else "Shardlift could not check that it still exists.",
+    )
+    return WayBack(reference, point.snapshots, join_text(sentences))
+
+
+# What is left to do
+
+
+def _iter_remaining_steps(record: UpgradeRecord) -> Iterator[Step]:
+    """Yield the steps of all hops. Advice that names a version is omitted once the cluster has moved on from it."""
+    tasks = record.completing_tasks
+    for task, following in zip_longest(tasks, tasks[1:]):
+        left = following and get_source_version(following)
+        for finding in task.plan.findings:
+            if task is not record.tasks[0] and _is_due_before_approval(finding, task):
+                yield _build_step(finding, finding.remedy)
+            elif finding.afterward and not (left and str(left) in finding.afterward):
+                yield _build_step(finding, finding.afterward)
+    for result in record.rebuilds:
+        if result.warning:
+            yield Step(text("The rebuild of {} has a warning", result.index), as_message(to_sentence(result.warning)))
+
+
+def _is_due_before_approval(finding: Finding, task: Task) -> bool:
+    """Return whether this is the last chance to follow advice that the first check has withheld."""
+    is_open = task.status is TaskStatus.RUNNING and finding.timing is Timing.BEFORE
+    return is_open and is_advice_for_version(finding, get_source_version(task))
+
+
+def _build_step(finding: Finding, advice: str) -> Step:
+    commands = tuple(line for line in finding.commands if line in advice)
+    title = as_message(to_sentence(finding.reason).removesuffix("."))
+    return Step(title, as_message(to_sentence(advice)), rule=finding.rule, commands=commands)
+
+
+# What has changed
+
+
+def _iter_changes(record: UpgradeRecord) -> Iterator[Changes]:
+    yield Changes("Renamed indices", _list_renames(record.rebuilds), UPDATE_DELETION_JOBS)
+
+
+def _list_renames(rebuilds: Sequence[RebuildResult]) -> tuple[str, ...]:
+    """Return one line for each renamed index. An index that was rebuilt twice has its first and its last name."""
+    originals: dict[str, str] = {}
+    for result in rebuilds:
+        if result.new is not None and result.new != result.index:
+            originals[result.new] = originals.pop(result.index, result.index)
+    return tuple(sorted(f"{old} is now {new}" for new, old in originals.items()))

@@ -189,6 +189,13 @@ def build_check_verdict(
         headline = text("{} can {} after you fix {}", name, intent, format_count(len(host_issues), "host issue"))
         detail = f"Otherwise a node will fail to start. {_NOT_STARTED}"
         return Summary(SummaryState.NEEDS_OPERATOR, headline, detail, (), tuple(facts), steps)
+    if ignored := [finding for finding in warnings if finding["is_ignored"]]:
+        headline = text(
+            "{} can {}, but the request ignores {}", name, intent, format_count(len(ignored), "blocking issue")
+        )
+        detail = f"Continue only if you know that {'these findings are' if ignored[1:] else 'this finding is'} wrong."
+        steps = tuple(_build_finding_step(cluster, finding, image) for finding in ignored)
+        return Summary(SummaryState.NEEDS_OPERATOR, headline, f"{detail} {_NOT_STARTED}", (), tuple(facts), steps)
     if alive := next((finding for finding in warnings if finding["rule"] == _NOT_DEAD), None):
         headline = text("{} can {}, but the node is still running", name, intent)
         step = _build_finding_step(cluster, {**alive, "remedy": "to evacuate it first, do not mark it as dead"}, image)
@@ -239,8 +246,10 @@ def classify_findings(
     cluster: Cluster, findings: Iterable[Finding]
 ) -> tuple[list[FindingDict], list[FindingDict], list[FindingDict]]:
     """Split findings into blocking issues, host issues and other warnings, merging duplicates."""
-    tagged = ({**finding.as_dict(), "tag": finding.tag or ""} for finding in findings)
-    merged = merge_repeated_findings(collapse_findings(tagged, "`shardlift check --json`"))
+    tagged = (
+        finding.as_dict() | {"tag": finding.tag or "", "is_ignored": bool(finding.ignored_as)} for finding in findings
+    )
+    merged = merge_repeated_findings(collapse_findings(tagged, "the JSON output of this check"))
     by_hand = (
         not cluster.driver or get_cluster_type(cluster.driver).by_hand
     )  # otherwise Shardlift fixes host issues itself
@@ -252,11 +261,12 @@ def classify_findings(
 
 def list_other_warnings(cluster: Cluster, findings: Iterable[Finding]) -> list[tuple[str, FindingDict]]:
     """Return the warnings that the verdict does not cover, each with its title."""
-    warnings = classify_findings(cluster, findings)[2]
+    blocks, host_issues, warnings = classify_findings(cluster, findings)
+    shows_ignored = not (blocks or host_issues)
     return [
         (_format_finding_title(cluster, finding), finding)
         for finding in warnings
-        if finding["rule"] not in {_NOT_DEAD, NODE_DOWN}
+        if finding["rule"] not in {_NOT_DEAD, NODE_DOWN} and not (finding["is_ignored"] and shows_ignored)
     ]
 
 

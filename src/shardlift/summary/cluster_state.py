@@ -107,7 +107,8 @@ class ClusterState:
         has_more_hops = path is not None and path.status is UpgradePathStatus.RUNNING and path.begun < len(path.hops)
         if path is not None and has_more_hops and between and not self.superseded:
             blocked = path.waits is not None and path.waits.kind is WaitKind.HOP_BLOCKED
-            return Phase.PATH_BLOCKED if blocked else Phase.PATH_WAITS
+            is_resumed = path.look_at is None  # the recorded reason is then outdated
+            return Phase.PATH_BLOCKED if blocked and not is_resumed else Phase.PATH_WAITS
         phase = Phase.NONE if task is None else get_task_phase(task)
         return Phase.STOPPED if phase is Phase.FAILED and self.superseded else phase
 

@@ -398,6 +398,15 @@ def _build_version_fact(cluster: Cluster, image: Image | None) -> Fact:
     return Fact("Version", f"{cluster.version} to {image.version if image else 'the next one'}")
 
 
+def _format_resume_command(cluster_state: ClusterState, path: UpgradePath) -> str:
+    """Return the command that checks a blocked hop again. If no process runs the path, the command must do that."""
+    if cluster_state.unattended:
+        template = "shardlift route watch {}" if len(path.hops) > 1 else "shardlift task retry {} --watch"
+    else:
+        template = "shardlift route resume {}" if len(path.hops) > 1 else "shardlift task retry {}"
+    return command(template, cluster_state.cluster.name)
+
+
 def _summarize_blocked_path(
     cluster_state: ClusterState,
     path: UpgradePath,
@@ -417,7 +426,7 @@ def _summarize_blocked_path(
         cluster_state, may_act=may_act, answer="Yes", reason="The upgrade can wait indefinitely"
     )
     facts = (required_action, describe_client_impact(cluster_state), version)
-    resume = command("shardlift route resume {}" if len(path.hops) > 1 else "shardlift task retry {}", cluster.name)
+    resume = _format_resume_command(cluster_state, path)
     retry = SummaryAction(ActionKind.RESUME_PATH, "Try again", resume, main=True, cluster_id=cluster.id)
     summary = Summary(SummaryState.NEEDS_OPERATOR, "", actions=(retry,), facts=facts)
     assert wait is not None, "a blocked path has a wait reason"
@@ -444,10 +453,16 @@ def _summarize_blocked_path(
         rebuild = SummaryAction(
             ActionKind.REBUILD_FOR_PATH, "Rebuild and continue", how, main=True, cluster_id=cluster.id
         )
+        then = (
+            f"Then continue with `{resume}`"
+            if cluster_state.unattended
+            else "The upgrade then continues automatically."
+        )
         return replace(
             summary,
             sentence=text("{} is waiting for {}: {} too old for {}", cluster.name, who, indices, target),
-            detail=f"{so_far}{can} rebuild these indices now. The upgrade then continues automatically.",
+            detail=as_message(f"{so_far}{can} rebuild these indices now. {then}"),
+            detail_commands=(resume,) if cluster_state.unattended else (),
             actions=(rebuild,) if may_rebuild else (),
             facts=facts if may_rebuild else (admin_fact, *facts[1:]),
         )
@@ -471,7 +486,7 @@ def _describe_waiting_upgrade_path(
     """Return the headline and the detail text for a waiting upgrade path that continues automatically."""
     name = cluster_state.cluster.name
     wait = path.waits
-    if wait is None:
+    if wait is None or wait.kind is WaitKind.HOP_BLOCKED:
         return text("{} is about to be upgraded to {}", name, target), f"{so_far}Shardlift checks it first."
     if wait.kind is WaitKind.QUEUE:
         headline = text(

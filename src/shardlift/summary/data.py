@@ -90,6 +90,28 @@ class Step:
 
 
 @dataclass(frozen=True, slots=True)
+class WayBack:
+    """The snapshots that a cluster of `version`, such as `opensearch:2.19.4`, can restore. There may be none.
+
+    `commands`: the commands that appear in `text`.
+    """
+
+    version: str
+    snapshots: tuple[str, ...]
+    text: str
+    commands: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Changes:
+    """Lasting changes of one kind, one in each line. `note` says what they require of the operator."""
+
+    title: str
+    lines: tuple[str, ...]
+    note: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class Summary:
     """The status of a cluster, task or check, with facts and next steps.
 
@@ -99,8 +121,10 @@ class Summary:
     `log`: the engine log lines around the `cause` of a failure.
     `error`: the full error text of a failure, for a bug report.
     `way_back`: the optional steps to finalize or roll back, offered while the hosts have rollback data.
-    `last_resort`: the snapshots that can restore the version from before a successful upgrade.
-    `afterward`: what the warnings of an upgrade leave to be done once all nodes are upgraded.
+    `ways_back`: the snapshots from before each irreversible step of an upgrade, oldest first.
+    `last_resort`: the latest of them, after a successful upgrade.
+    `afterward`: what the warnings of all hops leave to be done.
+    `changes`: what all hops have changed, apart from the version.
     """
 
     state: SummaryState
@@ -117,6 +141,8 @@ class Summary:
     detail_commands: tuple[str, ...] = ()
     last_resort: Step | None = None
     afterward: tuple[Step, ...] = ()
+    ways_back: tuple[WayBack, ...] = ()
+    changes: tuple[Changes, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -64,6 +64,9 @@ def describe_member_check(checked: GroupMemberCheck, *, snapshot: bool = False) 
             join_text((_describe_first_finding(cluster, host_issues), notes)),
             "Host issue:",
         )
+    if ignored := [finding for finding in warnings if finding["is_ignored"]]:
+        status_text = join_text((_describe_first_finding(cluster, ignored), notes))
+        return GroupMemberLine(cluster, SummaryState.NEEDS_OPERATOR, status_text, "Ignored:")
     headline = f"No blocking issues; {format_count(len(warnings), 'warning')}." if warnings else "No issues."
     return GroupMemberLine(cluster, SummaryState.OK, join_text((headline, notes)))
 

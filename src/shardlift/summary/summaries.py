@@ -9,7 +9,7 @@ from shardlift.access.audit import ACCEPTED, format_actor
 from shardlift.model import Cluster, ReindexPlan, Task, TaskKind
 from shardlift.polling.monitor import STALE_S, ClusterReading
 from shardlift.service.service import Service
-from shardlift.store.audit import AuditRow
+from shardlift.store.audit import AuditFilter, AuditRow
 from shardlift.summary.aftermath import add_aftermath
 from shardlift.summary.canary_summary import describe_canary_problem
 from shardlift.summary.cluster_state import ClusterProblem, ClusterState
@@ -30,6 +30,7 @@ from shardlift.summary.rollback_data import list_rollback_options
 from shardlift.summary.state_loader import attach_recovery_task, find_target_image
 from shardlift.summary.task_summary import summarize_task
 from shardlift.summary.unattended import describe_unattended_task, summarize_unattended_task
+from shardlift.summary.upgrade_record import load_upgrade_record
 from shardlift.summary.wording import join_text
 
 _RECORDS_MAX = 200
@@ -68,7 +69,7 @@ async def summarize_task_or_upgrade_path(
     """
     summary = await _select_summary(service, cluster_state, records, may_act=may_act, may_rebuild=may_rebuild)
     summary = describe_canary_problem(add_kibana_reminder(summary, cluster_state), cluster_state)
-    summary = add_aftermath(summary, cluster_state)
+    summary = add_aftermath(summary, cluster_state, await load_upgrade_record(service, cluster_state))
     if cluster_state.is_interrupted:
         summary = _add_connection_steps(summarize_unattended_task(cluster_state, summary.actions), cluster_state)
     elif cluster_state.unattended:
@@ -147,9 +148,29 @@ async def summarize_task_offline(service: Service, cluster: Cluster, task: Task)
 
 
 async def load_task_audit_records(service: Service, task: Task) -> list[AuditRecord]:
-    """Return a task's audit records, newest first."""
+    """Return a task's audit records, newest first. They include the request for the upgrade path that started it."""
     rows = (await service.audit.list(task.project_id, limit=_RECORDS_MAX, task_id=task.id)).items
-    return [AuditRecord(row.at, _describe_actor(row), row.action, row.outcome == ACCEPTED) for row in rows]
+    records = list(map(_to_audit_record, rows))
+    if task.kind is TaskKind.UPGRADING and not any(record.is_start_request for record in records):
+        records += await _load_path_request(service, task)
+    return records
+
+
+async def _load_path_request(service: Service, task: Task) -> list[AuditRecord]:
+    """Return the record of the request for the task's upgrade path, which is the first one since that was stored."""
+    paths = await service.upgrade_paths.list_for_cluster(await service.load_cluster(task.cluster_id))
+    path = next((candidate for candidate in paths if candidate.find_hop_number(task.id)), None)
+    if path is None:
+        return []
+    of_cluster = AuditFilter(cluster=(task.cluster_id,))
+    rows = (await service.audit.list(task.project_id, limit=_RECORDS_MAX, audit_filter=of_cluster)).items
+    requests = [row for row in rows if row.action == "route.begin" and row.outcome == ACCEPTED]
+    until = path.ended_at or service.clock.now()
+    return [_to_audit_record(row) for row in requests if path.created_at <= row.at <= until][-1:]
+
+
+def _to_audit_record(row: AuditRow) -> AuditRecord:
+    return AuditRecord(row.at, _describe_actor(row), row.action, row.outcome == ACCEPTED)
 
 
 def _describe_actor(row: AuditRow) -> str:

@@ -44,6 +44,7 @@ from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.builder import make_sim_image
 from shardlift.simulator.driver import SimDriver
 from shardlift.store.journal import Journal
+from shardlift.summary.check_loader import summarize_upgrade_check
 from tests.support.clusters.worlds import NEW, OLD, SimulationLab
 
 VIRTUAL_TIME = True
@@ -318,3 +319,74 @@ async def test_new_finding_of_ignored_rule_blocks_later_hop(slow: SimulationLab,
     tasks = (await slow.service.list_tasks(slow.cluster.id)).items
     assert len(tasks) == (1 if is_new else 2)
     assert not is_new or path.waits.rules == ("target_starts",)
+
+
+async def advance_until_hop_starts(lab: SimulationLab) -> None:
+    while not (await lab.service.upgrade_paths.load_latest(lab.cluster)).begun:
+        await lab.advance_jobs()
+        await lab.clock.sleep(2)
+
+
+@pytest.mark.slow
+async def test_failed_rehearsal_precedes_the_snapshot_and_leaves_the_upgrade_pending(slow: SimulationLab) -> None:
+    get_slow_driver(slow).starts = False
+    await slow.service.upgrades.start(UpgradeRequest(slow.cluster.id, NEW.id, snapshot=True))
+    assert get_slow_driver(slow).calls == []
+    await slow.advance_jobs()
+    path = await slow.service.upgrade_paths.load_latest(slow.cluster)
+    assert (path.status, path.waits.rules) == (UpgradePathStatus.RUNNING, ("target_starts",))
+    assert not slow.world.snapshots
+
+
+@pytest.mark.slow
+async def test_upgrade_with_snapshot_can_ignore_a_failed_rehearsal(slow: SimulationLab) -> None:
+    get_slow_driver(slow).starts = False
+    request = UpgradeRequest(slow.cluster.id, NEW.id, snapshot=True, ignore_rules=("target_starts",))
+    started = await slow.service.upgrades.start(request)
+    assert [finding.rule for finding in started.warnings if finding.ignored_as] == ["target_starts"]
+    async with asyncio.timeout(3000):
+        await advance_until_hop_starts(slow)
+    assert len(slow.world.snapshots) == 1
+
+
+@pytest.mark.slow
+async def test_hosts_keep_their_packages_during_the_snapshot_until_an_abort(slow: SimulationLab) -> None:
+    await slow.service.upgrades.start(UpgradeRequest(slow.cluster.id, NEW.id, snapshot=True))
+    await slow.advance_jobs()
+    assert (get_slow_driver(slow).calls, len(slow.world.snapshots)) == (["download", "rehearses"], 1)
+    await slow.service.upgrade_paths.abort(slow.cluster)
+    assert get_slow_driver(slow).calls[-1] == "tidy"
+
+
+@pytest.mark.slow
+async def test_check_rehearses_while_a_path_waits_and_no_hop_starts_meanwhile(slow: SimulationLab) -> None:
+    request = UpgradeRequest(slow.cluster.id, NEW.id, snapshot=True)
+    await slow.service.upgrades.start(request)
+    check = asyncio.create_task(slow.service.check(replace(request, rehearse=True)))
+    await slow.clock.sleep(1)
+    async with slow.run_background_worker():
+        report = await check
+        assert get_slow_driver(slow).calls == ["download", "rehearses", "tidy"]
+    assert not report.blocking
+
+
+@pytest.mark.slow
+async def test_check_is_not_reported_as_passed_before_the_hosts_refuse(slow: SimulationLab) -> None:
+    get_slow_driver(slow).starts = False
+    start = asyncio.create_task(slow.service.upgrade(UpgradeRequest(slow.cluster.id, NEW.id)))
+    await slow.clock.sleep(100)
+    stages = [*slow.service.activities.get_progress(slow.cluster.id).stages]
+    with pytest.raises(RefusedError):
+        await start
+    assert [line.partition(":")[0] for line in stages] == ["Download"]
+
+
+@pytest.mark.slow
+async def test_verdict_does_not_hide_an_ignored_block(slow: SimulationLab) -> None:
+    get_slow_driver(slow).starts = False
+    report = await slow.service.check(
+        UpgradeRequest(slow.cluster.id, NEW.id, rehearse=True, ignore_rules=("target_starts",))
+    )
+    summary = await summarize_upgrade_check(slow.service, slow.cluster, [report])
+    assert summary.sentence.endswith("but the request ignores 1 blocking issue")
+    assert [step.rule for step in summary.steps] == ["target_starts"]

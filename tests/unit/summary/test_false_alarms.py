@@ -9,10 +9,12 @@ from shardlift.background.notifications import iter_task_events
 from shardlift.errors import ConnectionProblem
 from shardlift.model import Finding, Gates, Policy, Severity, SubStep, TaskStatus, Wait, WaitKind
 from shardlift.model.plan import PriorSnapshots
+from shardlift.planning.restore_points import find_restore_point
 from shardlift.polling.monitor import ClusterReading
 from shardlift.server.web.views.history import describe_task_options
 from shardlift.summary.aftermath import add_aftermath
 from shardlift.summary.data import SummaryState
+from shardlift.summary.upgrade_record import UpgradeRecord
 from tests.support.clusters.summaries import ONE, STEPS, make_cluster_state, render_plain_text, summarize_sample_task
 
 
@@ -58,6 +60,7 @@ def test_successful_upgrade_repeats_its_snapshot_and_the_remaining_request() -> 
     backup = PriorSnapshots(("nightly",), state.now - timedelta(hours=3))
     plan = replace(state.task.plan, findings=(replace(finding, afterward=f"send {request}"),), backup=backup)
     state = replace(state, task=replace(state.task, plan=plan))
-    summary = add_aftermath(summarize_sample_task(state), state)
+    record = UpgradeRecord([state.task], [], [find_restore_point(state.task, None)])
+    summary = add_aftermath(summarize_sample_task(state), state, record)
     assert [step.commands for step in summary.afterward] == [(request,)]
     assert all(part in render_plain_text(summary.last_resort.text) for part in ("nightly", "3 hours old"))

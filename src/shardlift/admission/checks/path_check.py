@@ -16,6 +16,7 @@ from shardlift.model import Cluster, EngineKind, Finding, Image, Observation
 from shardlift.model.index_roles import IndexRoles
 from shardlift.planning.paths.later_hops import predict_rule_input
 from shardlift.planning.paths.upgrade_path import find_upgrade_path, plan_hops
+from shardlift.planning.paths.version_advice import defer_advice
 from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.reindex.forecast import RebuildInput, predict_rebuilds
 from shardlift.planning.reindex.index_conversion import INSPECTED_MAPPING_PATHS
@@ -103,7 +104,8 @@ async def check_hops(
             later.observation, predict_rebuilds, rule_input.observation, planned[at], rebuilds
         )
         predictions.append(between)
-        findings = (*between.warnings, *warn_about_kibana_between_hops(later), *check.findings)
+        deferred = (defer_advice(finding, planned[at]) for finding in check.findings)
+        findings = (*between.warnings, *warn_about_kibana_between_hops(later), *deferred)
         checks.append(replace(check, findings=findings))
     return tuple(
         [

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from shardlift.access.permissions import Permission, has_permission
+from shardlift.model import UpgradePath
 from shardlift.server.native.schemas.summaries import LiveDocument, NowDocument, SummaryDocument
 from shardlift.service.service import Service
 from shardlift.summary import summaries
+from shardlift.summary.aftermath import add_aftermath
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.live_status import build_live_status
 from shardlift.summary.status_line import format_status_line
+from shardlift.summary.upgrade_record import load_upgrade_record
 from shardlift.summary.wording import join_text
 
 
@@ -36,6 +41,20 @@ async def build_cluster_summary_document(service: Service, state: ClusterState) 
             may_rebuild=has_permission(Permission.REBUILD_INDICES),
         )
     )
+
+
+async def build_path_summary_document(service: Service, state: ClusterState, path: UpgradePath) -> SummaryDocument:
+    """Summarize the cluster. If nothing has happened since the path ended, add the summary of the whole upgrade."""
+    summary = await summaries.summarize_cluster(
+        service,
+        state,
+        may_act=has_permission(Permission.RUN_TASKS),
+        may_rebuild=has_permission(Permission.REBUILD_INDICES),
+    )
+    if state.is_idle and state.task is not None and state.task.id == path.task_id:
+        state = replace(state, path=path)
+        summary = add_aftermath(summary, state, await load_upgrade_record(service, state))
+    return SummaryDocument.model_validate(summary)
 
 
 async def build_task_summary_document(service: Service, state: ClusterState) -> SummaryDocument:

@@ -16,7 +16,7 @@ from shardlift.server.native.check_summaries import attach_summary
 from shardlift.server.native.schemas.checks import UpgradePathReportDocument
 from shardlift.server.native.schemas.requests import StartResponse, UpgradePathBody
 from shardlift.server.native.schemas.tasks import UpgradePathDocument
-from shardlift.server.native.summaries import build_cluster_summary_document, build_live_status_document
+from shardlift.server.native.summaries import build_live_status_document, build_path_summary_document
 from shardlift.server.native.upgrades import build_upgrade_request
 from shardlift.service.service import Service
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
@@ -41,15 +41,13 @@ async def show_route(
     summary: Annotated[bool, Query(description="Whether to query the cluster, for `summary`")] = False,
 ) -> UpgradePathDocument:
     """Return the cluster's latest upgrade path, even if it has ended, or 404 if there is none."""
-    document = await build_upgrade_path_document(
-        caller.service, await caller.service.upgrade_paths.load_latest(caller.cluster)
-    )
+    service = caller.service
+    path = await service.upgrade_paths.load_latest(caller.cluster)
+    document = await build_upgrade_path_document(service, path)
     if summary:
-        state = await state_loader.load_cluster_state(caller.service, caller.cluster)
-        document.summary, document.live = (
-            await build_cluster_summary_document(caller.service, state),
-            build_live_status_document(state),
-        )
+        state = await state_loader.load_cluster_state(service, caller.cluster)
+        document.summary = await build_path_summary_document(service, state, path)
+        document.live = build_live_status_document(state)
     return document
 
 

@@ -203,7 +203,8 @@ class EndedTaskSummarizer(TaskSummarizer):
         by = next((record for record in reversed(self.records) if record.accepted), None)
         ended = task.ended_at or cluster_state.now
         who = by.actor if by is not None and by.is_start_request else self._wording.requester
-        started = format_time_phrase(task.created_at, cluster_state.now)
+        path = cluster_state.path
+        started = format_time_phrase(path.created_at if path else task.created_at, cluster_state.now)
         finished = format_time_phrase(ended, cluster_state.now)
         detail = text("{} started the {} {}. It finished {}.", who, self._kind_label, started, finished)
         took_s = (ended - (task.begun_at or task.created_at)).total_seconds()

@@ -48,6 +48,23 @@ class FactDocument(Document):
     why: Text = Field(description="The reason; may be empty")
 
 
+class WayBackDocument(Document):
+    """The snapshots from before an irreversible step of an upgrade, as far as they still exist."""
+
+    version: str = Field(description="The release that can restore them", examples=["opensearch:2.19.4"])
+    snapshots: list[Text] = Field(description="Their names, newest first; empty if there is none")
+    text: Text = Field(description="How to use them, and what they lack")
+    commands: list[Text] = Field(description="The commands that are part of `text`")
+
+
+class ChangesDocument(Document):
+    """Lasting changes of one kind that an upgrade has made."""
+
+    title: Text = Field(description="The kind", examples=["Renamed indices"])
+    lines: list[Text] = Field(description="One line for each change")
+    note: Text = Field(description="What they require of an operator; may be empty")
+
+
 class SummaryDocument(Document):
     """The status of a cluster, a task or a check.
 
@@ -65,11 +82,17 @@ class SummaryDocument(Document):
     way_back: list[NextStepDocument] = Field(
         default=[], description="While the hosts have rollback data: the options to finalize or roll back"
     )
+    ways_back: list[WayBackDocument] = Field(
+        default=[], description="At each approval and the end of an upgrade: the ways back of all hops, oldest first"
+    )
     last_resort: NextStepDocument | None = Field(
-        default=None, description="After a successful upgrade: the snapshots that can restore the old version"
+        default=None, description="After a successful upgrade: the latest of its ways back"
     )
     afterward: list[NextStepDocument] = Field(
-        default=[], description="At the approval and the end of an upgrade: what remains to be done after its last node"
+        default=[], description="At each approval and the end of an upgrade: what all hops leave to be done"
+    )
+    changes: list[ChangesDocument] = Field(
+        default=[], description="At each approval and the end of an upgrade: what all hops have changed"
     )
 
 

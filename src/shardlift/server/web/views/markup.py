@@ -12,7 +12,8 @@ from markupsafe import Markup, escape
 from shardlift.messages.quoting import to_printable
 from shardlift.summary.wording import Message, NodeName, Part, Quantity, StructuredText, Time
 
-_CODE = re.compile(r"`([^`]+)`")
+# A backtick within a word, or after a quotation mark, belongs to a name.
+_CODE = re.compile(r"(?<![\w;])`([^`]+)`")
 # Link only to vendor sites, so that a node name cannot be used to inject a link.
 _LINK = re.compile(
     r"https://(?:(?:www\.|docs\.)?(?:elastic\.co|opensearch\.org)|github\.com/(?:elastic|opensearch-project))"
