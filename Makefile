@@ -137,6 +137,8 @@ else
 	@$(MAKE) sim SEEDS=2300
 	@$(MAKE) sim SEEDS=500 ARGS="--first 1000000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 3000000"
+	@$(MAKE) sim SEEDS=500 ARGS="--first 4000000"
+	@$(MAKE) sim SEEDS=500 ARGS="--first 4050000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 5000000"
 endif
 

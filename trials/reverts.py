@@ -7,9 +7,9 @@ from pathlib import Path
 
 from shardlift.model import Strategy
 from shardlift.service.service import Service
+from shardlift.simulator.interceptors import Interceptor
 from shardlift.simulator.reverting_driver import RevertingDriver
 from trials.cluster import OLD, TARGET
-from trials.interceptors import TrialInterceptor
 from trials.scenario import Rest, generate_scenario, has_ailments, has_delays, has_only_delays
 from trials.trial import Trial
 
@@ -50,7 +50,7 @@ class RevertTrial(Trial):
             self._broken.folder.opened_by = None
         self.invariants.handle_event(line)
 
-    def _build_driver(self, interceptor: TrialInterceptor) -> RevertingDriver:
+    def build_driver(self, interceptor: Interceptor) -> RevertingDriver:
         return RevertingDriver(self.world, self.images, interceptor)
 
     async def _run_scenario(self, service: Service) -> str:

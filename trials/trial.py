@@ -22,6 +22,7 @@ from shardlift.model.requests import MigrateRequest, UpgradeRequest
 from shardlift.service.service import Service
 from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.driver import SimDriver
+from shardlift.simulator.interceptors import Interceptor
 from shardlift.simulator.world import SimWorld
 from shardlift.store.journal import list_unrestored_settings
 from shardlift.store.sqlite import connect
@@ -146,9 +147,9 @@ class Trial:
         interceptor = self.interceptor_type(process, self.invariants, self.rng, self.scenario.rest)
         self.interceptors.append(interceptor)
         process.on_commit = self.wait_for_watcher
-        return SimBackend(self.world, self.images, interceptor, self._build_driver(interceptor))
+        return SimBackend(self.world, self.images, interceptor, self.build_driver(interceptor))
 
-    def _build_driver(self, interceptor: TrialInterceptor) -> SimDriver:
+    def build_driver(self, interceptor: Interceptor) -> SimDriver:
         return SimDriver(self.world, interceptor)
 
     def wait_for_watcher(self) -> None:
@@ -256,6 +257,10 @@ class Trial:
                 policy=self._build_policy(),
             )
         )
+
+    def build_printed_request(self) -> UpgradeRequest:
+        """Return the request that a printed `check` or `upgrade` stands for, apart from its own options."""
+        return UpgradeRequest(self.cluster.id, self.images[-1].id, self.scenario.strategy)
 
     def _build_policy(self) -> Policy:
         return Policy(canary=self.scenario.canary)

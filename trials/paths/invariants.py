@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Collection
+from datetime import timedelta
+from itertools import pairwise
 from pathlib import Path
 
-from shardlift.model import Plan, Policy, SnapshotState, Strategy, TaskStatus
+from shardlift.model import Image, Plan, Policy, SnapshotState, Strategy, TaskStatus
 from shardlift.model.requests import UpgradeRequest
 from shardlift.simulator.entities import SimIndex
 from shardlift.simulator.reindexing import count_documents
@@ -19,6 +22,7 @@ from trials.virtual_time import VirtualClock
 
 # Shardlift generates these IDs independently of the seed.
 _ID = re.compile(r"(?<=before-)[0-9a-f]{8}|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_SNAPSHOT_AGE_MAX = timedelta(hours=1)
 _LATEST_TASK_QUERY = "SELECT {} FROM task ORDER BY sequence DESC LIMIT 1"
 
 
@@ -81,16 +85,27 @@ class PathInvariants(Invariants):
             self.report_violation(f"hop {number} begins, but the one before it is {before}")
         if self.aborted:
             self.report_violation(f"hop {number} begins after an abort")
-        if number == 1 and self._scenario.request_mode is PathRequestMode.QUEUE:
-            snapshot_states = [
-                snapshot.state for name, snapshot in self.world.snapshots.items() if name.startswith("before-")
-            ]
-            if snapshot_states != [SnapshotState.SUCCESS]:
-                self.report_violation(
-                    f"the first hop begins without exactly one complete snapshot: {[*map(str, snapshot_states)]}"
-                )
+        if self._scenario.request_mode is PathRequestMode.QUEUE:
+            self._check_snapshots(f"hop {number} begins", self.world.indices.keys(), images[number - 1])
         self.target = str(images[number].version)
         self._check_task_options(decode_plan(json.loads(plan)), decode_policy(json.loads(policy)), agency)
+
+    def _check_snapshots(self, step: str, indices: Collection[str], image: Image) -> None:
+        """Check that the path has a complete snapshot of the indices from this version, and has repeated none."""
+        own = [snapshot for name, snapshot in self.world.snapshots.items() if name.startswith("before-")]
+        current = [snapshot for snapshot in own if snapshot.version == str(image.version)]
+        complete = (snapshot for snapshot in current if snapshot.state is SnapshotState.SUCCESS)
+        if not any({*indices} <= {*snapshot.indices} for snapshot in complete):
+            self.report_violation(f"{step} without a complete snapshot from {image.version}")
+        for earlier, later in pairwise(current):
+            ended_at, started_at = earlier.ended_at, later.started_at
+            if (
+                ended_at
+                and started_at
+                and started_at - ended_at < _SNAPSHOT_AGE_MAX
+                and earlier.indices == later.indices
+            ):
+                self.report_violation(f"{later.name} repeats {earlier.name}")
 
     def _check_task_options(self, plan: Plan, policy: Policy, agency: str) -> None:
         self.record_plan(plan)
@@ -117,11 +132,18 @@ class PathInvariants(Invariants):
         super().check_side_effect(process, call, where)
         if call == "host.stop":
             self._check_hosts_prepared(where)
+        if call == "replace_index" and self._scenario.request_mode is PathRequestMode.QUEUE:
+            image = self._scenario.images[len(self.hops)]
+            self._check_snapshots("an index is replaced", self._list_originals(image), image)
         self._check_document_counts()
 
     def record_side_effect(self, call: str, where: str) -> None:
         super().record_side_effect(call, where)
         self._check_document_counts()
+
+    def _list_originals(self, image: Image) -> list[str]:
+        """Return the indices that an earlier version has created."""
+        return [name for name, index in self.world.indices.items() if index.created_on != image.version]
 
     def _check_hosts_prepared(self, name: str) -> None:
         image = self._scenario.images[len(self.hops)]

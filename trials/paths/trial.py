@@ -27,8 +27,8 @@ from shardlift.model import (
 from shardlift.model.requests import UpgradeKind, UpgradeRequest
 from shardlift.planning.paths.versions import find_index_version_problem
 from shardlift.service.service import Service
+from shardlift.simulator.interceptors import Interceptor
 from trials.faults import inject_fault
-from trials.interceptors import TrialInterceptor
 from trials.paths.hosts import HostStagingState, SlowStagingDriver
 from trials.paths.invariants import PathInvariants
 from trials.paths.scenario import PathRequestMode, PathScenario, RebuildTrigger
@@ -71,7 +71,7 @@ class PathTrial(TriggeredFaultTrial):
     def _has_time(self) -> bool:
         return self.clock.elapsed_s() < _TRIAL_TIMEOUT_S * self.time_factor
 
-    def _build_driver(self, interceptor: TrialInterceptor) -> SlowStagingDriver:
+    def build_driver(self, interceptor: Interceptor) -> SlowStagingDriver:
         return SlowStagingDriver(self.staging, interceptor)
 
     def _handle_commit(self) -> str:

@@ -19,6 +19,7 @@ from trials.summaries.watcher import SummaryWatcher
 from trials.trial import Trial
 
 FIRST_SUMMARY_SEED = 4_000_000
+_PATH_SEEDS = range(4_050_000, 4_100_000)  # only upgrade paths, half of them with a canary
 
 _KINDS, _PATH, _RECOVERY = 8, 6, 7  # the other remainders are rolling tasks, and the even ones have no faults
 _CLOSED_HEAP_PERCENT = 30  # simulated nodes use 40%
@@ -69,8 +70,10 @@ class SlowOperatorTrial(Trial):
 def create_summary_trial(seed: int, home: Path, template: Path) -> Trial:
     trial: Trial
     has_faults = has_ailments(seed) or has_delays(seed)
-    if seed % _KINDS == _PATH:
+    if seed % _KINDS == _PATH or seed in _PATH_SEEDS:
         path = generate_path_scenario(seed)
+        if seed in _PATH_SEEDS:
+            path = replace(path, canary=path.batch_size == 1 and seed % 2 == 0)
         trial = PathTrial(path, home, template)
         has_faults |= any(preparation.fails for preparation in path.preparations)
     elif seed % _KINDS == _RECOVERY:

@@ -6,7 +6,9 @@ import asyncio
 import random
 import re
 import sqlite3
+from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -23,6 +25,8 @@ from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import ActionKind, Summary, SummaryAction
 from shardlift.summary.state_loader import load_cluster_state
 from shardlift.summary.summaries import summarize_cluster
+from trials.summaries.command_sender import CommandSender
+from trials.summaries.printed_commands import iter_error_commands, iter_summary_commands
 from trials.summaries.statements import find_contradictions, find_false_alarms, list_offered_actions
 
 if TYPE_CHECKING:
@@ -32,6 +36,14 @@ _FAULT = re.compile(r"^ *[\d.]+ (FAULT|KILLED|network:|host:) ")
 _ALARMS = {"stalled", "failed"}
 _STORED_STATE = """SELECT (SELECT sum(revision) FROM task), (SELECT count(kept) FROM cluster),
     (SELECT group_concat(status || aborting || reindex || coalesce(waiting_for, '')) FROM job)"""
+_RUNNING_PATH = "SELECT id FROM job WHERE kind = 'UPGRADE' AND status = 'RUNNING' AND NOT aborting"
+_REQUEST_TIMEOUT_S = 0.001  # virtual time passes only while the request waits
+# What an operator may type in any state, and whose error must then advise something that works.
+_ATTEMPTS = (
+    *(f"shardlift task {action} {{}}" for action in ("approve", "reject", "pause", "resume", "retry", "abort")),
+    *(f"shardlift task {action} {{}}" for action in ("rollback", "finalize")),
+    *(f"shardlift {action} {{}}" for action in ("route resume", "route abort", "snapshot create", "check", "upgrade")),
+)
 
 
 class _AcceptedError(BaseException):
@@ -101,7 +113,8 @@ class SummaryWatcher:
     def _open_service(self, path: Path, interceptor: Interceptor) -> Service:
         trial = self._trial
         database = connect(path, lambda: SynchronousConnection(path, NullConnectionHooks()))
-        return Service(database, SimBackend(trial.world, trial.images, interceptor), trial.settings, trial.clock, "ui")
+        backend = SimBackend(trial.world, trial.images, interceptor, trial.build_driver(interceptor))
+        return Service(database, backend, trial.settings, trial.clock, "ui")
 
     async def _check(self, service: Service, copy: Service) -> None:
         """Check the summary of a new reading or, as a page would show it, of a cached one."""
@@ -115,6 +128,7 @@ class SummaryWatcher:
             events = iter_task_events(state.task, state.now) if state.task else ()
             problems += [f"comes with the notification {kind}" for kind, _ in events if kind in _ALARMS]
         problems += await self._find_refused_actions(copy, state, summary)
+        problems += await self._find_refused_commands(copy, state, summary)
         if problems and not invariants.violations:
             invariants.report_violation(f"the summary {problems[0]}: {summary.sentence}. {summary.detail}")
 
@@ -126,30 +140,66 @@ class SummaryWatcher:
 
     async def _find_refused_actions(self, copy: Service, state: ClusterState, summary: Summary) -> list[str]:
         """Send each new offer to a copy of the database, and describe the refusals."""
-        task = state.task
-        situation = (state.phase, state.problem, task and (task.id, task.paused, task.approved, task.execute_times))
         refusals = []
         for action in list_offered_actions(summary):
-            if (action.kind, situation) in self._tried or not self._copy_database(state):
-                continue
-            self._tried.add((action.kind, situation))
-            try:
-                # An offer cannot know whether the cluster, a node or a host will respond to the request.
-                with suppress(_AcceptedError, EngineError):
-                    await _request_action(copy, state.cluster, action)
-            except ShardliftError as error:
-                if error.connection_problem is None and "not responding" not in error.message:
-                    refusals.append(f"offers {action.kind}, which is refused ({error.message})")
+            request = partial(_request_action, copy, state.cluster, action)
+            if error := await self._send_once(state, action.kind, request):
+                refusals.append(f"offers {action.kind}, which is refused ({error.message})")
         return refusals
 
+    async def _find_refused_commands(self, copy: Service, state: ClusterState, summary: Summary) -> list[str]:
+        """Send each new command that the summary prints, or that the error of any other command would print."""
+        cluster = state.cluster
+        sender = CommandSender(copy, cluster, self._trial.build_printed_request())
+        printed = dict.fromkeys(iter_summary_commands(state, summary), "prints")
+        for template in _ATTEMPTS:
+            attempt = template.format(cluster.name)
+            if error := await self._send_once(state, ("attempt", attempt), partial(sender.send, attempt)):
+                printed |= dict.fromkeys(iter_error_commands(error), f"refuses `{attempt}`, and advises")
+        refusals = []
+        for command, source in printed.items():
+            if error := await self._send_once(state, command, partial(sender.send, command)):
+                refusals.append(f"{source} `{command}`, which is refused ({error.message})")
+        return refusals
+
+    async def _send_once(
+        self, state: ClusterState, key: object, request: Callable[[], Awaitable[None]]
+    ) -> ShardliftError | None:
+        """Send a request to a copy of the database, once in each situation, and return its refusal.
+
+        A text cannot know whether the cluster, a node or a host will respond, so that is no refusal. Neither is a wait
+        for a runner, because none works on the copy.
+        """
+        task, path = state.task, state.path
+        progress = task and (task.id, task.paused, task.approved, task.execute_times), path and path.begun
+        situation = key, state.phase, state.problem, progress
+        if situation in self._tried or not self._copy_database(state):
+            return None
+        self._tried.add(situation)
+        try:
+            with suppress(_AcceptedError, EngineError, TimeoutError):
+                async with asyncio.timeout(_REQUEST_TIMEOUT_S):
+                    await request()
+        except ShardliftError as error:
+            if error.connection_problem is None and "not responding" not in error.message:
+                return error
+        return None
+
     def _copy_database(self, state: ClusterState) -> bool:
-        """Copy the database, and return whether the copy still has the summarized task and rollback data."""
+        """Copy the database, and return whether the copy still has the summarized task, path and rollback data.
+
+        The copy's lease is free, because a process that works on the cluster only delays a request.
+        """
         with closing(sqlite3.connect(self._trial.path)) as source, closing(sqlite3.connect(self._copy_path)) as copy:
             source.backup(copy)
             newest = copy.execute("SELECT id, revision FROM task ORDER BY sequence DESC").fetchone()
             (has_rollback_data,) = copy.execute("SELECT count(kept) FROM cluster").fetchone()
+            running = copy.execute(_RUNNING_PATH).fetchone()
+            copy.execute("UPDATE cluster SET lease_until = 0")
+            copy.commit()
         is_same_task = newest == (state.task and (state.task.id, state.task.revision))
-        return is_same_task and bool(has_rollback_data) == (state.cluster.kept is not None)
+        is_same_path = running == (state.path and (state.path.id,))
+        return is_same_task and is_same_path and bool(has_rollback_data) == (state.cluster.kept is not None)
 
 
 async def _request_action(service: Service, cluster: Cluster, action: SummaryAction) -> None:
