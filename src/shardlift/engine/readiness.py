@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 from shardlift.engine.authentication import build_security_config_call, find_api_prefix, parse_domains, parse_realms
 from shardlift.engine.calls import JVM_ARGUMENTS, MOUNTS, ROOT, STATS, Call, Requester
 from shardlift.engine.parsers import Json, detect_container_nodes, parse_data_mounts, parse_setting_values
+from shardlift.engine.templates import TEMPLATES, parse_template_definitions
 from shardlift.errors import EngineError
 from shardlift.model import Deprecation, EngineKind, ObservedHost, ObservedNode, ObservedTemplate, Readiness, Version
 from shardlift.releases.build_dates import parse_build_date
@@ -75,11 +76,12 @@ async def fetch_readiness(
     undecided = any(node.is_possibly_containerized and node.name not in containers for node in nodes)
     containers |= await fetch_optional(JVM_ARGUMENTS, detect_container_nodes, wanted=undecided) or set()
     undated = any(needs_build_date(node.engine, node.version) for node in nodes)
-    mounts, formats, nested, build_dates = await asyncio.gather(
+    mounts, formats, nested, build_dates, definitions = await asyncio.gather(
         fetch_optional(MOUNTS, parse_data_mounts, wanted=bool(containers)),
         fetch_optional(DATE_FORMATS, parse_date_formats, wanted=elasticsearch and only_6),
         fetch_optional(NESTED, has_nested_documents, wanted=before_bug),
         fetch_optional(ROOT, parse_build_dates, wanted=undated),
+        fetch_optional(TEMPLATES, parse_template_definitions, wanted=True),
     )
     prefix = find_api_prefix(nodes)
     deprecations, hosts, expiry, agents, old_security, domains = await asyncio.gather(
@@ -110,6 +112,7 @@ async def fetch_readiness(
         data_mounts=mounts or {},
         unknown_settings=frozenset(node.name for node in nodes) - reported,
         authentication=realms if prefix is None else domains,
+        template_definitions=definitions,
     )
 
 

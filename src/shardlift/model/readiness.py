@@ -11,6 +11,7 @@ from datetime import date, datetime
 
 from shardlift.model.authentication import AuthenticationMethod
 from shardlift.model.image import Version
+from shardlift.model.templates import TemplateDefinition
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +74,7 @@ class DataMount:
 class Readiness:
     """The data that rules need to decide whether a cluster is ready for an upgrade.
 
+    `templates`: the settings of the templates. `template_definitions` has the whole templates.
     `certificate_expiry`: the expiry date of each certificate on the responding node, by path.
     `has_legacy_security`: whether the security plugin's documents have the legacy format that OpenSearch 3 cannot read.
     `user_agents`: the user agents seen by the responding node, such as `Filebeat/7.17.0`.
@@ -107,3 +109,4 @@ class Readiness:
     endpoints: int | None = None
     authentication: tuple[AuthenticationMethod, ...] | None = None
     sends_credentials: bool = False
+    template_definitions: tuple[TemplateDefinition, ...] | None = ()

@@ -159,7 +159,12 @@ def _assert_readiness(stage: SceneContext, observed: Observation) -> None:
     assert readiness is not None
     templates = {template.path: template.settings for template in readiness.templates}
     assert templates["_template/old"] == {"index.refresh_interval": "7s"}
+    definitions = {template.path: template for template in readiness.template_definitions or ()}
+    assert definitions["_template/old"].settings == {"index.refresh_interval": "7s"}
+    assert definitions["_template/old"].is_complete is facts.is_at_least("7.0.0")
     if facts.is_at_least("7.9.0"):
+        assert definitions["_component_template/part"].settings == {"index.number_of_replicas": "2"}
+        assert [*definitions["_template/vectors"].mappings] == [*definitions["_index_template/vectors"].mappings]
         assert (
             templates["_component_template/part"]
             == templates["_index_template/new"]

@@ -132,6 +132,9 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "system_indices.describe_system_index_rebuild": UnverifiedRemedy(
         4, _MODULE.format("x-pack-migrate, and securityadmin.sh")
     ),
+    "templates._PUT_REQUESTS": VerifiedRemedy(
+        3, "long/engines/test_template_corrections.py::test_printed_requests_correct_templates_for_target"
+    ),
     "zones._warn_about_awareness": VerifiedRemedy(2, f"{_CASES}test_remedy_enables_or_disables_awareness_after_move"),
     "zones.zone_ceiling": VerifiedRemedy(1),
     # Requests printed by rebuilds, tasks and the runbook

@@ -23,6 +23,7 @@ def make_date_mappings(pattern):
     return {
         "_meta": {"format": "dateTime", "boost": 1},
         "dynamic_templates": [{"days": {"mapping": {**field}}}],
+        "dynamic_date_formats": [pattern],
         "runtime": {"day": {**field}},
         "properties": {"format": {"properties": {"boost": {"type": "keyword", "fields": {"day": {**field}}}}}},
     }
@@ -34,6 +35,7 @@ def make_date_mappings(pattern):
         ("dateOptionalTime||yyyyMMdd||epoch_millis", "date_optional_time||yyyyMMdd||epoch_millis"),
         ("8strictTTimeNoMillis", "strict_t_time_no_millis"),
         ("weekyearWeekDay", "weekyear_week_day"),
+        ("weekYear||week_year", "weekyear||weekyear"),
         ("8uuuu-MM-dd'T'HH", "8uuuu-MM-dd'T'HH"),
     ],
 )

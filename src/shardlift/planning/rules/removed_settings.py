@@ -1,4 +1,4 @@
-"""The rule about settings in templates, indices and configuration files that the target version has removed."""
+"""The rule about what the target version no longer supports in templates, indices and configuration files."""
 
 from __future__ import annotations
 
@@ -15,35 +15,38 @@ from shardlift.planning.paths.versions import find_index_incompatibility
 from shardlift.planning.reindex.definitions import is_copied_on_rebuild
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_readiness_data, rule
+from shardlift.planning.rules.templates import can_drop_from_template, check_templates
 from shardlift.releases.removed_settings import RemovedSetting, find_removed_setting
 
 _ARCHIVED = "archived."
 _OPENSEARCH_2 = 2
+_METADATA = "/_cluster/state/metadata"
 
 
-@rule(RuleStage.PLAN, kinds=UPGRADES, verified_if=has_readiness_data, ignorable="a setting in a template")
+@rule(RuleStage.PLAN, kinds=UPGRADES, verified_if=has_readiness_data, ignorable="a setting or mapping in a template")
 def no_removed_settings(rule_input: RuleInput) -> Iterator[Finding]:
     """The target version supports all settings in templates, indices, and files that Shardlift does not translate.
 
-    The rule blocks for one of your templates, because the engine would reject its next index, often days later. It also
-    blocks for an index when upgrading to OpenSearch, because upgraded nodes reject its shards, and only a full-cluster
-    restart archives the setting. It blocks if Shardlift would have to remove a line that protects the node. Otherwise
-    it warns, because a file can only be changed together with the version.
+    The rule blocks for one of your templates, because the engine would reject its next index, often days later. That
+    includes its mappings and analyzers, such as the date format `dateOptionalTime` on Elasticsearch 8. The finding has
+    the request that stores the corrected template. Managed templates, and those only for names that start with a dot,
+    are skipped.
+
+    It also blocks for an index when upgrading to OpenSearch, because upgraded nodes reject its shards, and only a
+    full-cluster restart archives the setting. It blocks if Shardlift would have to remove a line that protects the
+    node. Otherwise it warns, because a file can only be changed together with the version.
     """
     readiness = rule_input.observation.readiness
     if readiness is None:
         return
-    templates = _group_by_setting(
-        (template.path, _list_keys_and_pairs(template.settings)) for template in readiness.templates
-    )
-    for key, paths, removed in _iter_removed_settings(rule_input, templates):
-        report = warns if removed.usual else partial(blocks, prediction=Prediction.FAILED_REQUESTS)
-        yield report(
-            reason=f"{rule_input.image.reference} cannot create indices from templates with an unsupported setting",
-            evidence=f"{key} is in {format_names(paths)}",
-            remedy=f"{request('GET {}/{}', *paths[0].split('/', 1))}, and store the returned template again without "
-            f"the setting{_describe_replacement(key, removed)}",
+    if readiness.template_definitions is None:
+        yield warns(
+            reason="Shardlift cannot verify that the target version accepts the mappings in the templates",
+            evidence=readiness.read_errors.get(_METADATA, ""),
+            remedy="check again",
         )
+    yield from check_templates(rule_input, readiness.template_definitions or ())
+    yield from _check_template_settings(rule_input, readiness)
     indices = _group_by_setting(
         (index.name, _get_retained_settings(rule_input, index)) for index in rule_input.observation.indices
     )
@@ -52,6 +55,27 @@ def no_removed_settings(rule_input: RuleInput) -> Iterator[Finding]:
     if rule_input.image.engine is EngineKind.OPENSEARCH:
         yield from _check_index_settings(rule_input, indices)
     yield from _check_node_settings(rule_input, readiness)
+
+
+def _check_template_settings(rule_input: RuleInput, readiness: Readiness) -> Iterator[Finding]:
+    """Report the settings that `check_templates` leaves to the operator, or all if it has no definitions."""
+    definitions = readiness.template_definitions or ()
+    managed = {template.path for template in definitions if template.is_managed}
+    templates = _group_by_setting(
+        (template.path, _list_keys_and_pairs(template.settings))
+        for template in readiness.templates
+        if template.path not in managed
+    )
+    for key, paths, removed in _iter_removed_settings(rule_input, templates):
+        if definitions and can_drop_from_template(removed):
+            continue
+        report = warns if removed.usual else partial(blocks, prediction=Prediction.FAILED_REQUESTS)
+        yield report(
+            reason=f"{rule_input.image.reference} cannot create indices from templates with an unsupported setting",
+            evidence=f"{key} is in {format_names(paths)}",
+            remedy=f"{request('GET {}/{}', *paths[0].split('/', 1))}, and store the returned template again without "
+            f"the setting{_describe_replacement(key, removed)}",
+        )
 
 
 def _get_retained_settings(rule_input: RuleInput, index: ObservedIndex) -> Iterable[str]:
