@@ -34,6 +34,7 @@ from shardlift.planning.reindex.plan import (
     plan_rebuilds,
 )
 from shardlift.planning.reindex.roles import check_role_coverage
+from shardlift.planning.rules.impossible_target import find_impossible_target
 from shardlift.reindex.copy_checks import find_copy_obstacles
 from shardlift.reindex.job_rebuilds import cancel_rebuilds, run_rebuilds
 from shardlift.reindex.system_indices.checks import SystemIndexChecker, can_read_protected_indices
@@ -56,6 +57,8 @@ async def find_old_indices(
         old = list_incompatible_indices(observation, image)
         problem = find_rebuild_problem(observation, image) if old else None
         if problem is not None:
+            if impossible := find_impossible_target(observation.nodes, image):
+                raise RefusedError(f"{impossible.reason}: {impossible.evidence}", remedy=impossible.remedy)
             raise RefusedError(
                 f"{image.reference} could not open the new indices of cluster {cluster.name} either: {problem}",
                 remedy=advise(

@@ -9,11 +9,12 @@ from dataclasses import replace
 import pytest
 import pytest_asyncio
 
-from shardlift.admission.checks.check import check_with_downtime_alternative
+from shardlift.admission.checks.check import check_cluster_and_hosts, check_with_downtime_alternative
 from shardlift.errors import EngineError
 from shardlift.images.catalog import ImageCatalog
 from shardlift.model import Finding, Version, ZoneChange
 from shardlift.planning.reindex.plan import plan_rebuilds
+from shardlift.planning.rules.hosts import index_compatible
 from shardlift.timing.clock import SystemClock
 from tests.support.engine.blocking_states import (
     ALLOCATION,
@@ -97,6 +98,12 @@ async def fetch_findings(managed: ManagedCluster, case: RemedyCase) -> list[Find
                 index.name: await managed.real.engine.indices.fetch_index(index.name) for index in observation.indices
             }
         findings = plan_rebuilds(observation, image, bodies).findings
+    elif case.operation == "far":  # a whole check would report only that Shardlift does not know this target
+        cluster = await managed.service.load_cluster(managed.cluster_id)
+        _, rule_input = await check_cluster_and_hosts(
+            managed.service.backend, SystemClock(), cluster, image, case.intent
+        )
+        findings = tuple(index_compatible(rule_input))
     else:
         cluster = await managed.service.load_cluster(managed.cluster_id)
         findings = (

@@ -105,6 +105,9 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "deprecation_log.apply_log_level": VerifiedRemedy(
         1, "long/hosts/test_deprecation_log.py::test_disabled_or_unreadable_log_is_reported_and_remedy_enables_it"
     ),
+    "read_only_indices.warn_about_read_only_indices": VerifiedRemedy(
+        1, "long/engines/test_read_only_indices.py::test_printed_request_opens_closed_index_for_its_rebuild"
+    ),
     "readiness._advise_deprecation_fix": UnverifiedRemedy(2, _MODULE.format("x-pack-deprecation")),
     "readiness.clients_supported": VerifiedRemedy(1),
     "readiness.security_documents_current": UnverifiedRemedy(

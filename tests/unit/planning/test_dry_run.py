@@ -30,6 +30,7 @@ from shardlift.model import (
 from shardlift.planning.plan.dry_run import plan_and_forecast, simulate_plan
 from shardlift.planning.plan.planner import build_draft_plan
 from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.simulator.builder import make_sim_image
 from tests.support.clusters.dry_run_clusters import AWARE, ROUTING, MoveValidator, make_zoned_nodes
 from tests.support.clusters.observations import (
     CLUSTER,
@@ -269,7 +270,8 @@ def test_last_node_in_tier_cannot_be_drained():
         for name, tier in zip(NAMES, ("data_warm", "data_hot", "data_hot"), strict=True)
     )
     warm = make_observed_index(replicas=0, settings={f"{ROUTING}include._tier_preference": "data_warm,data_hot"})
-    _, severities, text = perform_dry_run(nodes=nodes, indices=(warm,), shards=PRIMARY_ONLY)
+    target = make_sim_image("8.19.21", EngineKind.ELASTICSEARCH)
+    _, severities, text = perform_dry_run(nodes=nodes, indices=(warm,), shards=PRIMARY_ONLY, image=target)
     assert severities == ["block"]
     assert "data_tier" in text
 

@@ -140,9 +140,21 @@ def find_index_incompatibility(image: Image, index: ObservedIndex) -> str | None
     return find_index_version_problem(image.engine, index.created_by, index.created_on, image.version)
 
 
+def is_opened_read_only(engine: EngineKind, version: Version, index: ObservedIndex) -> bool:
+    """Return whether the release opens the index as it is now, but never accepts a write to it."""
+    if not (index.is_verified_read_only and index.created_by and index.created_on):
+        return False
+    is_too_old = find_index_version_problem(engine, index.created_by, index.created_on, version) is not None
+    return is_too_old and _supports_read_only(engine, version, index)
+
+
 def can_open_read_only(image: Image, index: ObservedIndex) -> bool:
     """Return whether the image could open the index if it were read-only."""
-    oldest = _OLDEST_READ_ONLY.get((image.engine, image.version.major))
+    return _supports_read_only(image.engine, image.version, index)
+
+
+def _supports_read_only(engine: EngineKind, version: Version, index: ObservedIndex) -> bool:
+    oldest = _OLDEST_READ_ONLY.get((engine, version.major))
     if oldest is None or index.created_by is not _ES or index.created_on is None or index.created_on < oldest:
         return False
     return index.is_searchable_snapshot or not (index.is_frozen or index.is_follower)

@@ -40,7 +40,7 @@ from shardlift.planning.rules.availability import find_single_copy_shards
 from shardlift.planning.rules.full_restart import add_full_restart_remedy
 from shardlift.planning.rules.placement import list_overreplicated_indices
 from shardlift.planning.rules.reallocation import copies_can_return, list_unassignable_copies
-from shardlift.planning.rules.registry import check_one_node_cluster
+from shardlift.planning.rules.registry import check_impossible_target, check_one_node_cluster
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.rules.zones import get_settings_during_move
 
@@ -53,8 +53,10 @@ def plan_and_forecast(rule_input: RuleInput) -> tuple[Plan | None, Forecast | No
     """Return the plan, its dry run, and the findings of both.
 
     The plan is None if there is a blocking finding. The dry run is still performed in that case, so that one response
-    lists all problems. The dry run is None if there is nothing to do.
+    lists all problems. The dry run is None if there is nothing to do, or if the target is impossible.
     """
+    if impossible := check_impossible_target(rule_input):
+        return None, None, impossible
     plan, dry_run, findings = _plan_and_simulate(rule_input)
     return plan, dry_run, add_full_restart_remedy(rule_input, findings)
 

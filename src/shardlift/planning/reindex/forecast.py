@@ -16,6 +16,7 @@ from shardlift.model.index_roles import IndexRoles
 from shardlift.planning.advice.system_indices import is_plugin_index
 from shardlift.planning.reindex.plan import plan_rebuilds
 from shardlift.planning.reindex.roles import check_role_coverage
+from shardlift.planning.rules.impossible_target import find_impossible_target
 from shardlift.planning.rules.rule_input import warns
 
 _BACKING_INDEX = re.compile(r"\.ds-(.{1,255}?)(-\d{4}\.\d\d\.\d\d)?-\d{6}")
@@ -47,6 +48,8 @@ def predict_rebuilds(observation: Observation, hop: PlannedHop, rebuild_input: R
     if not indices or not observation.nodes:
         return ReindexPlan(())
     nodes = tuple(replace(node, engine=hop.engine, version=hop.version) for node in observation.nodes)
+    if find_impossible_target(nodes, hop.image):
+        return ReindexPlan(())
     bodies = {name: _build_partial_body(name, rebuild_input) for name in names}
     is_opensearch = hop.engine is EngineKind.OPENSEARCH
     in_place = {

@@ -91,7 +91,7 @@ def _rename_analysis_types(kind: str, draft: Draft) -> Iterator[RejectedPart]:
 
 
 def _rename_date_formats(draft: Draft) -> Iterator[RejectedPart]:
-    parts = []
+    parts: list[RejectedPart] = []
 
     def rename(owner: str, formats: str) -> str:
         names = [(old, _find_current_format_name(old)) for old in formats.split("||")]

@@ -11,10 +11,12 @@ from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind, Finding, HostReport, Image, ObservedIndex, ObservedPlugin, Rehearsal, Version
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.old_indices import OldIndices
-from shardlift.planning.paths.versions import find_index_incompatibility, find_upgrade_problem, is_out_of_order
+from shardlift.planning.paths.versions import find_index_incompatibility, find_upgrade_problem
 from shardlift.planning.rules.home_files import advise_replaced_jars
+from shardlift.planning.rules.impossible_target import find_impossible_target
 from shardlift.planning.rules.next_start import check_host_environment
-from shardlift.planning.rules.release_order import advise_later_release, check_release_order
+from shardlift.planning.rules.read_only_indices import warn_about_read_only_indices
+from shardlift.planning.rules.release_order import check_release_order
 from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, predicts_failed_start, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_host_reports, has_rehearsal, rule
 from shardlift.releases.built_in_plugins import is_built_in_plugin
@@ -80,7 +82,12 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
     paths#allowed-hops` lists the supported hops and the alternatives. The rule warns if neither Shardlift nor a host
     knows the target release. For an Elasticsearch release that Shardlift does not know, the build dates of the node and
     the package decide whether the target is the older release. The rule warns if the dates are missing or too close.
+
+    If no upgrade path leads to the target, as for a downgrade, the check reports only that.
     """
+    if impossible := find_impossible_target(rule_input.observation.nodes, rule_input.image):
+        yield impossible
+        return
     releases = {(node.engine, node.version) for node in rule_input.observation.nodes}
     for engine, version in sorted(releases):
         reason = find_upgrade_problem(engine, version, rule_input.image.engine, rule_input.image.version)
@@ -90,48 +97,17 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
                 f"{format_release(rule_input.image.reference)} in one "
                 f"{'step' if rule_input.downtime else 'rolling upgrade'}",
                 evidence=reason,
-                remedy=_advise_other_hop(rule_input, engine, version),
+                remedy=advise(
+                    "run `shardlift upgrade CLUSTER --to IMAGE`, which finds an upgrade path with several hops; or "
+                    "choose a different target (`shardlift image list`)"
+                ),
             )
         else:
             yield from check_release_order(rule_input, engine, version)
 
     yield from _check_release_known(rule_input)
-    candidates = [node.name for node in rule_input.observation.nodes if node.is_prerelease]
-    if candidates:
-        yield blocks(
-            format_names(candidates),
-            reason="these nodes run a release candidate, which cannot be upgraded",
-            evidence="GET _nodes shows a version such as 9.0.0-rc1",
-            remedy="create a new cluster with a final release, and copy the indices with the reindex API",
-        )
     yield from _check_mixed_versions(
         rule_input, {version for engine, version in releases if engine is EngineKind.ELASTICSEARCH}
-    )
-    # The default distribution of Elasticsearch has X-Pack, and each of its nodes has this attribute.
-    licensed = [node.name for node in rule_input.observation.nodes if node.attributes.get("xpack.installed") == "true"]
-    if licensed and rule_input.image.engine is EngineKind.OPENSEARCH:
-        yield blocks(
-            reason="a rolling upgrade from Elasticsearch with X-Pack to OpenSearch is not possible",
-            evidence=(
-                f"OpenSearch cannot read the license in the cluster state; nodes with X-Pack: {format_names(licensed)}"
-            ),
-            remedy="create a new OpenSearch cluster and restore a snapshot into it, or reindex from the old cluster",
-        )
-
-
-def _advise_other_hop(rule_input: RuleInput, engine: EngineKind, version: Version) -> str:
-    target = rule_input.image
-    if engine is target.engine and target.version < version:
-        return advise(
-            "choose a newer version (`shardlift image list`); to downgrade, {}", _advise_downgrade(rule_input)
-        )
-    if engine is target.engine is EngineKind.ELASTICSEARCH and (target.version.major, target.version.minor) == (9, 0):
-        return advise("choose 9.1 or later (`shardlift image list`), because only 8.18 can be upgraded to 9.0")
-    if is_out_of_order(engine, version, target.engine, target.version):
-        return advise_later_release(version)
-    return advise(
-        "run `shardlift upgrade CLUSTER --to IMAGE`, which finds an upgrade path with several hops; or choose a "
-        "different target (`shardlift image list`)"
     )
 
 
@@ -148,13 +124,6 @@ def _check_release_known(rule_input: RuleInput) -> Iterator[Finding]:
         evidence=f"the closest known release is {nearest}, and the latest is {max(known)}",
         remedy="check the version for a typo; if the release is newer than Shardlift, read its breaking changes",
     )
-
-
-def _advise_downgrade(rule_input: RuleInput) -> str:
-    cluster = rule_input.cluster
-    if cluster.kept is None:
-        return "restore an earlier snapshot into a new cluster"
-    return advise("run `shardlift task rollback {}`, which deletes all writes since the upgrade", cluster.name)
 
 
 def _check_mixed_versions(rule_input: RuleInput, running: set[Version]) -> Iterator[Finding]:
@@ -176,8 +145,11 @@ def index_compatible(rule_input: RuleInput) -> Iterator[Finding]:
     A single index that is too old prevents all upgraded nodes from joining. An unreadable `index.version.created` also
     blocks. The rule runs again before each node, because restoring a snapshot can bring back an old index. See
     `shardlift docs paths#old-indices` for the remedies. In an upgrade path, it warns about each index that Shardlift
-    cannot rebuild between the hops, and about Elasticsearch roles that do not cover a rebuilt index.
+    cannot rebuild between the hops, and about Elasticsearch roles that do not cover a rebuilt index. It also
+    names each index that the target version opens only for reading, such as a closed index from Elasticsearch 7 on 9.
     """
+    if rule_input.node is None:
+        yield from warn_about_read_only_indices(rule_input)
     observation, image, cluster = rule_input.observation, rule_input.image, rule_input.cluster
     old = OldIndices(observation, image, secured=rule_input.has_operator_installation)
     if rule_input.rebuilds_first or not old.all:

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from shardlift.errors import UsageError
-from shardlift.model import Finding, Node, Strategy
+from shardlift.model import Finding, Node, Strategy, TaskKind
 from shardlift.model.values.names import format_name_suggestion
 from shardlift.planning.rules import (
     archived_settings,
@@ -38,6 +38,7 @@ from shardlift.planning.rules import (
     zones,
 )
 from shardlift.planning.rules.ignoring import apply_ignored_rules
+from shardlift.planning.rules.impossible_target import find_impossible_target
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.rules.scope import RestartMode, Rule, RuleStage
 
@@ -144,13 +145,24 @@ def require_known_rules(ids: Iterable[str]) -> None:
     """Raise UsageError if a rule to ignore does not exist."""
     known = [rule.id for rule in RULES]
     if unknown := next((rule_id for rule_id in ids if rule_id not in known), None):
-        ignorable = ", ".join(sorted(rule.id for rule in RULES if rule.ignorable))
+        ignorable = sorted(rule.id for rule in RULES if rule.ignorable)
         raise UsageError(
             f"there is no rule {unknown!r} that could be ignored",
             field="ignore_rules",
             value=unknown,
-            remedy=f"{format_name_suggestion(unknown, known)}you can ignore findings of {ignorable}",
+            remedy=f"{format_name_suggestion(unknown, ignorable)}you can ignore findings of {', '.join(ignorable)}",
         )
+
+
+def check_impossible_target(rule_input: RuleInput) -> tuple[Finding, ...]:
+    """Return the only finding for an upgrade that can never succeed, or nothing if the target is possible.
+
+    The other rules must not run for such a target, because their remedies would change or delete data for nothing.
+    """
+    is_upgrade = rule_input.kind is TaskKind.UPGRADING and bool(rule_input.pending_nodes)
+    if is_upgrade and find_impossible_target(rule_input.observation.nodes, rule_input.image):
+        return _run_rules((hosts.version_hop_allowed,), rule_input)
+    return ()
 
 
 def check_plan(rule_input: RuleInput) -> tuple[Finding, ...]:
@@ -179,6 +191,8 @@ def check_hosts(rule_input: RuleInput) -> tuple[Finding, ...]:
 
 def list_passed_rules(rule_input: RuleInput, findings: Iterable[Finding]) -> tuple[str, ...]:
     """Return the IDs of the rules that passed. A rule that is disabled or has no data does not count."""
+    if check_impossible_target(rule_input):
+        return ()
     rules = (rule for rule in RULES if rule.can_verify(rule_input))
     if len(rule_input.cluster.nodes) == 1:  # see `check_one_node_cluster`
         rules = (rule for rule in rules if RestartMode.FULL_CLUSTER in rule.mode)

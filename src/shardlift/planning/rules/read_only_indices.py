@@ -1,0 +1,52 @@
+"""The part of `index_compatible` that names the old indices which the target version opens only for reading."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from shardlift.messages.formatting import format_names, format_release
+from shardlift.messages.quoting import request
+from shardlift.messages.remedy import advise
+from shardlift.model import Finding
+from shardlift.planning.paths.versions import is_opened_read_only
+from shardlift.planning.rules.rule_input import RuleInput, informs, warns
+
+_EFFECT = "will be permanently read-only"  # `list_read_only_indices` looks for this text in stored findings
+
+
+def warn_about_read_only_indices(rule_input: RuleInput) -> Iterator[Finding]:
+    """Yield warnings whose `details` name every index that the upgrade makes read-only."""
+    target = rule_input.image
+    running = {(node.engine, node.version) for node in rule_input.observation.nodes}
+    affected = [
+        index
+        for index in rule_input.observation.indices
+        if is_opened_read_only(target.engine, target.version, index)
+        and not index.is_searchable_snapshot  # it has never been writable
+        and not all(is_opened_read_only(*release, index) for release in running)
+    ]
+    release = format_release(target.reference)
+    if closed := sorted(index.name for index in affected if index.closed):
+        yield warns(
+            reason=f"on {release}, these closed indices {_EFFECT}",
+            evidence="they are too old for writes, and Shardlift rebuilds no closed index",
+            remedy=advise(
+                "to keep {} writable, open it before the upgrade, so that it can be rebuilt: {}",
+                "each one" if closed[1:] else "the index",
+                request("POST {}/_open", closed[0]),
+            ),
+            details=closed,
+            afterward=f"to write to {format_names(closed)} again, copy the documents into a new index",
+        )
+    if blocked := sorted(index.name for index in affected if not index.closed):
+        yield informs(
+            reason=f"on {release}, these indices {_EFFECT}",
+            evidence="they are too old for writes, so their write block cannot be removed there",
+            remedy="to write to one of them later, copy its documents into a new index",
+            details=blocked,
+        )
+
+
+def list_read_only_indices(findings: Iterable[Finding]) -> tuple[str, ...]:
+    """Return the sorted names of the indices that a hop makes read-only, from the findings in its plan."""
+    return tuple(sorted({name for finding in findings if finding.reason.endswith(_EFFECT) for name in finding.details}))
