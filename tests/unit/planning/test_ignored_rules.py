@@ -76,3 +76,19 @@ def test_unknown_rule_is_rejected_with_suggestion(wording) -> None:
     with pytest.raises(UsageError) as raised:
         require_known_rules(["known_faults", "certificate_valid"])
     assert raised.value.explanation == wording
+
+
+@pytest.mark.parametrize("typed", ["all", "cluster_health"])
+def test_unknown_rule_suggests_no_rule_that_cannot_be_ignored(typed: str) -> None:
+    with pytest.raises(UsageError) as raised:
+        require_known_rules([typed])
+    assert [rule.id for rule in RULES if not rule.ignorable and rule.id in (raised.value.remedy or "")] == []
+
+
+@pytest.mark.slow
+def test_option_accepts_several_rules_with_commas(shardlift) -> None:
+    assert shardlift("cluster", "create", "shop", "--image", "opensearch:2.19.4", "--driver", "sim")[0] == 0
+    _, out, _ = shardlift(
+        "check", "shop", "--ignore-rule", "known_faults, hosts_ready", "--ignore-rule", "target_starts"
+    )
+    assert "--ignore-rule known_faults --ignore-rule hosts_ready --ignore-rule target_starts" in out

@@ -22,14 +22,6 @@ from shardlift.model.values.gates import GATE_NAMES, parse_gate_limit, parse_gat
 ROLES = {"data": "ess", "cold": "ess-cold", "client": "ess-client", "master": "ess-master"}
 _ROLE_ALIASES = {"cluster-manager": "master", "manager": "master", "coordinating": "client", "data-cold": "cold"}
 ClusterRef = Annotated[str, typer.Argument(help="Cluster name or ID.", autocompletion=complete_cluster_name)]
-IgnoreRule = Annotated[
-    list[str] | None,
-    typer.Option(
-        "--ignore-rule",
-        metavar="RULE",
-        help="Turn this rule's predictions into warnings. Repeatable. See `docs rules`.",
-    ),
-]
 Gate = Annotated[
     list[str] | None,
     typer.Option("--gate", help="Limit that must hold before each node, such as search_latency_ms=200. Repeatable."),
@@ -54,6 +46,21 @@ SystemIndices = Annotated[
     typer.Option(
         "--system-indices",
         help="Also rebuild OpenSearch's system and plugin indices. Requires the admin certificate and a snapshot.",
+    ),
+]
+
+
+def _split_rule_ids(options: list[str] | None) -> list[str] | None:
+    return options and [rule for option in options for rule in option.replace(",", " ").split()]
+
+
+IgnoreRule = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--ignore-rule",
+        metavar="RULE",
+        callback=_split_rule_ids,
+        help="Turn this rule's predictions into warnings. Repeatable. See `docs rules`.",
     ),
 ]
 
