@@ -28,9 +28,9 @@ def build_templates(cases: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-async def fetch_findings(cluster: LocalEngineCluster) -> list[Finding]:
+async def fetch_findings(cluster: LocalEngineCluster, target: str = TARGET) -> list[Finding]:
     observation = await cluster.engine.observe(readiness=True)
-    rule_input = replace(make_rule_input(), observation=observation, image=ImageCatalog(cluster.images).find(TARGET))
+    rule_input = replace(make_rule_input(), observation=observation, image=ImageCatalog(cluster.images).find(target))
     return [finding for finding in no_removed_settings(rule_input) if "template/" in finding.subject]
 
 
@@ -70,3 +70,23 @@ async def test_printed_requests_correct_templates_for_target(source: str) -> Non
         assert [
             path for path, body in (corrected | harmless).items() if not await can_use_template(client, path, body)
         ] == []
+
+
+async def test_printed_request_changes_only_the_setting_of_a_data_stream_template() -> None:
+    setting = {"index.store.hybrid.mmap.extensions": ["dvd"]}
+
+    def build_body(settings: dict[str, Any]) -> dict[str, Any]:
+        contents = {"settings": {"index.query.default_field": ["a", "b"], **settings}}
+        return {"index_patterns": ["events-*"], "data_stream": {}, "_meta": {"team": "a"}, "template": contents}
+
+    async with (
+        run_real_cluster("opensearch:2.19.4", count=1) as cluster,
+        httpx.AsyncClient(base_url=cluster.nodes[0].url, timeout=60) as client,
+    ):
+        (await client.put("_index_template/events", json=build_body({}))).raise_for_status()
+        expected = (await client.get("_index_template/events")).json()
+        (await client.put("_index_template/events", json=build_body(setting))).raise_for_status()
+        (finding,) = await fetch_findings(cluster, "opensearch:3.4.0")
+        for method, path, body in parse_remedy_options(finding.remedy)[0].requests:
+            (await client.request(method, path, json=body)).raise_for_status()
+        assert (await client.get("_index_template/events")).json() == expected
