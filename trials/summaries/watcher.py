@@ -37,7 +37,7 @@ _ALARMS = {"stalled", "failed"}
 _STORED_STATE = """SELECT (SELECT sum(revision) FROM task), (SELECT count(kept) FROM cluster),
     (SELECT group_concat(status || aborting || reindex || coalesce(waiting_for, '')) FROM job)"""
 _RUNNING_PATH = "SELECT id FROM job WHERE kind = 'UPGRADE' AND status = 'RUNNING' AND NOT aborting"
-_REQUEST_TIMEOUT_S = 0.001  # virtual time passes only while the request waits
+_REQUEST_TIMEOUT_S = 3.0  # far longer than the simulated calls of a check
 # What an operator may type in any state, and whose error must then advise something that works.
 _ATTEMPTS = (
     *(f"shardlift task {action} {{}}" for action in ("approve", "reject", "pause", "resume", "retry", "abort")),

@@ -29,6 +29,7 @@ class FindingTag(StrEnum):
     DOWNTIME_POSSIBLE = "downtime_possible"
     PATH_WILL_WAIT = "path_will_wait"
     NO_OLD_PACKAGE = "no_old_package"
+    TARGET_IMPOSSIBLE = "target_impossible"
 
 
 class Prediction(StrEnum):

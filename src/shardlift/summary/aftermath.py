@@ -15,6 +15,7 @@ from shardlift.model.reindexing import RebuildResult
 from shardlift.model.upgrade_periods import get_engine_of_version
 from shardlift.planning.paths.version_advice import is_advice_for_version
 from shardlift.planning.restore_points import RestorePoint, get_source_version
+from shardlift.planning.rules.read_only_indices import list_read_only_indices
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import Changes, Step, Summary, WayBack
 from shardlift.summary.phase import Phase
@@ -110,6 +111,8 @@ def _build_step(finding: Finding, advice: str) -> Step:
 
 def _iter_changes(record: UpgradeRecord) -> Iterator[Changes]:
     yield Changes("Renamed indices", _list_renames(record.rebuilds), UPDATE_DELETION_JOBS)
+    findings = [finding for task in record.completing_tasks for finding in task.plan.findings]
+    yield Changes("Read-only indices", list_read_only_indices(findings))
 
 
 def _list_renames(rebuilds: Sequence[RebuildResult]) -> tuple[str, ...]:

@@ -179,6 +179,8 @@ def build_check_verdict(
     blocks, host_issues, warnings = classify_findings(cluster, findings)
     name = cluster.name
     steps = tuple(_build_finding_step(cluster, finding, image) for finding in blocks or host_issues)
+    if any(finding["tag"] == FindingTag.TARGET_IMPOSSIBLE for finding in blocks):
+        return Summary(SummaryState.NEEDS_OPERATOR, text("{} cannot {}", name, intent), _NOT_STARTED, steps=steps)
     if blocks:
         headline = text("{} cannot {} yet. Fix {} first", name, intent, format_count(len(blocks), "issue"))
         small = any(finding["tag"] == FindingTag.DOWNTIME_POSSIBLE for finding in blocks)
@@ -189,6 +191,13 @@ def build_check_verdict(
         headline = text("{} can {} after you fix {}", name, intent, format_count(len(host_issues), "host issue"))
         detail = f"Otherwise a node will fail to start. {_NOT_STARTED}"
         return Summary(SummaryState.NEEDS_OPERATOR, headline, detail, (), tuple(facts), steps)
+    return _build_unblocked_verdict(cluster, intent, warnings, facts, image)
+
+
+def _build_unblocked_verdict(
+    cluster: Cluster, intent: str, warnings: Sequence[FindingDict], facts: Sequence[Fact], image: str
+) -> Summary:
+    name = cluster.name
     if ignored := [finding for finding in warnings if finding["is_ignored"]]:
         headline = text(
             "{} can {}, but the request ignores {}", name, intent, format_count(len(ignored), "blocking issue")

@@ -90,5 +90,5 @@ async def test_web_ui_reports_one_finding(world: ApiProject) -> None:
     cluster = await add_cluster(world.api, world.credentials, "impossible", "az-a")
     browser = await sign_in_with_link(world.api, await create_sign_in_link(world.api, world.api.app.state.owner_token))
     page = await browser.get(f"/clusters/{cluster.id}/upgrade/report", params={"image": "elasticsearch:9.5.3"})
-    assert "Fix 1 issue" in page.text
+    assert "cannot be upgraded to Elasticsearch 9.5.3</h1>" in page.text
     assert "too old" not in page.text

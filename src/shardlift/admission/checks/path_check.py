@@ -21,6 +21,7 @@ from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.reindex.forecast import RebuildInput, predict_rebuilds
 from shardlift.planning.reindex.index_conversion import INSPECTED_MAPPING_PATHS
 from shardlift.planning.reindex.plan import list_incompatible_indices, list_indices_without_snapshot
+from shardlift.planning.rules.registry import check_impossible_target
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.rules.stack import warn_about_kibana_between_hops
 
@@ -86,6 +87,16 @@ async def check_hops(
     """
     cluster = rule_input.cluster
     planned = plan_hops((cluster.engine, cluster.version), images, rule_input.observation.indices)
+    if impossible := check_impossible_target(replace(rule_input, image=images[-1])):
+        refusal = replace(first, findings=(), plan=None, forecast=None, read_first=None, with_downtime=None)
+        return tuple(
+            HopReport(
+                replace(hop, rebuild=()),
+                replace(refusal, image_id=hop.image.id, findings=() if at else impossible),
+                download_bytes=0,
+            )
+            for at, hop in enumerate(planned)
+        )
     before = await run_in_thread_if_large(
         rule_input.observation, predict_rebuilds, rule_input.observation, planned[0], rebuilds
     )

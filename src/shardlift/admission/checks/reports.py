@@ -63,7 +63,7 @@ class CheckReport:
     ) -> CheckReport:
         """Build a report from the results of the rules and the dry run."""
         observation = rule_input.observation
-        return cls(
+        report = cls(
             rule_input.cluster.id,
             rule_input.image.id,
             rule_input.strategy,
@@ -79,6 +79,7 @@ class CheckReport:
             downtime=rule_input.downtime,
             recovery_method=choose_recovery_method(rule_input, findings, forecast),
         )
+        return replace(report, read_first=None) if report.is_impossible else report
 
     def add_warnings(self, warnings: tuple[Finding, ...]) -> CheckReport:
         """Return the report with these warnings first, also in its alternative with a full-cluster restart."""
@@ -96,6 +97,11 @@ class CheckReport:
     @property
     def blocking(self) -> tuple[Finding, ...]:
         return tuple(f for f in self.findings if f.severity is Severity.BLOCK)
+
+    @property
+    def is_impossible(self) -> bool:
+        """Whether nothing that an operator could do to the cluster would allow this upgrade."""
+        return any(finding.tag is FindingTag.TARGET_IMPOSSIBLE for finding in self.findings)
 
     @property
     def needs_downtime(self) -> bool:

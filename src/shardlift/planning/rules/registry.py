@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from shardlift.errors import UsageError
 from shardlift.model import Finding, Node, Strategy, TaskKind
+from shardlift.model.finding import FindingTag
 from shardlift.model.values.names import format_name_suggestion
 from shardlift.planning.rules import (
     archived_settings,
@@ -161,7 +162,8 @@ def check_impossible_target(rule_input: RuleInput) -> tuple[Finding, ...]:
     """
     is_upgrade = rule_input.kind is TaskKind.UPGRADING and bool(rule_input.pending_nodes)
     if is_upgrade and find_impossible_target(rule_input.observation.nodes, rule_input.image):
-        return _run_rules((hosts.version_hop_allowed,), rule_input)
+        findings = _run_rules((hosts.version_hop_allowed,), rule_input)
+        return tuple(replace(finding, tag=FindingTag.TARGET_IMPOSSIBLE) for finding in findings)
     return ()
 
 

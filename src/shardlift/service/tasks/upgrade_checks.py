@@ -43,6 +43,8 @@ class UpgradeChecker:
         running, and RefusedError if there is no upgrade path or the cluster is unreachable.
         """
         first, *later = await self._check_hops(upgrade, as_path=as_path)
+        if first.check.is_impossible:
+            return first, *later
         hops = (await self._check_first_rebuild(upgrade, first), *later)
         hops = await self._mark_possible_snapshots(upgrade, hops)
         if not self._admission.backend.get_cluster_driver(upgrade.cluster).inspects:
@@ -99,7 +101,7 @@ class UpgradeChecker:
         intent = await add_node_duration_estimate(admission.store, cluster, replace(intent, rehearse=False))
         intent = replace(intent, rebuilds_first=bool(upgrade.old_indices))
         # A task that needs several hops is refused, so its rehearsal would only delay the check of the path.
-        rehearses = bool(request.rehearse) and hosts.inspects and (as_path or len(upgrade.hops) <= 1)
+        rehearses = bool(request.rehearse) and hosts.inspects and (as_path or len(upgrade.hops) == 1)
         rehearses &= not intent.rebuilds_first  # the target would reject the metadata of the old indices
         if not as_path:
             check = await self._check_first_hop(cluster, images[0], replace(intent, rehearse=rehearses))
@@ -151,7 +153,7 @@ class UpgradeChecker:
             return await check_with_downtime_alternative(admission.backend, admission.clock, cluster, image, intent)
 
     async def _add_snapshot_findings(self, upgrade: ResolvedUpgrade, check: CheckReport) -> CheckReport:
-        findings = await self.find_snapshot_blockers(upgrade)
+        findings = () if check.is_impossible else await self.find_snapshot_blockers(upgrade)
         if not findings:
             return check
         restart = check.with_downtime and _add_blocking_findings(check.with_downtime, findings)
