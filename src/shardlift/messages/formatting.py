@@ -12,6 +12,7 @@ _ENGINES = {"opensearch": "OpenSearch", "elasticsearch": "Elasticsearch"}
 _TIERS = 3  # a node with at least this many tiers is shown as a plain data node
 _NAMES_SHOWN = 5
 _EACH_MAX = 3
+_SAME_SUBJECTS_MAX = 20
 _SHORT_S = 10
 _MINUTE_S = 60
 _HOUR_S = 3600
@@ -78,7 +79,8 @@ def collapse_findings(findings: Iterable[Mapping[str, Any]], others: str = "--js
     """Collapse findings with the same rule and reason into one, if there are more than a few.
 
     A large cluster can have the same finding for thousands of indices. The collapsed finding refers users to `others`,
-    such as the `--json` option, for the full list.
+    such as the `--json` option, for the full list. Findings about the same few subjects differ in substance, so they
+    stay.
     """
     groups: dict[tuple[str, str, str], list[Mapping[str, Any]]] = defaultdict(list)
     for finding in findings:
@@ -86,13 +88,17 @@ def collapse_findings(findings: Iterable[Mapping[str, Any]], others: str = "--js
     return [
         entry
         for group in groups.values()
-        for entry in (group if len(group) <= _EACH_MAX else [_collapse_group(group, others)])
+        for entry in ([_collapse_group(group, others)] if _is_repetitive(group) else group)
     ]
+
+
+def _is_repetitive(group: Sequence[Mapping[str, Any]]) -> bool:
+    return len({finding["subject"] for finding in group}) > _EACH_MAX or len(group) > _SAME_SUBJECTS_MAX
 
 
 def _collapse_group(group: list[Mapping[str, Any]], others: str) -> Mapping[str, Any]:
     first = group[0]
-    merged = {**first, "subject": format_names([finding["subject"] for finding in group]), **_merge_details(group)}
+    merged = {**first, "subject": format_names(_split_subjects(group)), **_merge_details(group)}
     for part in ("evidence", "remedy"):
         if any(finding[part] != first[part] for finding in group):
             merged[part] = f"for {first['subject']}: {first[part]} (see {others} for the others)"
@@ -119,7 +125,14 @@ def _merge_details(group: Iterable[Mapping[str, Any]]) -> dict[str, list[str]]:
 
 
 def _list_subjects(group: Iterable[Mapping[str, Any]]) -> str:
-    return ", ".join(dict.fromkeys(finding["subject"] for finding in group))
+    return ", ".join(_split_subjects(group))
+
+
+def _split_subjects(group: Iterable[Mapping[str, Any]]) -> list[str]:
+    """Return each name in the findings' subjects once. A truncated list of names stays whole."""
+    subjects = (finding["subject"] for finding in group)
+    names = (name for text in subjects for name in ([text] if text.endswith(" more") else text.split(", ")))
+    return list(dict.fromkeys(names))
 
 
 def _list_evidence(group: Sequence[Mapping[str, Any]]) -> str:

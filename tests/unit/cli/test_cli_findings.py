@@ -121,3 +121,16 @@ def test_merged_warnings_are_counted_once(capsys) -> None:
     announce_warnings(session, findings, "books")
     output = capsys.readouterr().err
     assert (output.splitlines()[0], output.count("[target_starts]")) == ("1 warning:", 1)
+
+
+def test_findings_about_the_same_nodes_keep_their_evidence_and_name_each_node_once(capsys) -> None:
+    print_findings({**make_finding("hosts_ready", "h1, h2, h3"), "evidence": f"e{at}"} for at in range(9))
+    assert capsys.readouterr().out.splitlines()[1:3] == [
+        "    h1, h2, h3",
+        "    Evidence: e0; e1; e2; e3; e4; e5; e6; e7; e8",
+    ]
+
+
+def test_overlapping_lists_of_nodes_name_each_node_once(capsys) -> None:
+    print_findings(make_finding("hosts_ready", nodes) for nodes in ("h1, h2", "h2, h3", "h1, h3", "h1"))
+    assert capsys.readouterr().out.splitlines()[1] == "    h1, h2, h3"
