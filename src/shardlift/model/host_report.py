@@ -123,6 +123,8 @@ class HostReport:
     `build_dates`: the build date of the staged release, if the release list lacks it. Only one host is asked.
     `files_changed_since_start`: files modified since the engine last started.
     `symlinked_files`: settings files that are symbolic links.
+    `config_edits`: one line for each configuration edit that Shardlift will make, by target version.
+    `config_files`: the content of the files that Shardlift translates, by name. It can contain secrets.
     `home_changes`: the operator's files in the engine's home. None for a restart, and for a Compose service.
     `package_lock`: the process that holds the package database lock.
     `cannot_empty`: the cause and remedy if the host agent would refuse to clear the node's data.
@@ -178,6 +180,8 @@ class HostReport:
     publishes_port: bool = False
     home_changes: HomeChanges | None = None
     setting_files: Mapping[str, str] = field(default_factory=dict)
+    config_edits: Mapping[Version, tuple[str, ...]] = field(default_factory=dict)
+    config_files: Mapping[str, bytes] = field(default_factory=dict, repr=False)
 
     @property
     def installable_versions(self) -> frozenset[str]:

@@ -148,7 +148,7 @@ def test_only_options_rejected_by_new_java_are_dropped(
     """Drop a custom option, with a note, only if the target's Java version rejects it."""
     change = translate_options(f"{OLD}{option}\n", old, java=java)
     assert (option in get_lines(change)) != refused
-    assert change.notes == ((f"Shardlift omits {option}, which Java {java} rejects",) if refused else ())
+    assert change.notes == ((f"jvm.options: remove {option} (Java {java} rejects it)",) if refused else ())
 
 
 def test_unsupported_garbage_collector_falls_back_to_new_default() -> None:

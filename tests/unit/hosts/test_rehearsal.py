@@ -25,11 +25,11 @@ async def test_rehearsal_uses_translated_config_files(tmp_path: Path) -> None:
     agent, nodes = make_remote_hosts(
         tmp_path, inspect_host=[report], read_config_file=[custom], rehearse_start=[Rehearsal(starts=True)]
     )
-    rehearsal = (await nodes.inspect_hosts([NODE], NEW))[NODE.name].rehearsal
+    result = (await nodes.inspect_hosts([NODE], NEW))[NODE.name]
     (_, unit, package, version, files) = next(args for args in agent.calls if args[0] == "rehearse_start")
     assert (unit, package, version) == ("opensearch.service", "opensearch", str(NEW.version))
     assert b"slow_master" not in files["opensearch.yml"]
-    assert (rehearsal.starts, len(rehearsal.changes)) == (True, 1)
+    assert (result.rehearsal.starts, len(result.config_edits[NEW.version])) == (True, 1)
 
 
 @pytest.mark.parametrize("kind", ["deb", "archive"])

@@ -68,7 +68,7 @@ def test_compatible_file_is_unchanged() -> None:
 def test_only_unsupported_settings_are_removed(text: str, expected: str) -> None:
     change = translate_to_os_3(text)
     assert change.content.decode() == expected
-    assert all(note.startswith("Shardlift removes ") for note in change.notes)
+    assert all(".yml: remove " in note for note in change.notes)
     assert translate_to_os_3(expected) == ConfigChange(expected.encode(), "", ())
 
 

@@ -18,10 +18,18 @@ from shardlift.hosts.compose.findings import make_blocker, make_warning
 from shardlift.hosts.compose.project import Sources
 from shardlift.hosts.compose.rehearsal import ComposeRehearsal, NodeRehearsal
 from shardlift.hosts.compose.services import Services
-from shardlift.hosts.compose.settings_edits import decode_setting, remove_bootstrap_variables
+from shardlift.hosts.compose.settings_edits import (
+    ENVIRONMENT,
+    decode_setting,
+    format_as_file,
+    list_settings,
+    remove_bootstrap_variables,
+)
 from shardlift.hosts.compose.sidecars import check_external_sidecars
 from shardlift.hosts.compose.state import Upgrade
 from shardlift.hosts.compose.upgrade_plan import plan_upgrade
+from shardlift.hosts.configuration.edit_forecast import MERGED_FILES, describe_merge
+from shardlift.hosts.configuration.jvm_options import JVM_OPTIONS_FILE
 from shardlift.hosts.protocol import Hosts, HostUnreachableError
 from shardlift.images.catalog import ImageCatalog
 from shardlift.messages.formatting import format_names
@@ -186,6 +194,7 @@ class ComposeInspection(Hosts):
                 shared += await self._check_images(upgrade, image)
                 shared += [item async for item in checks.check_side_effects(self._services, sources, upgrade)]
                 for node in nodes:
+                    reports[node.name] = await self._add_config_edits(node, reports[node.name], upgrade, image)
                     if finding := await self._check_mixed_versions(node, upgrade):
                         reports[node.name] = replace(reports[node.name], rolling_findings=(finding,))
         except HostUnreachableError:
@@ -197,6 +206,16 @@ class ComposeInspection(Hosts):
             diffs = _list_diffs(upgrade) if upgrade else ()
             reports[first] = replace(report, findings=(*report.findings, *shared), diffs=diffs)
         return reports, upgrade
+
+    async def _add_config_edits(self, node: Node, report: HostReport, upgrade: Upgrade, image: Image) -> HostReport:
+        spec = self._get_compose_node(node)
+        container = await self._services.require_container(spec.service)
+        files = {ENVIRONMENT: format_as_file(list_settings(container.environment))}
+        for name in (f"{image.engine}.yml", JVM_OPTIONS_FILE):
+            path = f"{spec.config}/{name}"
+            if container.find_mount(path):  # the new image replaces other files
+                files[name] = await self._services.read_file(container, path) or b""
+        return replace(report, config_files=files, config_edits={image.version: _list_edits(upgrade, spec.service)})
 
     def _build_base_report(self, node: Node) -> HostReport:
         spec = self._get_compose_node(node)
@@ -299,6 +318,20 @@ class ComposeInspection(Hosts):
 
 def _list_blocking_findings(reports: Iterable[HostReport]) -> list[Finding]:
     return [finding for report in reports for finding in report.findings if finding.severity is Severity.BLOCK]
+
+
+def _list_edits(upgrade: Upgrade, service: str) -> tuple[str, ...]:
+    """Return one line for each edit of the service's settings, and for each line that gets the new version."""
+    if (plan := upgrade.nodes.get(service)) is None:
+        return ()
+    merges = (describe_merge(name) for name in MERGED_FILES if name in plan.settings.files)
+    versions = (
+        f"{edit.file}: set {line.removeprefix('+').strip()}"
+        for edit in upgrade.final.edits or plan.image.pins
+        for line in edit.diff.splitlines()[2:]  # after the header
+        if line.startswith("+")
+    )
+    return *plan.settings.notes, *merges, *versions
 
 
 def _list_diffs(upgrade: Upgrade) -> tuple[str, ...]:

@@ -119,7 +119,7 @@ class ComposeRehearsal(NodeRehearsal):
     async def rehearse_upgrade(self, current: str, target: Image) -> Rehearsal:
         files = {name: encode_config(edit.after) for name, edit in self.plan.settings.files.items()}
         result = await run_upgrade_rehearsal(self, current, current, target, files)
-        return replace(await self._excuse_download(result), changes=self.plan.settings.notes)
+        return await self._excuse_download(result)
 
     async def rehearse_start(
         self, unit: str, package: str, version: str, files: Mapping[str, bytes], *, metadata: bool = True

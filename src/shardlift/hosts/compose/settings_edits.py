@@ -22,6 +22,7 @@ from shardlift.model.discovery import BOOTSTRAP, get_bootstrap_replacement
 from shardlift.model.security_default import SECURITY
 from shardlift.releases.engine_release import EngineRelease
 
+ENVIRONMENT = "the Compose environment"  # in messages, in place of a file name
 _SETTING = re.compile(r"[a-z0-9_-]+\.[\w.-]+")
 _ENCODED = "ES_SETTING_"
 
@@ -76,6 +77,10 @@ def list_settings(environment: Variables) -> dict[str, str]:
     return {name: value for variable, value in environment.items() if value and (name := decode_setting(variable))}
 
 
+def format_as_file(settings: Mapping[str, str]) -> bytes:
+    return "".join(f"{key}: {json.dumps(value)}\n" for key, value in settings.items()).encode()
+
+
 def parse_settings(content: bytes, name: str) -> dict[str, str]:
     return {key: ",".join(setting.scalars) for key, setting in SettingsFile(content, name).settings.items()}
 
@@ -96,12 +101,11 @@ async def translate_node_settings(
     before = list_settings(environment)
     if SECURITY in before or SECURITY in parse_settings(content, name):  # the translation requires it in each file
         target = replace(target, secured=False)
-    as_file = "".join(f"{key}: {json.dumps(value)}\n" for key, value in before.items()).encode()
-    translated = translate_settings(as_file, source, target)
+    translated = translate_settings(format_as_file(before), source, target, ENVIRONMENT)
     after = {key: value or "[]" for key, value in parse_settings(translated.content, name).items()}  # a list of roles
     change = await plan_environment(project, sources, container.service, after, target)
     emptied = (variable for variable in change.environment if environment.get(variable) == "")
-    notes = (f"Shardlift unsets {variable}, because {target} rejects an empty value" for variable in emptied)
+    notes = (f"{ENVIRONMENT}: unset {variable} ({target} rejects an empty value)" for variable in emptied)
     change = replace(change, notes=(*translated.notes, *notes))
     return change.merge_file_change(container, directory, name, content, translate_settings(content, source, target))
 

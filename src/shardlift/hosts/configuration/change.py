@@ -17,8 +17,8 @@ _SECRET = re.compile(r"((?:password|passphrase|secret|token)[^\s:=]{0,64}[ \t]*[
 class ConfigChange:
     """The new content of a configuration file, with a description of the changes.
 
-    `diff` is a unified diff with passwords masked, empty if nothing changes. `notes` has one sentence for each of the
-    operator's lines that Shardlift changes.
+    `diff` is a unified diff with passwords masked, empty if nothing changes. `notes` has one instruction for each of
+    the operator's lines that Shardlift changes, such as "jvm.options: remove ...", so that they can repeat the edit.
     """
 
     content: bytes

@@ -114,8 +114,8 @@ def _convert_to_percentage(line: str) -> str:
 def _describe_rejected_option(line: str, java: int) -> str:
     instead = _convert_to_percentage(line)
     if instead != line:
-        return f"Shardlift writes {instead.strip()} instead of {line.strip()}, which Java {java} rejects"
-    return f"Shardlift omits {redact_config(line.strip())}, which Java {java} rejects"
+        return f"{JVM_OPTIONS_FILE}: replace {line.strip()} with {instead.strip()} (Java {java} rejects it)"
+    return f"{JVM_OPTIONS_FILE}: remove {redact_config(line.strip())} (Java {java} rejects it)"
 
 
 def _collect_option_names(lines: Iterable[str], java: int) -> set[str]:

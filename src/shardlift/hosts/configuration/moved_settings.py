@@ -103,7 +103,7 @@ def plan_bootstrap_removal(content: bytes, file: str, overrides: Collection[str]
     """
     text = SettingsFile(content, file).text
     new = _strip_bootstrap_settings(text, file, overrides)
-    note = "Shardlift removes the list of initial masters, because the node rejoins empty"
+    note = f"{file}: remove the list of initial masters (the node rejoins empty)"
     return ConfigChange.from_texts(file, text, new, (note,) if new != text else ())
 
 

@@ -59,9 +59,12 @@ def has_role_list(release: EngineRelease) -> bool:
     return release.is_at_least("7.9.0", "1.0.0")
 
 
-def translate_settings(own: bytes, source: EngineRelease, target: EngineRelease) -> ConfigChange:
-    """Translate the settings of an adopted node. Raises DriverError if a change needs the operator's decision."""
-    file = SettingsFile(own, f"{source.engine}.yml")
+def translate_settings(own: bytes, source: EngineRelease, target: EngineRelease, name: str = "") -> ConfigChange:
+    """Translate the settings of an adopted node. Raises DriverError if a change needs the operator's decision.
+
+    `name` says where the settings are from, and defaults to the engine's settings file.
+    """
+    file = SettingsFile(own, name or f"{source.engine}.yml")
     if source.engine is not target.engine:
         raise DriverError(
             f"Shardlift cannot translate {file.name} for {target}, which uses different settings for TLS and users",
@@ -94,16 +97,16 @@ def translate_local_settings(
     notes = list[str]()
     for name in sorted(BOOTSTRAP & file.settings.keys()):
         edits.names[name] = None
-        notes.append(f"Shardlift removed {name}: it only bootstraps a new cluster, and this node joins an existing one")
+        notes.append(f"remove {name} (it only bootstraps a new cluster, and this node joins an existing one)")
     if source is not target.engine and "node.roles" in file.settings:
         before = _parse_roles(file.settings["node.roles"])
         after = translate_roles(before, target)
         if after != before:
             edits.values["node.roles"] = json.dumps(after)
-            notes.append(f"node.roles is now {', '.join(after) or 'empty'}")
+            notes.append(f"set node.roles: [{', '.join(after)}]")
     if target.secured and SECURITY not in file.settings:
         edits.added[SECURITY] = "false"
-        notes.append(f"Shardlift added {SECURITY}: false, because {target} would otherwise require TLS between nodes")
+        notes.append(f"add {SECURITY}: false ({target} would otherwise require TLS between nodes)")
     for name, value in {**defaults, **fixed}.items():
         if name not in file.settings:
             edits.added[name] = json.dumps(value)
@@ -120,7 +123,9 @@ def _apply_translation(
     _rename_rejected_settings(file.settings, target, edits.names, notes)
     if edits == Edits():
         return ConfigChange(content, "", ())
-    return ConfigChange.from_texts(file.name, file.text, file.apply_edits(edits), notes)
+    return ConfigChange.from_texts(
+        file.name, file.text, file.apply_edits(edits), (f"{file.name}: {note}" for note in notes)
+    )
 
 
 def _is_elasticsearch_8(release: EngineRelease) -> bool:
@@ -151,13 +156,10 @@ def _replace_role_flags(settings: Mapping[str, Setting], target: EngineRelease, 
     wanted = {"transform": wanted["data"], "voting_only": False} | wanted
     edits.names.update(dict.fromkeys(flags))
     if wanted == dict.fromkeys(wanted, True) | {"voting_only": False}:
-        notes.append(f"Shardlift removes {', '.join(flags)}: in {target}, a node has all roles by default")
+        notes.append(f"remove {', '.join(flags)} (a node has all roles by default)")
         return
     edits.added["node.roles"] = f"[{', '.join(sorted(role for role, has in wanted.items() if has))}]"
-    notes.append(
-        f"Shardlift replaces {', '.join(flags)} with node.roles: {edits.added['node.roles']}, because {target} "
-        "rejects the old names"
-    )
+    notes.append(f"replace {', '.join(flags)} with node.roles: {edits.added['node.roles']}")
 
 
 def _rename_rejected_settings(
@@ -177,9 +179,9 @@ def _rename_rejected_settings(
             )
         new = None if removed.new is None else removed.rename_key(name)
         if new is None:
-            notes.append(f"Shardlift removes {name}, which {target} rejects: {removed.reason}")
+            notes.append(f"remove {name} ({removed.alternative or removed.reason})")
         elif new in settings:
-            notes.append(f"Shardlift removes {name}, which {target} rejects: the file already has {new}")
+            notes.append(f"remove {name} (its successor {new} is already set)")
             new = None
         elif new in new_names.values():
             raise DriverError(
@@ -187,5 +189,5 @@ def _rename_rejected_settings(
                 remedy=f"replace both with {new}, then try again",
             )
         else:
-            notes.append(f"Shardlift renames {name} to {new}, because {target} rejects the old name")
+            notes.append(f"rename {name} to {new}")
         new_names[name] = new

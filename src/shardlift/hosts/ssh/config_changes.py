@@ -4,12 +4,21 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection
+from dataclasses import replace
 from functools import partial
 
+from shardlift.errors import DriverError
 from shardlift.hosts.configuration.change import ConfigChange
+from shardlift.hosts.configuration.edit_forecast import (
+    MERGED_FILES,
+    add_predicted_edits,
+    list_edits,
+    predict_java_version,
+)
 from shardlift.hosts.configuration.jvm_options import JVM_OPTIONS_FILE, merge_defaults
 from shardlift.hosts.configuration.log4j import LOG4J_FILE
 from shardlift.hosts.configuration.translation import translate_settings
+from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.hosts.ssh.unit_access import UnitAccess, to_release
 from shardlift.model import HostReport, Image, Node, Version
 
@@ -41,6 +50,32 @@ class UnitConfigPlanner:
             changes |= {name: change} if change.content != content else {}
         return changes
 
+    async def plan_upgrade_changes(self, node: Node, image: Image, report: HostReport) -> dict[str, ConfigChange]:
+        """Return `plan_config_changes` for a host on which the image is not installed yet."""
+        edited = [path.removeprefix(f"{report.config}/") for path in report.edited]
+        keeps = self.list_files_to_merge(node, image, report.installed.kind, edited)
+        return await self.plan_config_changes(node, image, keeps)
+
+    async def add_edits(self, node: Node, image: Image, report: HostReport) -> HostReport:
+        """Return the report with the node's files and their edits, which are exact if the image is staged."""
+        source = self._driver.get_release(node)
+        is_merged = report.installed.kind == "archive" or f"{report.config}/{JVM_OPTIONS_FILE}" in report.edited
+        names = (f"{source.engine}.yml", *[JVM_OPTIONS_FILE] * is_merged)
+        try:
+            files = {name: content for name in names if (content := await self._driver.read_config_file(node, name))}
+            report = replace(report, config_files=files)
+            if await self.read_default_config(node, image.version, JVM_OPTIONS_FILE) is not None:
+                changes = await self.plan_upgrade_changes(node, image, report)
+                merged = [name for name in MERGED_FILES if name in changes and changes[name].diff]
+                return replace(
+                    report, config_edits={image.version: list_edits(changes, merged, report.symlinked_files)}
+                )
+        except HostUnreachableError:
+            raise
+        except DriverError:
+            pass  # a file is unreadable or needs the operator's decision, which a rule reports
+        return await asyncio.to_thread(add_predicted_edits, report, source, (image,))
+
     def list_mergeable_files(self, node: Node, image: Image, kind: str) -> tuple[str, ...]:
         """Return the files into which the image's defaults are merged, unless a package manager replaces them.
 
@@ -69,7 +104,7 @@ class UnitConfigPlanner:
         if oldest == newest:  # query the host's Java version only if it affects the result
             return newest
         return fit(
-            _predict_java_version(await self._driver.get_agent(node).inspect_host(self._driver.get_unit(node)), image)
+            predict_java_version(await self._driver.get_agent(node).inspect_host(self._driver.get_unit(node)), image)
         )
 
     async def read_default_config(self, node: Node, version: Version, name: str) -> bytes | None:
@@ -82,15 +117,3 @@ class UnitConfigPlanner:
         if content:
             self._defaults[file] = content
         return content
-
-
-def _predict_java_version(report: HostReport, image: Image) -> int:
-    """Predict the Java feature release, such as 17, that will run the node after the upgrade.
-
-    A node that uses the host's JVM keeps that version. For a bundled JDK, the newest version that the image supports is
-    assumed, so that the result is the same before and after the installation.
-    """
-    if report.java.startswith(f"{report.home}/jdk/"):
-        return image.java_max
-    release = report.java_version.removeprefix("1.").partition(".")[0]
-    return int(release) if release.isdecimal() else image.java_max

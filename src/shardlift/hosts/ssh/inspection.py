@@ -69,9 +69,20 @@ class UnitInspector:
                         activity.what += f" (the copy started in {rehearsal.start_s:.0f} s)"
             return replace(report, rehearsal=rehearsal)
 
-        return {
+        reports = {
             node.name: report for node, report in zip(nodes, await map_concurrently(nodes, inspect_node), strict=True)
         }
+        return reports if rehearse is None else await self.add_config_edits(nodes, rehearse, reports)
+
+    async def add_config_edits(
+        self, nodes: Collection[Node], image: Image, reports: Mapping[str, HostReport]
+    ) -> Mapping[str, HostReport]:
+        """Return the reports with the configuration edits of an upgrade to the image."""
+
+        async def add_edits(node: Node) -> HostReport:
+            return await self._config_planner.add_edits(node, image, reports[node.name])
+
+        return {node.name: report for node, report in zip(nodes, await map_concurrently(nodes, add_edits), strict=True)}
 
     async def _classify_certificates(self, node: Node, report: HostReport) -> HostReport:
         """Drop the certificates that the node's next start will not use, and mark those of the transport layer."""
@@ -170,11 +181,8 @@ class UnitInspector:
 
     async def _rehearse_upgrade(self, node: Node, report: HostReport, image: Image) -> Rehearsal:
         """Test-start a copy of the node with the image and its translated configuration."""
-        edited = [path.removeprefix(f"{report.config}/") for path in report.edited]
         try:
-            changes = await self._config_planner.plan_config_changes(
-                node, image, self._config_planner.list_files_to_merge(node, image, report.installed.kind, edited)
-            )
+            changes = await self._config_planner.plan_upgrade_changes(node, image, report)
         except HostUnreachableError:
             raise
         except DriverError as error:  # the file needs an operator's decision
@@ -184,13 +192,4 @@ class UnitInspector:
         result = await run_upgrade_rehearsal(
             self._driver.make_rehearser(node), self._driver.get_unit(node), current, image, files
         )
-        links = (
-            f"{name} is a symbolic link, and will be replaced by an edited copy"
-            for name in report.symlinked_files
-            if name in files
-        )
-        return replace(
-            result,
-            changes=(*(note for change in changes.values() for note in change.notes), *links),
-            diffs=tuple(change.diff for change in changes.values() if change.diff),
-        )
+        return replace(result, diffs=tuple(change.diff for change in changes.values() if change.diff))

@@ -83,6 +83,9 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
     async def inspect_hosts(self, nodes: Collection[Node], rehearse: Image | None = None) -> Mapping[str, HostReport]:
         return await self._inspector.inspect_hosts(nodes, rehearse)
 
+    async def preview_upgrade(self, nodes: Collection[Node], image: Image) -> Mapping[str, HostReport]:
+        return await self._inspector.add_config_edits(nodes, image, await self.inspect_hosts(nodes))
+
     async def inspect_startup(self, nodes: Collection[Node]) -> Mapping[str, HostReport]:
         return await self._inspector.inspect_startup(nodes)
 

@@ -1,0 +1,36 @@
+"""The finding about the edits that Shardlift makes to the nodes' configuration."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+
+from shardlift.messages.formatting import format_release, pluralize
+from shardlift.messages.quoting import to_printable
+from shardlift.model import Finding
+from shardlift.model.configuration_edits import EDITS_REASON, EDITS_REMEDY
+from shardlift.model.finding import Timing
+from shardlift.planning.rules.rule_input import RuleInput, warns
+
+
+def report_configuration_edits(rule_input: RuleInput) -> Iterator[Finding]:
+    """Yield at most one finding, which lists each edit once for all nodes."""
+    image = rule_input.image
+    nodes_by_edit = defaultdict[str, list[str]](list)
+    for node in rule_input.nodes_to_stop:
+        host = rule_input.hosts.get(node.name)
+        for edit in dict.fromkeys(host.config_edits.get(image.version, ()) if host else ()):
+            nodes_by_edit[edit].append(node.name)
+    if not nodes_by_edit:
+        return
+    edits = [
+        edit if len(names) == len(rule_input.cluster.nodes) else f"{edit} (only on {', '.join(names)})"
+        for edit, names in nodes_by_edit.items()
+    ]
+    yield warns(
+        reason=f"{EDITS_REASON}{format_release(image.reference)}",
+        evidence=f"{pluralize(len(edits), 'edit')}, made while a node is upgraded to {image.version}",
+        details=map(to_printable, edits),
+        remedy=EDITS_REMEDY,
+        timing=Timing.AFTERWARD,
+    )
