@@ -1,7 +1,8 @@
 """Reading of deprecation logs.
 
 Real nodes wrote tests/data/deprecation_logs. Shardlift observed each node without identifying itself. Then the same
-requests came from an anonymous client, from the client `billing`, and with Kibana's product header.
+requests came from an anonymous client, from the client `billing`, and with Kibana's product header. The
+`old-appender` files are from a node with the log4j2.properties of 7.10.2, to which the client `shardlift` also sent.
 """
 
 from __future__ import annotations
@@ -51,7 +52,9 @@ def read_with_agent(shell):
     return shell.run('find "$HOST/logs" | print_deprecation_log').encode()
 
 
-@pytest.mark.parametrize("name", sorted(path.name for path in _LOGS.iterdir() if "7.10.2" not in path.name))
+@pytest.mark.parametrize(
+    "name", sorted(path.name for path in _LOGS.iterdir() if "7.10.2" not in path.name and "old" not in path.name)
+)
 def test_each_layout_yields_distinct_messages_without_noise(name):
     log = summarize((_LOGS / name).read_text())
 
@@ -213,6 +216,25 @@ def test_text_file_adds_what_elasticsearch_7_10_omits_from_json(shell):
     log = summarize_log_file(read_with_agent(shell), b"", _SINCE)
     assert (len(log.uses), log.problem) == (6, "")
     assert [use.message for use in log.uses if not use.has_time_zone] == [_INCLUDE]
+
+
+@pytest.mark.parametrize("suffixes", [["log"], ["json"], ["json", "log"]], ids="+".join)
+def test_elasticsearch_8_with_old_appenders_yields_only_the_messages_of_applications(suffixes):
+    files = ((_LOGS / f"elasticsearch-8.19.21-old-appender.{suffix}").read_text() for suffix in suffixes)
+    uses = summarize("\nshardlift-log\n".join(files)).uses
+    assert {use.message.partition("]")[0]: use.clients for use in uses} == {
+        "Deprecated field [include": ("billing",),
+        "Deprecated field [from": ("billing",),
+        "Deprecated field [to": ('a "quoted" job',),
+        "index name [.mine-anon": (),
+        "index name [.mine-billing": ("billing",),
+    }
+
+
+def test_text_file_does_not_repeat_the_first_line_of_a_longer_message():
+    text = "[2027-01-02T15:43:19,167][WARN ][o.e.d.x.ParseField] [test-1] first\n  second\n"
+    json_file = make_line(message="first\n  second")
+    assert len(summarize(f"{json_file}\nshardlift-log\n{text}").uses) == 1
 
 
 def test_agent_reports_recent_rotation(shell):

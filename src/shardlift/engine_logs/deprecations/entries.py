@@ -12,6 +12,11 @@ _TEXT = re.compile(
     r"\[(?P<time>[^\]]{1,40})\]\[[A-Z ]{4,11}\]\[(?P<logger>[\w.$]{1,200}) {0,25}\] (?:\[[^\]]{0,200}\] )?"
     r"(?:\[(?P<product>|kibana|fleet|beats|logstash)\] )?(?P<message>.*)"
 )
+# Elasticsearch 8 passes a map, which an older version's text appender prints as key="value", without escaping.
+_MAP_START = 'data_stream.dataset="'
+_MAP_MESSAGE = '" message="'  # the last key
+_MAP_CLIENT = re.compile(r'x_opaque_id="(.{0,200}?)" event\.code="')
+_MAP_PRODUCT = re.compile(r'elastic_product_origin="([^"]{0,200})"')
 _LOGGER = re.compile(r"org\.(?:elastic|open)search\.deprecation\.|o\.[eo]\.d\.")
 # The loggers of these classes in the package `discovery` have the same abbreviation. They are in a container's log.
 _DISCOVERY_LOGGER = re.compile(r"o\.[eo]\.d\.(?:\w+$|z\.|\w\.\w*(?:HostsProvider|Discovery|Ec2|Gce|Azure))")
@@ -37,7 +42,7 @@ class DeprecationEntry:
 def parse_entry(line: str) -> DeprecationEntry | None:
     """Return the line's entry, or None if it belongs to another log. Raises ValueError for an unknown layout."""
     try:
-        fields = _read_fields(line)
+        fields = _unpack_map(_read_fields(line))
         written_at = datetime.fromisoformat(fields.get("time", ""))
         logged_at = written_at.astimezone(UTC) if written_at.tzinfo else written_at.replace(tzinfo=UTC)
     except (OverflowError, RecursionError) as error:
@@ -56,6 +61,20 @@ def parse_entry(line: str) -> DeprecationEntry | None:
         product=fields["product"],
         is_opensearch=logger.startswith(("org.opensearch.", "o.o.")),
     )
+
+
+def _unpack_map(fields: dict[str, str]) -> dict[str, str]:
+    """Return the fields with the message, client and product from the map that stands in place of the message."""
+    text = fields.get("message", "")
+    if not text.startswith(_MAP_START):
+        return fields
+    head, _, message = text.partition(_MAP_MESSAGE)
+    matches = {"client": _MAP_CLIENT.search(head), "product": _MAP_PRODUCT.search(head)}
+    return {
+        **fields,
+        "message": message.removesuffix('"'),
+        **{key: match[1] for key, match in matches.items() if match},
+    }
 
 
 def _read_fields(line: str) -> dict[str, str]:

@@ -48,7 +48,7 @@ def summarize_log_file(output: bytes, properties: bytes | None, since: datetime)
         header, _, content = file.partition(b"\n")
         file_entries, unread = parse_entries(content, since)
         problem = problem or unread or _explain_gap(header, content, file_entries, since)
-        known = {entry.message for entry in entries}
+        known = {entry.message.partition("\n")[0] for entry in entries}  # a text entry is only the first line
         entries += (entry for entry in file_entries if entry.message not in known)
     remedy = problem and "read the complete deprecation log in the node's log directory"
     return replace(summarize_entries(entries, properties, since), problem=problem, remedy=remedy)
