@@ -10,6 +10,7 @@ import pytest
 from shardlift.hosts.agent.compatibility import OutdatedAgentError
 from shardlift.messages.remedy import get_commands
 from shardlift.model import Finding, Severity
+from shardlift.model.finding import Timing
 from shardlift.model.home_files import TRUST_STORE, HomeChanges, HomeFile, TrustStoreState
 from shardlift.planning.rules.home_files import engine_files_unchanged
 from shardlift.planning.rules.registry import check_hosts
@@ -68,3 +69,14 @@ async def test_outdated_agents_are_reported_once_as_unchecked(tmp_path: Path) ->
     (changes,) = {report.home_changes for report in reports.values()}
     (finding,) = find_warnings(changes)
     assert (finding.severity, get_commands(finding.remedy)[0]) == (Severity.WARN, "shardlift host sudoers")
+
+
+@pytest.mark.parametrize("copied", [True, False])
+def test_file_that_stays_in_place_leaves_nothing_to_do(*, copied: bool) -> None:
+    (finding,) = find_warnings(HomeChanges((HomeFile("synonyms.txt", "added", copied=copied),)))
+    assert (finding.timing, finding.afterward) == (Timing.INFORMATION, "")
+
+
+def test_file_that_stays_in_place_does_not_change_the_advice_for_certificates() -> None:
+    (finding,) = find_warnings(replace(STORE, files=(*STORE.files, HomeFile("synonyms.txt", "added"))))
+    assert finding.afterward == find_warnings(STORE)[0].afterward

@@ -6,6 +6,7 @@ import re
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 
 from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import command, to_printable
@@ -150,28 +151,37 @@ def _find_certificate_obstacle(host: HostReport, changes: HomeChanges) -> str:
 
 
 def _report_files(host: HostReport, changes: HomeChanges) -> Finding:
-    files = sorted(changes.files, key=lambda file: (file.name != TRUST_STORE, file.copied))
+    files = sorted(changes.files, key=lambda file: (file.name != TRUST_STORE, _stays_in_place(file, host), file.copied))
     details = [f"{to_printable(file.name)}: {_describe_outcome(file, host, changes)}" for file in files[:_FILES_SHOWN]]
     total = len(files) + changes.omitted
     if total > len(details):
         details.append(f"and {total - len(details)} more")
-    remedy = "after the upgrade, repeat the changes that you still need"
-    if total == 1 and files[0].name == TRUST_STORE:
-        remedy = "after the upgrade, test the connections that need your certificates"
-    afterward = f"{remedy.removeprefix('after the upgrade, ')}; the old files are in {COPIES_DIR} on each host"
-    if uncopied := total - sum(map(_is_copied, files)):
+    report = partial(warns, reason="files in the engine's home directory differ from the release", details=details)
+    evidence = f"{pluralize(total, 'file')} in {host.home}"
+    affected = [file for file in files if not _stays_in_place(file, host)]
+    if not affected and not changes.omitted:
+        remedy = "no action is needed, because the upgrade keeps files that you have added"
+        return report(evidence=evidence, remedy=remedy, timing=Timing.INFORMATION)
+    advice = "repeat the changes that you still need"
+    if [file.name for file in affected] == [TRUST_STORE] and not changes.omitted:
+        advice = "test the connections that need your certificates"
+    remedy = f"after the upgrade, {advice}"
+    if uncopied := changes.omitted + sum(not _is_copied(file) for file in affected):
         remedy = (
             f"back up {pluralize(uncopied, 'file')} yourself, because Shardlift copies at most {COPY_FILES_MAX} "
             f"readable files and {COPY_MIB_MAX} MiB; {remedy}"
         )
-    return warns(
-        reason="files in the engine's home directory differ from the release",
-        evidence=f"{pluralize(total, 'file')} in {host.home}; the upgrade keeps copies in {COPIES_DIR}",
-        details=details,
+    return report(
+        evidence=f"{evidence}; the upgrade keeps copies in {COPIES_DIR}",
         remedy=remedy,
         timing=Timing.BEFORE if uncopied else Timing.AFTERWARD,
-        afterward=afterward,
+        afterward=f"{advice}; the old files are in {COPIES_DIR} on each host",
     )
+
+
+def _stays_in_place(file: HomeFile, host: HostReport) -> bool:
+    """Return whether the upgrade leaves the file alone. A package manager ignores files that it has not installed."""
+    return file.change == "added" and host.installed.kind != "archive" and file.name != TRUST_STORE
 
 
 def _is_copied(file: HomeFile) -> bool:
@@ -184,6 +194,8 @@ def _describe_outcome(file: HomeFile, host: HostReport, changes: HomeChanges) ->
     is_package = host.installed.kind != "archive"
     if file.change == "plugin":
         return "in an added plugin, will not be copied to its new version"
+    if _stays_in_place(file, host):
+        return "added, stays in place"
     if file.name == TRUST_STORE and not _find_certificate_obstacle(host, changes):
         is_link = changes.trust_store is TrustStoreState.LINKED
         outcome = "the new JDK gets the same link" if is_link else "added certificates will be carried over"
