@@ -7,6 +7,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
+from shardlift.messages.shared_causes import merge_shared_causes
+
 _KIB = 1024
 _ENGINES = {"opensearch": "OpenSearch", "elasticsearch": "Elasticsearch"}
 _TIERS = 3  # a node with at least this many tiers is shown as a plain data node
@@ -106,17 +108,17 @@ def _collapse_group(group: list[Mapping[str, Any]], others: str) -> Mapping[str,
 
 
 def merge_repeated_findings(findings: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
-    """Merge the findings that differ only in subject and evidence, for display. All evidence is kept.
+    """Merge the findings that have one cause and one remedy. The terminal, the web UI and the report all show these.
 
-    Call `collapse_findings` first, which limits their number.
+    Findings that differ only in subject and evidence keep all of it, so call `collapse_findings` first to limit it.
     """
     groups: dict[tuple[str, ...], list[Mapping[str, Any]]] = defaultdict(list)
     for finding in findings:
         groups[finding["rule"], finding["severity"], finding["reason"], finding["remedy"]].append(finding)
-    return [
+    return merge_shared_causes(
         {**group[0], "subject": _list_subjects(group), "evidence": _list_evidence(group), **_merge_details(group)}
         for group in groups.values()
-    ]
+    )
 
 
 def _merge_details(group: Iterable[Mapping[str, Any]]) -> dict[str, list[str]]:

@@ -11,7 +11,9 @@ from shardlift.cli.display.announcements import announce_warnings
 from shardlift.cli.display.findings import add_findings
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import make_stdout_console
+from shardlift.messages.formatting import merge_repeated_findings
 from shardlift.model import Finding
+from shardlift.model.configuration_edits import EDITS_REASON
 from shardlift.server.web.rendering import get_template_environment
 from shardlift.summary.check_summary import build_check_verdict, list_other_warnings
 from tests.support.clusters.samples import IMAGE, make_cluster
@@ -134,3 +136,70 @@ def test_findings_about_the_same_nodes_keep_their_evidence_and_name_each_node_on
 def test_overlapping_lists_of_nodes_name_each_node_once(capsys) -> None:
     print_findings(make_finding("hosts_ready", nodes) for nodes in ("h1, h2", "h2, h3", "h1, h3", "h1"))
     assert capsys.readouterr().out.splitlines()[1] == "    h1, h2, h3"
+
+
+def make_warning(**fields: object) -> dict[str, object]:
+    return make_finding("a", "n1") | {"severity": "warn"} | fields
+
+
+def make_edits_warning(version: str, *edits: str) -> dict[str, object]:
+    return make_warning(reason=f"{EDITS_REASON}Elasticsearch {version}", evidence=version, details=edits)
+
+
+def test_warnings_that_differ_only_in_the_version_are_shown_as_one(capsys) -> None:
+    print_findings([make_edits_warning("8.19.21", "remove x", "merge"), make_edits_warning("9.5.3", "merge")])
+    assert capsys.readouterr().out.splitlines() == [
+        f"! {EDITS_REASON}Elasticsearch 8.19.21 and 9.5.3  [a]",
+        "    n1",
+        "    Evidence: 8.19.21; 9.5.3",
+        "    - 8.19.21: remove x",
+        "    - merge",
+        "    Free the disk",
+    ]
+
+
+@pytest.mark.parametrize("difference", [{"remedy": "wait"}, {"subject": "n2"}, {"severity": "block"}], ids=str)
+def test_findings_for_two_versions_stay_apart_if_more_differs(difference) -> None:
+    findings = [make_warning(reason="8.19.21 fails"), make_warning(reason="9.5.3 fails", **difference)]
+    assert len(merge_repeated_findings(findings)) == 2
+
+
+@pytest.fixture
+def terminal(monkeypatch) -> None:
+    monkeypatch.setenv("FORCE_COLOR", "1")
+    monkeypatch.setenv("COLUMNS", "80")
+
+
+_MANY_DETAILS = [f"message {at}." for at in range(50)]
+
+
+@pytest.mark.usefixtures("terminal")
+@pytest.mark.parametrize(
+    ("fields", "rest"), [({"details": _MANY_DETAILS}, "42 more"), ({"evidence": " ".join(_MANY_DETAILS)}, "the rest")]
+)
+def test_terminal_cuts_long_evidence_and_says_where_the_rest_is(capsys, fields, rest) -> None:
+    print_findings([make_warning(**fields)])
+    output = capsys.readouterr().out
+    assert "message 49." not in output
+    assert f"see --json for {rest}" in output
+
+
+@pytest.mark.usefixtures("terminal")
+@pytest.mark.parametrize(
+    "finding",
+    [
+        make_edits_warning("9.5.3", *_MANY_DETAILS, "last"),
+        make_warning(details=[*_MANY_DETAILS, "PUT last/_block/write"]),
+        make_warning(evidence=" ".join([*_MANY_DETAILS, "`shardlift status last`"])),
+        make_warning(severity="block", details=[*_MANY_DETAILS, "last"]),
+    ],
+    ids=["edits", "request", "command", "blocker"],
+)
+def test_terminal_never_cuts_blockers_or_text_to_copy(capsys, finding) -> None:
+    print_findings([finding])
+    assert "last" in capsys.readouterr().out
+
+
+def test_piped_output_is_not_cut(capsys) -> None:
+    print_findings([make_warning(details=_MANY_DETAILS)])
+    assert "message 49." in capsys.readouterr().out

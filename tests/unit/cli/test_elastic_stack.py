@@ -121,3 +121,13 @@ def test_path_prefers_catalog_to_later_patch(shardlift):
     with serve_stack("7.17.29") as url:
         route = shardlift("check", url, "--to", "9.2.4", "--json")[1]["route"]
     assert [hop["to"] for hop in route["hops"]] == ["elasticsearch:8.19.0", "elasticsearch:9.2.4"]
+
+
+@pytest.mark.slow
+def test_terminal_and_report_show_one_kibana_warning_for_three_hops(shardlift, tmp_path):
+    with serve_stack("7.10.2") as url:
+        route = shardlift("check", url, "--to", "9.5.3", "--json")[1]["route"]
+        text = shardlift("check", url, "--to", "9.5.3", "--report", str(tmp_path / "report.html"))[1]
+    assert [finding["rule"] for hop in route["hops"] for finding in hop["findings"]].count("others_in_order") == 5
+    assert text.count("others_in_order") == 1
+    assert (tmp_path / "report.html").read_text().count("others_in_order") == 1

@@ -11,7 +11,7 @@ from shardlift.cli.commands.reports import describe_policy_for_report, save_repo
 from shardlift.cli.connection.client import Document, NativeApiClient
 from shardlift.cli.connection.fallbacks import NO_SUMMARY
 from shardlift.cli.display.check import format_check_verdict, format_summary_facts
-from shardlift.messages.formatting import format_release, format_size, pluralize
+from shardlift.messages.formatting import format_release, format_size, merge_repeated_findings, pluralize
 from shardlift.messages.quoting import to_printable
 from shardlift.messages.remedy import list_findings
 
@@ -75,7 +75,7 @@ def group_findings(report: Document) -> dict[str, list[Document]]:
         {step["rule"] for step in (report.get("summary") or NO_SUMMARY).get("steps", ())} if report["ok"] else set()
     )
     groups: dict[str, list[Document]] = {"Blocking issues": [], "Host issues": [], "Warnings": []}
-    for finding in report["findings"]:
+    for finding in merge_repeated_findings(report["findings"]):
         warning = "Host issues" if finding["rule"] in host_rules else "Warnings"
         groups["Blocking issues" if finding["severity"] == "block" else warning].append(finding)
     return {title: findings for title, findings in groups.items() if findings}

@@ -15,9 +15,12 @@ from shardlift.cli.display.layout import OutputBuffer
 from shardlift.messages.formatting import collapse_findings, merge_repeated_findings
 from shardlift.messages.quoting import to_printable
 from shardlift.messages.remedy import split_at_commands
+from shardlift.model.configuration_edits import EDITS_REASON
 
 _INDENT = 4
 _RULE_COLUMN_MAX = 100  # any further right is hard to read
+_EVIDENCE_LINES_MAX = 4
+_DETAIL_LINES_MAX = 8  # no further detail starts after this many lines
 _MARK_WIDTH = 2  # columns
 _CODE_OR_REQUEST = re.compile(r"`(?P<code>[^`]+)`|\b(?:PUT|POST|DELETE) [\w%.,*/?=&:~-]+")
 _HEADINGS: dict[str | None, str] = {
@@ -67,10 +70,7 @@ def add_findings(
         )
         if finding["subject"] != cluster:
             output.text(finding["subject"], indent=_INDENT)
-        if finding["evidence"]:
-            output.text(f"Evidence: {finding['evidence']}", indent=_INDENT, style="dim")
-        for detail in finding.get("details", ()):
-            output.text(detail, indent=_INDENT, lead="- ")
+        _add_evidence(output, finding)
         add_remedy(
             output,
             _capitalize_unless_name(finding["remedy"], finding["subject"]),
@@ -78,6 +78,34 @@ def add_findings(
             indent=_INDENT,
         )
     return output.add_blank_line()
+
+
+def _add_evidence(output: OutputBuffer, finding: Mapping[str, Any]) -> None:
+    """Add a finding's evidence and details. A terminal shows only the start of a long warning.
+
+    Commands, requests and configuration edits are there to be copied, so they are always shown.
+    """
+    can_cut = (
+        output.console.is_terminal and finding["severity"] == "warn" and not finding["reason"].startswith(EDITS_REASON)
+    )
+    is_cut, hidden = False, 0
+    if evidence := finding["evidence"]:
+        end = len(output.lines) + _EVIDENCE_LINES_MAX
+        output.text(f"Evidence: {evidence}", indent=_INDENT, style="dim")
+        if is_cut := can_cut and len(output.lines) > end + 1 and not _has_command(evidence):
+            del output.lines[end:]
+    end = len(output.lines) + _DETAIL_LINES_MAX
+    for detail in finding.get("details", ()):
+        if can_cut and len(output.lines) >= end and not _has_command(detail):
+            hidden += 1
+        else:
+            output.text(detail, indent=_INDENT, lead="- ")
+    if is_cut or hidden:
+        output.text(f"... see --json for {f'{hidden} more' if hidden else 'the rest'}", indent=_INDENT, style="dim")
+
+
+def _has_command(text: str) -> bool:
+    return any(is_command for _, is_command in split_copyable_parts(text))
 
 
 def add_remedy(

@@ -29,7 +29,7 @@ def report_configuration_edits(rule_input: RuleInput) -> Iterator[Finding]:
     ]
     yield warns(
         reason=f"{EDITS_REASON}{format_release(image.reference)}",
-        evidence=f"{pluralize(len(edits), 'edit')}, made while a node is upgraded to {image.version}",
+        evidence=f"{pluralize(len(edits), 'edit')} with the upgrade to {image.version}",
         details=map(to_printable, edits),
         remedy=EDITS_REMEDY,
         timing=Timing.AFTERWARD,

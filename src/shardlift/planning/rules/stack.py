@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from shardlift.messages.formatting import format_names, format_release
+from shardlift.messages.shared_causes import KIBANA_BETWEEN_HOPS, KIBANA_USES_CLUSTER
 from shardlift.model import EngineKind, Finding, Version
 from shardlift.model.cluster import COMPOSE, COMPOSE_SSH
 from shardlift.model.finding import Timing
@@ -14,7 +15,7 @@ from shardlift.planning.rules.rule_input import RuleInput, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_readiness_data, rule
 from shardlift.releases.dates import list_known_releases
 
-KIBANA_REASON = "Kibana uses this cluster, and must also be upgraded to "
+KIBANA_REASON = f"{KIBANA_USES_CLUSTER}, and must also be upgraded to "
 _DASHBOARDS = ".kibana"
 _FIRST_WITHOUT_ENTERPRISE_SEARCH = 9
 
@@ -113,9 +114,11 @@ def warn_about_kibana_between_hops(later: RuleInput) -> Iterator[Finding]:
         source = later.cluster.version
         yield warns(
             later.cluster.name,
-            reason=f"Kibana {source} must run between the hops, but the upgrade path does not wait for it",
+            reason=f"Kibana {source}{KIBANA_BETWEEN_HOPS}",
             evidence=f"Kibana {later.image.version} needs the saved objects that Kibana {source} has migrated",
-            remedy=f"to have time for it, upgrade one hop at a time, first with --to {source}",
+            remedy=f"if you still use Kibana, upgrade one hop at a time, first with --to {source}. Before a major "
+            "upgrade, resolve the critical issues in its Upgrade Assistant, and stop it. After each hop, upgrade "
+            "Kibana to the same version",
             rule=others_in_order.id,
         )
 
