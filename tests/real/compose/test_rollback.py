@@ -16,7 +16,10 @@ def test_application_works_after_compose_upgrade_and_rollback(
     app, text = SampleApplication(project.request), project.read()
     app.install()
     project.adopt("--user", UPGRADE_ACCOUNT[0])
-    assert f"-VERSION={OLD} +VERSION={NEW}" in project.run("check", NAME, "--to", NEW, "--downtime")
+    check = project.run("check", NAME, "--to", NEW, "--downtime")
+    assert f"-VERSION={OLD} +VERSION={NEW}" in check
+    assert f".env: set VERSION={NEW}" in check
+    assert "the Compose environment: remove compatibility.override_main_response_version" in check
 
     changed = upgrade_and_roll_back(project, OLD, NEW, app.check_features, app.check_features)
 
