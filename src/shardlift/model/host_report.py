@@ -9,8 +9,10 @@ from datetime import date
 from shardlift.model.finding import Finding
 from shardlift.model.home_files import HomeChanges
 from shardlift.model.host_programs import MissingPrograms
-from shardlift.model.image import EngineKind, Version
+from shardlift.model.image import EngineKind, Image, Version
 from shardlift.model.observation import ObservedPlugin
+
+_FIRST_WITHOUT_JAVA_HOME = 8  # Elasticsearch reads only ES_JAVA_HOME since then
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,6 +125,7 @@ class HostReport:
     `build_dates`: the build date of the staged release, if the release list lacks it. Only one host is asked.
     `files_changed_since_start`: files modified since the engine last started.
     `symlinked_files`: settings files that are symbolic links.
+    `java_variable`: JAVA_HOME if only that variable selects the JVM. Otherwise empty, as with an older host agent.
     `config_edits`: one line for each configuration edit that Shardlift will make, by target version.
     `config_files`: the content of the files that Shardlift translates, by name. It can contain secrets.
     `home_changes`: the operator's files in the engine's home. None for a restart, and for a Compose service.
@@ -180,8 +183,14 @@ class HostReport:
     publishes_port: bool = False
     home_changes: HomeChanges | None = None
     setting_files: Mapping[str, str] = field(default_factory=dict)
+    java_variable: str = ""
     config_edits: Mapping[Version, tuple[str, ...]] = field(default_factory=dict)
     config_files: Mapping[str, bytes] = field(default_factory=dict, repr=False)
+
+    def is_java_ignored_by(self, image: Image) -> bool:
+        """Return whether the image uses its bundled JVM instead of the one that the unit selects."""
+        ignores_java_home = image.engine is EngineKind.ELASTICSEARCH and image.version.major >= _FIRST_WITHOUT_JAVA_HOME
+        return ignores_java_home and self.java_variable == "JAVA_HOME"
 
     @property
     def installable_versions(self) -> frozenset[str]:

@@ -145,3 +145,16 @@ def certified(host: AgentShell) -> AgentShell:
 async def test_certificates_after_pkcs12_file_are_still_inspected(certified: AgentShell) -> None:
     ends = {Path(file).name: end_s is not None for file, end_s in (await fetch_host_report(certified)).certificates}
     assert ends == {"http.p12": False, "transport.crt": True}
+
+
+@pytest.mark.parametrize(
+    ("variables", "reported"),
+    [("JAVA_HOME=/a\n", "JAVA_HOME"), ("JAVA_HOME=/a\nOPENSEARCH_JAVA_HOME=/b\n", ""), ("", "")],
+)
+async def test_java_home_is_reported_only_if_it_selects_the_jvm(
+    host: AgentShell, variables: str, reported: str
+) -> None:
+    host.write("default", variables)
+    output = host.run("unit=opensearch.service UNITS=$HOST/systemd/system CRON=$HOST/none CONFIGURED=$CRON; inspect")
+    report = await HostAgent(make_host_with_agent(startable=output)).inspect_startup("opensearch.service")
+    assert report.java_variable == reported

@@ -491,3 +491,13 @@ def test_renamed_cluster_setting_is_reported_with_new_name(wording) -> None:
     (finding,) = check_plan(make_rule_input(settings=ClusterSettings({"wlm.query_group.mode": "enabled"})))
     assert "wlm.workload_group.mode" in finding.evidence
     assert finding.evidence == wording
+
+
+@pytest.mark.parametrize(("variable", "count"), [("JAVA_HOME", 0), ("", 1)])
+def test_old_java_is_not_reported_if_elasticsearch_ignores_its_variable(variable: str, count: int) -> None:
+    rule_input = make_elasticsearch_9_input(
+        has_operator_installation=True,
+        hosts={NAMES[0]: replace(HOST, java_variable=variable, rehearsal=None)},
+        readiness=Readiness(hosts=(ObservedHost(NAMES[0], {}, java=11, has_custom_java=True),)),
+    )
+    assert [finding.rule for finding in check_plan(rule_input)].count("own_java_fits") == count

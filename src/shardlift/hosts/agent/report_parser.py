@@ -33,6 +33,7 @@ def parse_report(response: AgentResponse, unit: str) -> HostReport:
         certificates=tuple((file, parse_decimal(end)) for file, end in response.get_rows("certificate")),
         java=java,
         java_version=java_version,
+        java_variable=response.get_value("java_variable"),
         free=tuple((path, int(size)) for path, size in response.get_rows("free")),
         interferes=response.get_values("interferes"),
         plugins=response.parse_plugins(),

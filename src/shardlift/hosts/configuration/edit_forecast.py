@@ -64,10 +64,11 @@ def describe_merge(name: str) -> str:
 def predict_java_version(report: HostReport, image: Image) -> int:
     """Predict the Java feature release, such as 17, that will run the node after the upgrade.
 
-    A node that uses the host's JVM keeps that version, unless it is too old: Elasticsearch 8 ignores JAVA_HOME. For a
+    A node that uses the host's JVM keeps that version, unless the image ignores it or needs a newer one. For a
     bundled JDK, the newest version that the image supports is assumed, so that the result is the same before and after
     the installation.
     """
     release = report.java_version.removeprefix("1.").partition(".")[0]
-    is_own = not report.java.startswith(f"{report.home}/jdk/") and release.isdecimal()
-    return int(release) if is_own and int(release) >= image.java_min else image.java_max
+    if report.java.startswith(f"{report.home}/jdk/") or report.is_java_ignored_by(image) or not release.isdecimal():
+        return image.java_max
+    return int(release) if int(release) >= image.java_min else image.java_max

@@ -345,7 +345,8 @@ def own_java_fits(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if a node uses a custom JVM that the target version does not support.
 
     A variable such as `OPENSEARCH_JAVA_HOME` overrides the bundled JVM. Remove it from `/etc/default` or
-    `/etc/sysconfig`, or point it to a newer JVM. The rule applies to adopted clusters.
+    `/etc/sysconfig`, or point it to a newer JVM. The rule applies to adopted clusters. With host access, it does not
+    warn about `JAVA_HOME` before Elasticsearch 8 or later, which ignore that variable.
     """
     readiness = rule_input.observation.readiness
     target = rule_input.image
@@ -353,6 +354,7 @@ def own_java_fits(rule_input: RuleInput) -> Iterator[Finding]:
         return
     started = {name for name, host in rule_input.hosts.items() if host.rehearsal and host.rehearsal.starts}
     started |= readiness.containers  # the container image includes its own Java
+    started |= {name for name, host in rule_input.hosts.items() if host.is_java_ignored_by(target)}
     doubtful = (host for host in readiness.hosts if _has_incompatible_java(host, target) and host.node not in started)
     nodes = [f"{host.node} (Java {host.java})" for host in doubtful]
     if nodes:

@@ -250,7 +250,10 @@ inspect() {
     put start_timeout "$(show TimeoutStartUSec)"
     for file in $(show DropInPaths); do put drop_in "$file"; done
     java=$(setting ${prefix}_JAVA_HOME)
-    test -n "$java" || java=$(setting JAVA_HOME)
+    if test -z "$java"; then
+        java=$(setting JAVA_HOME)
+        test -z "$java" || put java_variable JAVA_HOME
+    fi
     java=${java:-$home/jdk}/bin/java
     put java "$java" "$(as_engine "$java" -version 2>&1 | sed -n 's/.* version "\(.*\)".*/\1/p' | head -n 1)"
     for_each_path "$(printf '%s\n' / "$home" /var/lib /var/cache && likely_data_paths)" free |
