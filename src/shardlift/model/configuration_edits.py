@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from shardlift.model.finding import Finding
 
-EDITS_REASON = "Shardlift will edit the configuration for "  # followed by the release. Stored tasks contain this text
+EDITS_REASON = "Shardlift will change the configuration for "  # followed by the release. Stored tasks contain this text
 EDITS_REMEDY = "if configuration management such as Ansible or Puppet deploys these files, make the same edits there"
 
 
