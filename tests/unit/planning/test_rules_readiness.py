@@ -498,6 +498,6 @@ def test_old_java_is_not_reported_if_elasticsearch_ignores_its_variable(variable
     rule_input = make_elasticsearch_9_input(
         has_operator_installation=True,
         hosts={NAMES[0]: replace(HOST, java_variable=variable, rehearsal=None)},
-        readiness=Readiness(hosts=(ObservedHost(NAMES[0], {}, java=11, has_custom_java=True),)),
+        readiness=Readiness(hosts=(ObservedHost(NAMES[0], {}, java=8, has_custom_java=True),)),
     )
     assert [finding.rule for finding in check_plan(rule_input)].count("own_java_fits") == count

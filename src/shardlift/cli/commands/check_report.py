@@ -77,7 +77,7 @@ def group_findings(report: Document) -> dict[str, list[Document]]:
     groups: dict[str, list[Document]] = {"Blocking issues": [], "Host issues": [], "Warnings": []}
     for finding in merge_repeated_findings(report["findings"]):
         warning = "Host issues" if finding["rule"] in host_rules else "Warnings"
-        groups["Blocking issues" if finding["severity"] == "block" else warning].append(finding)
+        groups["Blocking issues" if finding["severity"] == "block" else warning].append(dict(finding))
     return {title: findings for title, findings in groups.items() if findings}
 
 
