@@ -58,6 +58,8 @@ class UnitConfigPlanner:
 
     async def add_edits(self, node: Node, image: Image, report: HostReport) -> HostReport:
         """Return the report with the node's files and their edits, which are exact if the image is staged."""
+        if report.installed.package != image.engine:  # the check blocks
+            return report
         source = self._driver.get_release(node)
         is_merged = report.installed.kind == "archive" or f"{report.config}/{JVM_OPTIONS_FILE}" in report.edited
         names = (f"{source.engine}.yml", *[JVM_OPTIONS_FILE] * is_merged)
