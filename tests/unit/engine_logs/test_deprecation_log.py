@@ -146,6 +146,8 @@ def test_field_names_are_not_masked(message):
             (name, 0)
             for name in (".opendistro_security", ".opensearch-observability", ".kibana", ".kibana_1", ".tasks")
         ),
+        (".reindexed-v9-kibana_1", 0),
+        (".reindexed-v9-mine", 1),
     ],
 )
 def test_dot_prefixed_index_is_omitted_only_if_product_creates_it(index, count):
@@ -229,6 +231,12 @@ def test_elasticsearch_8_with_old_appenders_yields_only_the_messages_of_applicat
         "index name [.mine-anon": (),
         "index name [.mine-billing": ("billing",),
     }
+
+
+def test_handshake_with_an_old_node_is_not_a_request_of_a_client():
+    logger = "org.elasticsearch.deprecation.transport.TransportHandshaker"
+    message = "Performed a handshake with a remote node with version [7.17.29/7172999]"
+    assert summarize(make_line(**{"log.logger": logger, "message": message})).uses == ()
 
 
 def test_text_file_does_not_repeat_the_first_line_of_a_longer_message():

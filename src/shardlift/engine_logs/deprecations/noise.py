@@ -24,6 +24,7 @@ _NODE_SOURCES = frozenset(
         "Realms",
         "SSLService",
         "SecurityStatusChangeListener",
+        "TransportHandshaker",  # about an old node during a rolling upgrade
         "TransportInfo",
     }
 )
@@ -32,7 +33,8 @@ _STACK_PRODUCTS = frozenset({"kibana", "fleet", "elasticsearch", "cloud"})
 # Plugins and Dashboards cause these messages, also during a client's request. The first appears for any wildcard.
 _INTERNAL_MESSAGE = re.compile(
     r"this request accesses (?:system indices|aliases with names reserved)"
-    r"|index name \[\.(?:(?:opendistro|opensearch|kibana|ltrstore)[-_\]]|(?:tasks|security|async-search)\]"
+    r"|index name \[\.(?:reindexed-v\d{1,2}-)?"  # the Upgrade Assistant adds this prefix
+    r"(?:(?:opendistro|opensearch|kibana|ltrstore)[-_\]]|(?:tasks|security|async-search)\]"
     r"|plugins-|ql-datasources|geospatial-ip2geo|reporting-\d|security-(?:\d|tokens|profile)"
     r"|monitoring-(?:es|kibana|logstash|beats|alerts|ent-search)-|apm-(?:agent-configuration|custom-link|source-map))"
     r"|\[index\.store\.hybrid\.mmap\.extensions\]"
