@@ -57,8 +57,7 @@ class Rehearsal:
     `starts`: whether the copy started, or None if unknown.
     `cause`: the engine's error message, or the reason that the result is unknown.
     `restarts`: whether the copy starts on the current version, or None if unknown or not tested.
-    `changes`: the configuration file changes that Shardlift makes for the target version.
-    `diffs`: the same changes as unified diffs, without passwords.
+    `diffs`: the file changes that Shardlift makes for the target version, as unified diffs without passwords.
     `is_cached`: whether a successful result from the past day was reused, because nothing has changed since.
     `served_certificates`: each address where the copy served TLS, with its certificate as base64-encoded DER.
     `has_metadata`: whether the copy included the node's metadata.
@@ -72,7 +71,6 @@ class Rehearsal:
     starts: bool | None
     cause: str = ""
     restarts: bool | None = None
-    changes: tuple[str, ...] = ()
     diffs: tuple[str, ...] = ()
     is_cached: bool = False
     served_certificates: tuple[tuple[str, str], ...] = ()

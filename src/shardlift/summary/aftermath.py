@@ -9,7 +9,8 @@ from itertools import zip_longest
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import command
 from shardlift.messages.rebuilds import UPDATE_DELETION_JOBS
-from shardlift.model import Finding, Task, TaskStatus
+from shardlift.model import Finding, SubStep, Task, TaskStatus
+from shardlift.model.configuration_edits import EDITS_REMEDY, list_configuration_edits
 from shardlift.model.finding import Timing
 from shardlift.model.reindexing import RebuildResult
 from shardlift.model.upgrade_periods import get_engine_of_version
@@ -113,6 +114,16 @@ def _iter_changes(record: UpgradeRecord) -> Iterator[Changes]:
     yield Changes("Renamed indices", _list_renames(record.rebuilds), UPDATE_DELETION_JOBS)
     findings = [finding for task in record.completing_tasks for finding in task.plan.findings]
     yield Changes("Read-only indices", list_read_only_indices(findings))
+    edits = dict.fromkeys(edit for task in record.tasks for edit in _list_edits(task, record))
+    yield Changes("Configuration edits", tuple(edits), to_sentence(EDITS_REMEDY))
+
+
+def _list_edits(task: Task, record: UpgradeRecord) -> Sequence[str]:
+    """Return a task's edits. Its sub-steps have them if it has ended early, or was stored before any host was read."""
+    if task in record.completing_tasks and (edits := list_configuration_edits(task.plan.findings)):
+        return edits
+    restored = (row.evidence.get("translated") for row in task.steps if row.order == SubStep.CONFIGURATION_RESTORATION)
+    return [str(edit) for edits_of_node in restored if isinstance(edits_of_node, list) for edit in edits_of_node]
 
 
 def _list_renames(rebuilds: Sequence[RebuildResult]) -> tuple[str, ...]:

@@ -9,18 +9,21 @@ from pathlib import Path
 import pytest
 
 from shardlift.admission.checks.configuration_edits import add_configuration_edits
+from shardlift.admission.checks.path_check import check_hops
+from shardlift.admission.checks.reports import CheckReport
 from shardlift.errors import DriverError
 from shardlift.model import EngineKind, Finding, HostReport, Image, InstalledPackage, Version
 from shardlift.model.configuration_edits import list_configuration_edits
+from shardlift.planning.reindex.forecast import RebuildInput
 from shardlift.planning.rules.registry import check_plan
 from shardlift.releases.engine_release import EngineRelease
-from tests.support.clusters.observations import CLUSTER, HOST, NAMES, NEW, make_rule_input
+from tests.support.clusters.observations import CLUSTER, HOST, NAMES, NEW, make_observation, make_rule_input
 from tests.support.fake_hosts.fake_agent import make_remote_hosts
 
 NODE = replace(CLUSTER.nodes[0], image_id="opensearch:2.19.4")
 PATH = tuple(
     EngineRelease(EngineKind.ELASTICSEARCH, Version.parse(version), secured=False).image
-    for version in ("7.17.29", "8.19.21", "9.2.4")
+    for version in ("7.17.29", "8.19.21", "9.5.3")
 )
 OLD_HOST = replace(
     HOST,
@@ -107,3 +110,14 @@ async def test_unreadable_settings_file_does_not_fail_the_inspection(tmp_path: P
     report = replace(HOST, certificates=())
     _, hosts = make_remote_hosts(tmp_path, inspect_host=[report], read_config_file=[DriverError("permission denied")])
     assert (await hosts.preview_upgrade([NODE], NEW))[NODE.name].config_edits == {NEW.version: ()}
+
+
+async def test_path_check_reports_the_edits_with_the_hop_that_makes_them() -> None:
+    engine, version = EngineKind.ELASTICSEARCH, Version(7, 10, 2)
+    nodes = tuple(replace(node, engine=engine, version=version) for node in make_observation().nodes)
+    cluster = replace(CLUSTER, engine=engine, version=version)
+    first = make_rule_input(
+        cluster=cluster, nodes=nodes, indices=(), shards=(), image=PATH[0], hosts=dict.fromkeys(NAMES, OLD_HOST)
+    )
+    hops = await check_hops(CheckReport.from_findings(first, (), None, None), first, PATH, None, RebuildInput())
+    assert [len(list_configuration_edits(hop.check.findings)) for hop in hops] == [0, 7, 2]

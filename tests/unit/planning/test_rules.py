@@ -132,12 +132,11 @@ def test_nodes_sharing_one_installation_block_upgrade(wording) -> None:
 
 
 def test_inconclusive_rehearsal_and_config_changes_only_warn() -> None:
-    rehearsal = Rehearsal(starts=None, cause="too little memory", changes=("Shardlift removes x.y",))
-    findings = check_plan(make_rule_input(hosts={NAMES[0]: replace(HOST, rehearsal=rehearsal)}))
-    assert [(finding.rule, finding.severity, finding.evidence) for finding in findings] == [
-        ("target_starts", Severity.WARN, "too little memory"),
-        ("target_starts", Severity.WARN, "Shardlift removes x.y"),
-    ]
+    rehearsal = Rehearsal(starts=None, cause="too little memory")
+    host = replace(HOST, rehearsal=rehearsal, config_edits={NEW.version: ("opensearch.yml: remove x.y",)})
+    edits, inconclusive = check_plan(make_rule_input(hosts=dict.fromkeys(NAMES, host)))
+    assert {(finding.rule, finding.severity) for finding in (edits, inconclusive)} == {("target_starts", Severity.WARN)}
+    assert (edits.details, inconclusive.evidence) == (("opensearch.yml: remove x.y",), "too little memory")
 
 
 def test_rehearsal_finding_reports_if_current_version_also_fails_to_start(wording) -> None:

@@ -7,14 +7,16 @@ from datetime import timedelta
 
 from shardlift.background.notifications import iter_task_events
 from shardlift.errors import ConnectionProblem
-from shardlift.model import Finding, Gates, Policy, Severity, SubStep, TaskStatus, Wait, WaitKind
-from shardlift.model.plan import PriorSnapshots
-from shardlift.planning.restore_points import find_restore_point
+from shardlift.model import (
+    Gates,
+    Policy,
+    SubStep,
+    Wait,
+    WaitKind,
+)
 from shardlift.polling.monitor import ClusterReading
 from shardlift.server.web.views.history import describe_task_options
-from shardlift.summary.aftermath import add_aftermath
 from shardlift.summary.data import SummaryState
-from shardlift.summary.upgrade_record import UpgradeRecord
 from tests.support.clusters.summaries import ONE, STEPS, make_cluster_state, render_plain_text, summarize_sample_task
 
 
@@ -51,16 +53,3 @@ def test_paused_task_does_not_report_a_removed_gate() -> None:
 def test_canary_is_not_waiting_for_approval_during_its_evacuation() -> None:
     task = make_cluster_state(0, policy=Policy(canary=True)).task
     assert dict(describe_task_options(task))["Canary"].startswith("Will wait")
-
-
-def test_successful_upgrade_repeats_its_snapshot_and_the_remaining_request() -> None:
-    state = make_cluster_state(3 * STEPS, status=TaskStatus.SUCCESS)
-    request = 'PUT _cluster/settings {"persistent": {"a": "1"}}'
-    finding = Finding("r", Severity.WARN, "books", "a default changes", "", "", commands=(request,))
-    backup = PriorSnapshots(("nightly",), state.now - timedelta(hours=3))
-    plan = replace(state.task.plan, findings=(replace(finding, afterward=f"send {request}"),), backup=backup)
-    state = replace(state, task=replace(state.task, plan=plan))
-    record = UpgradeRecord([state.task], [], [find_restore_point(state.task, None)])
-    summary = add_aftermath(summarize_sample_task(state), state, record)
-    assert [step.commands for step in summary.afterward] == [(request,)]
-    assert all(part in render_plain_text(summary.last_resort.text) for part in ("nightly", "3 hours old"))

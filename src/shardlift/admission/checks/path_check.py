@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+from shardlift.admission.checks.configuration_edits import add_configuration_edits
 from shardlift.admission.checks.deprecation_logs import add_deprecation_logs
 from shardlift.admission.checks.reports import CheckReport, HopReport
 from shardlift.admission.checks.threads import run_in_thread_if_large
@@ -103,6 +104,7 @@ async def check_hops(
     checks = [first if rule_input.rebuilds_first else replace(first, findings=(*first.findings, *before.warnings))]
     predictions = [before]
     rule_input = await add_deprecation_logs(hosts, rule_input, images[-1])
+    rule_input = await add_configuration_edits(rule_input, images)
     for at, image in enumerate(images[1:], 1):
         later = predict_rule_input(rule_input, planned[: at + 1], images[at - 1])
         if hosts is not None:

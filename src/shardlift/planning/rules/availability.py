@@ -308,7 +308,7 @@ def writes_go_on(rule_input: RuleInput) -> Iterator[Finding]:
             reason="writes to these indices wait for all copies, so they fail while a node is down",
             evidence=f"{_ACTIVE} of {waiting[0]} requires every copy",
             remedy=advise("{} until the task has finished", format_index_update(waiting, {_ACTIVE: None})),
-            afterward=f"if you removed {_ACTIVE} from {format_names(waiting)}, set it again",
+            afterward=f"if you removed {_ACTIVE} from {format_names([*map(quote_name, waiting)])}, set it again",
         )
 
 

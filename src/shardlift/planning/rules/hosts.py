@@ -12,6 +12,7 @@ from shardlift.model import EngineKind, Finding, HostReport, Image, ObservedInde
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.old_indices import OldIndices
 from shardlift.planning.paths.versions import find_index_incompatibility, find_upgrade_problem
+from shardlift.planning.rules.configuration_edits import report_configuration_edits
 from shardlift.planning.rules.home_files import advise_replaced_jars
 from shardlift.planning.rules.impossible_target import find_impossible_target
 from shardlift.planning.rules.next_start import check_host_environment
@@ -51,11 +52,6 @@ _REHEARSAL_FINDINGS: dict[str, tuple[Callable[..., Finding], str, str]] = {
         warns,
         "the rehearsal could not verify that the node starts with {image}",
         "fix the cause and check again, or monitor the first start closely",
-    ),
-    "changes": (
-        informs,
-        "Shardlift will change a configuration file for {image}",
-        "to use a different value, edit the file before the upgrade",
     ),
 }
 
@@ -249,9 +245,10 @@ def target_starts(rule_input: RuleInput) -> Iterator[Finding]:
     """With host access: a sandboxed copy of each node starts with the target version and the node's metadata.
 
     This finds an incompatible mapping or index while all nodes are still running. The rule warns if a host cannot run
-    the rehearsal, or only without the metadata; if the start takes longer than the unit allows; and about each
-    configuration line that Shardlift will change. See `shardlift docs rehearsal`.
+    the rehearsal, or only without the metadata, and if the start takes longer than the unit allows. Even without a
+    rehearsal, one warning lists the configuration edits that Shardlift will make. See `shardlift docs rehearsal`.
     """
+    yield from report_configuration_edits(rule_input)
     waiting = {node.name for node in rule_input.nodes_to_stop}
     nodes = defaultdict[Finding, list[str]](list)
     for name, host in rule_input.hosts.items():
@@ -282,8 +279,6 @@ def _iter_rehearsal_results(rehearsal: Rehearsal, current: str) -> Iterator[tupl
     limit_s = rehearsal.start_limit_s
     if took_s and limit_s and took_s > limit_s:
         yield "slow", f"the rehearsal took {took_s:.0f} s at idle CPU priority, and the unit allows {limit_s:.0f} s"
-    for change in rehearsal.changes:
-        yield "changes", change
 
 
 def _check_separate_installations(rule_input: RuleInput) -> Iterator[Finding]:

@@ -11,7 +11,6 @@ from shardlift.messages.remedy import advise
 from shardlift.model import EngineKind, Finding, HostReport, Readiness, TaskKind
 from shardlift.model.security_default import KEEP_SECURITY_REMEDY, SECURITY
 from shardlift.planning.advice.discovery import advise_setting
-from shardlift.planning.rules.configuration_edits import report_configuration_edits
 from shardlift.planning.rules.rule_input import RuleInput, blocks, predicts_failed_start, warns
 from shardlift.planning.rules.scope import RuleStage, has_host_reports, rule
 from shardlift.planning.rules.versions import check_installed_version
@@ -47,10 +46,7 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
     If the installed version is not the running one, the rule blocks every task that would start the node without
     upgrading it. An upgrade gets a warning, and a second one if the running version could not be restored. See
     `shardlift docs hosts#installed-and-running-versions`.
-
-    Before an upgrade, one warning lists the configuration edits that Shardlift makes so that the new version starts.
     """
-    yield from report_configuration_edits(rule_input)
     stopping = {node.name for node in rule_input.nodes_to_stop}
     for name, host in rule_input.hosts.items():
         if name not in stopping:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from shardlift.messages.formatting import format_names, format_release
-from shardlift.messages.quoting import request
+from shardlift.messages.quoting import quote_name, request
 from shardlift.messages.remedy import advise
 from shardlift.model import Finding
 from shardlift.planning.paths.versions import is_opened_read_only
@@ -27,6 +27,7 @@ def warn_about_read_only_indices(rule_input: RuleInput) -> Iterator[Finding]:
     ]
     release = format_release(target.reference)
     if closed := sorted(index.name for index in affected if index.closed):
+        names = format_names([*map(quote_name, closed)])
         yield warns(
             reason=f"on {release}, these closed indices {_EFFECT}",
             evidence="they are too old for writes, and Shardlift rebuilds no closed index",
@@ -36,7 +37,7 @@ def warn_about_read_only_indices(rule_input: RuleInput) -> Iterator[Finding]:
                 request("POST {}/_open", closed[0]),
             ),
             details=closed,
-            afterward=f"to write to {format_names(closed)} again, copy the documents into a new index",
+            afterward=f"to write to {names} again, copy the documents into a new index",
         )
     if blocked := sorted(index.name for index in affected if not index.closed):
         yield informs(
