@@ -92,7 +92,7 @@ def restore(hosts, run, outcome):
     old_cluster.replace_with_empty_node(hosts, way_back["version"].removeprefix("elasticsearch:"))
     with old_cluster.open_client() as client:
         return Restore(
-            version=f"elasticsearch:{client.get('/').json()['version']['number']}",
+            version=f"elasticsearch:{client.get('/_cat/nodes?h=version').text.strip()}",
             errors=restore_snapshots(client, way_back["snapshots"]),
             incomplete_indices=list_incomplete_indices(client),
         )
@@ -111,6 +111,10 @@ def test_operator_needs_one_refused_check_and_one_upgrade(run, capsys):
         print(f"\n{run.transcript.describe_size()}")
     commands = [command.words[0] for command in run.transcript.commands]
     assert list(zip(commands, run.exit_codes, strict=True)) == [("check", 3), ("upgrade", 0)]
+
+
+def test_operator_confirms_path_once(run):
+    assert run.questions == ["Run these 3 hops in order? [y/N]:"]
 
 
 def test_check_blocks_on_template_that_target_rejects(run):
@@ -195,9 +199,5 @@ def test_last_way_back_restores_into_version_that_it_names(run, restore):
     assert (restore.version, restore.errors) == (run.summary["ways_back"][-1]["version"], [])
 
 
-def test_last_way_back_has_all_documents_of_open_indices(restore):
-    assert set(restore.incomplete_indices) - {CLOSED_INDEX} == set()
-
-
-def test_last_way_back_has_closed_index_or_says_that_it_lacks_it(run, restore):
-    assert CLOSED_INDEX not in restore.incomplete_indices or CLOSED_INDEX in run.summary["ways_back"][-1]["text"]
+def test_last_way_back_has_all_documents(restore):
+    assert restore.incomplete_indices == []

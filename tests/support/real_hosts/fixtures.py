@@ -22,6 +22,7 @@ from tests.support.real_hosts.default_elasticsearch import build_default_debs
 from tests.support.real_hosts.earlier_releases import install_earlier_releases
 from tests.support.real_hosts.fake_cluster import create_fake_cluster
 from tests.support.real_hosts.full_cluster import build_full_debs
+from tests.support.real_hosts.old_cluster import build_old_cluster_packages
 from tests.support.real_hosts.packages import build_all_packages, build_fake_releases
 from tests.support.real_hosts.rack import Rack, get_default_rack, run_temporary_rack
 from tests.support.real_hosts.shop import build_patch_repository, build_template_bug_repository
@@ -47,6 +48,7 @@ def run_test_hosts(*, full: bool = True) -> Iterator[Rack]:
         build_template_bug_repository()
         build_unsecured_debs()
         build_real_jdk_debs()
+        build_old_cluster_packages()
         install_earlier_releases()
         build_uutils_system()
     existing = get_default_rack()

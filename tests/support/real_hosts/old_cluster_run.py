@@ -25,7 +25,7 @@ Document = dict[str, Any]
 _REQUEST = (NAME, "--to", VERSIONS[-1], "--snapshot")
 _REFUSED = 3
 _PROMPT_LINES = 4
-_CONFIRMATION = re.compile(r"Run these (?:\d+ )?hops in order\? \[y/N\]:$")
+_CONFIRMATION = re.compile(r"\? \[y/n\]:$", re.IGNORECASE)
 _APPROVAL = re.compile(r"\by to approve", re.IGNORECASE)
 _SECOND_APPROVAL = re.compile(r"\by again", re.IGNORECASE)
 _PROMPTS = (_CONFIRMATION, _SECOND_APPROVAL, _APPROVAL)
@@ -38,7 +38,7 @@ _HOST_LOGS = "/var/log/elasticsearch"
 class Approval:
     """The wait of one canary.
 
-    `unsaved_indices`: the open indices that, according to the engine, no complete snapshot held.
+    `unsaved_indices`: the indices that, according to the engine, no complete snapshot held.
     `needed_confirmation`: the first `y` only led to a warning, as it does if snapshots are missing.
     """
 
@@ -52,15 +52,15 @@ class Approval:
 class UpgradeRun:
     """The record of the run.
 
-    `blockers`: the blocking findings of the check, from all hops.
-    `prerequisites`: the requests and lines of configuration with which the operator resolved them.
+    `prerequisites`: the requests and lines of configuration with which the operator resolved the check's blockers.
+    `questions`: the prompts that the operator confirmed, other than the approvals.
     `path_summary`, `summary`: the final summaries of the upgrade path, and of its last task.
     """
 
     transcript: Transcript
     exit_codes: list[int] = field(default_factory=list)
-    blockers: list[Document] = field(default_factory=list)
     prerequisites: list[str] = field(default_factory=list)
+    questions: list[str] = field(default_factory=list)
     approvals: list[Approval] = field(default_factory=list)
     settings_before: dict[str, str] = field(default_factory=dict)
     settings_after: dict[str, str] = field(default_factory=dict)
@@ -104,8 +104,7 @@ class OldClusterOperator:
         """Follow the first alternative in each blocker's remedy. The JSON has the same text as the terminal."""
         hops = self._fetch_json("check", *_REQUEST, code=_REFUSED)["route"]["hops"]
         blockers = (finding for hop in hops for finding in hop["findings"] if finding["severity"] == "block")
-        self._run.blockers = list({(finding["subject"], finding["remedy"]): finding for finding in blockers}.values())
-        for finding in self._run.blockers:
+        for finding in {(finding["subject"], finding["remedy"]): finding for finding in blockers}.values():
             option, *_ = parse_remedy_options(finding["remedy"])
             for method, path, body in option.requests:
                 self._client.request(method, path, json=body).raise_for_status()
@@ -121,14 +120,15 @@ class OldClusterOperator:
             while command.read():
                 end = command.get_last_lines(_PROMPT_LINES)
                 prompt = next((prompt for prompt in _PROMPTS if prompt.search(end)), None)
-                if prompt not in {None, answered}:
+                if prompt is not None and prompt is not answered:
                     self._answer(command, prompt)
-                answered = prompt
+                answered = None if prompt is _CONFIRMATION else prompt  # a live view redraws its prompt
                 self._run.transcript.save_occasionally()
             self._run.exit_codes.append(command.session.process.wait())
 
-    def _answer(self, command: RecordedCommand, prompt: re.Pattern[str] | None) -> None:
+    def _answer(self, command: RecordedCommand, prompt: re.Pattern[str]) -> None:
         if prompt is _CONFIRMATION:
+            self._run.questions.append(command.get_last_lines(1))
             command.session.send_keys("y\n")
             return
         command.keep_live_view()
@@ -143,7 +143,7 @@ class OldClusterOperator:
     def _list_unsaved_indices(self) -> list[str]:
         snapshots = self._client.get(f"/_snapshot/{REPOSITORY}/_all").raise_for_status().json()["snapshots"]
         saved = {name for snapshot in snapshots if snapshot["state"] == "SUCCESS" for name in snapshot["indices"]}
-        indices = self._client.get("/_cat/indices?h=index&expand_wildcards=open").raise_for_status().text.split()
+        indices = self._client.get("/_cat/indices?h=index&expand_wildcards=all").raise_for_status().text.split()
         return sorted(set(indices) - saved)
 
     def _read_settings(self) -> dict[str, str]:
