@@ -29,6 +29,7 @@ from tests.support.terminal import find_overlong_lines
 pytestmark = pytest.mark.timeout(3600)
 
 _SOURCES = [f"elasticsearch:{version}" for version in VERSIONS[:-1]]
+_REMOVED_SETTINGS = ("node.master", "node.data", "gateway.expected_nodes", "gateway.recover_after_nodes")
 
 
 @dataclass
@@ -168,13 +169,21 @@ def test_result_lists_renamed_indices(run):
     assert [name for name in renamed if name not in join_changes(run)] == []
 
 
+def test_check_foresees_edits_of_settings_file(run):
+    assert [key for key in _REMOVED_SETTINGS if key not in run.transcript.commands[0].text] == []
+
+
+def test_result_lists_removed_java_option(run):
+    assert "UseConcMarkSweepGC" in join_changes(run)
+
+
 def test_result_lists_each_edit_of_settings_file(run):
     edited = {
         line.partition(":")[0]
         for host in HOSTS
         for line in list_settings(run.settings_before[host]) ^ list_settings(run.settings_after[host])
     }
-    assert edited >= {"node.master", "node.data", "gateway.expected_nodes", "gateway.recover_after_nodes"}
+    assert edited >= set(_REMOVED_SETTINGS)
     assert sorted(key for key in edited if key not in join_changes(run)) == []
 
 

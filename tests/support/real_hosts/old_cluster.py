@@ -58,7 +58,7 @@ _CUSTOMIZE = f"""
 set -e
 sudo apt-mark hold elasticsearch
 sudo tee {_CONFIG}/elasticsearch.yml
-sudo sed -i -E 's/^(-Xm[sx]).*/\\1512m/; s/(CMSInitiatingOccupancyFraction)=75/\\1=70/' {_CONFIG}/jvm.options
+sudo sed -i -E 's/^(-Xm[sx]).*/\\1512m/; s/^8-13:(-XX:.*(ConcMarkSweep|CMS))/\\1/' {_CONFIG}/jvm.options
 echo JAVA_HOME=/srv/share/{_JAVA_11}/lib/jvm | sudo tee -a /etc/default/elasticsearch
 printf '[Service]\\nLimitMEMLOCK=infinity\\nRestart=on-failure\\n' |
     sudo install -D -m 644 /dev/stdin /etc/systemd/system/elasticsearch.service.d/override.conf
