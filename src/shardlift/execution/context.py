@@ -10,6 +10,7 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import ShardliftError
 from shardlift.execution.claims import ClusterClaim
 from shardlift.execution.load_balancer import ClusterLoadBalancer
+from shardlift.execution.requested_snapshots import RequestedSnapshots
 from shardlift.execution.undo_log import UndoLog
 from shardlift.hosts.protocol import Driver, Hosts, MachineDriver, Provisioner, RollbackDriver, require_capability
 from shardlift.messages.remedy import get_commands
@@ -138,6 +139,7 @@ class ClusterContext:
     clock: Clock
     with_node_address: Callable[[Cluster, str, str, NewHost | None], Cluster]
     claim: ClusterClaim
+    snapshots: RequestedSnapshots
 
 
 async def _skip_rate_adjustment(_moving: bool) -> None:
@@ -192,6 +194,7 @@ class StepContext:
     relocate: Callable[[str], Awaitable[None]]
     wait_for_access: Callable[[], Awaitable[None]]
     record_join: Callable[[], None]
+    snapshots: RequestedSnapshots
     policy: Policy = field(default_factory=Policy)
     also_down: frozenset[str] = frozenset()
     host_command_progress: Mapping[str, object] = field(default_factory=dict)

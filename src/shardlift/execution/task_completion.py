@@ -65,6 +65,7 @@ class TaskFinisher:
         return TaskStatus.SUCCESS
 
     async def start_rejection(self) -> TaskStatus:
+        await self._context.snapshots.finish(self._task.id, cancel=True)  # the canary cannot stop while one runs
         if not await start_canary_rejection(self._context, self._task):
             raise NewExecutorNeededError
         return TaskStatus.FAILED
@@ -73,6 +74,7 @@ class TaskFinisher:
         if self._task.policy.canary and (await self._context.journal.load_control_state(self._task.id)).rejected:
             return await self.start_rejection()
         context = self._context
+        await context.snapshots.finish(self._task.id)
         message = describe_failure(stop.node, stop.step, stop.step.title, stop.message)
         recovery = await self._procedure.recover(stop)
         if recovery.rolls_back:
@@ -100,6 +102,7 @@ class TaskFinisher:
 
         `active_nodes` lists the nodes whose sub-steps have started, but which have not been modified yet.
         """
+        await self._context.snapshots.finish(self._task.id)
         await self._procedure.abort()
         notes = *await self.remove_spare_nodes(), *await self._restore_cluster(timeout_s=0)
         for name in active_nodes:

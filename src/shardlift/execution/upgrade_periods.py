@@ -14,12 +14,12 @@ from shardlift.execution.context import ClusterContext
 from shardlift.execution.undo_log import UndoLog
 from shardlift.model import NodePlan, SubStep, Task, TaskKind
 from shardlift.model.host_report import parse_version
+from shardlift.model.release_order import is_newer
 from shardlift.model.task import IMAGE_CHANGING_KINDS
 from shardlift.model.upgrade_periods import (
     UpgradePeriod,
     end_periods,
     estimate_period,
-    is_newer,
     is_upgrade_over,
     start_period,
 )

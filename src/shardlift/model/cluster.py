@@ -10,6 +10,7 @@ from enum import StrEnum
 from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.image import EngineKind, Version
 from shardlift.model.rollback_data import RollbackData
+from shardlift.model.running_task import RunningTask
 from shardlift.model.snapshot import SnapshotSettings
 from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.model.values import Choice
@@ -95,6 +96,7 @@ class Cluster:
     """A stored cluster and its nodes, in order.
 
     `busy_with`: the kind of its unfinished task, or None if idle.
+    `running_task`: that task's ID, and what it needs from an operator.
     `traffic_hook`: the hook without secrets (`TrafficHook.to_redacted_dict`), if any.
     `access`: the encrypted connection settings of an adopted cluster (`model.Access`).
     `site`: only processes at this site can reach its hosts.
@@ -127,6 +129,7 @@ class Cluster:
     abandoned: tuple[AbandonedHistory, ...] = ()
     verifications: Verifications = field(default_factory=Verifications)
     upgrade_periods: UpgradePeriods = ()
+    running_task: RunningTask | None = None
 
     def get_node(self, name: str) -> Node:
         """Return the node with the given name. Raises KeyError if there is none."""

@@ -7,6 +7,11 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from enum import StrEnum
 
+from shardlift.model.image import Version
+from shardlift.model.release_order import is_newer
+
+RUNNING_SNAPSHOT = "running_snapshot"
+"""The evidence key of an approval wait that names the snapshot which an approval would wait for."""
 WEEKDAYS = ("MON", "TUE", "WED", "THU", "FRI", "SAT", "SUN")
 FREQUENCIES = ("DAY", *WEEKDAYS)
 _PERIOD = re.compile(r"([01]\d|2[0-3]):00 GMT([+-])(0\d|1[0-4]):([0-5]\d)")
@@ -69,6 +74,20 @@ class ObservedSnapshot:
     unsafe: bool = False
     verification: VerificationStatus = VerificationStatus.UNVERIFIED
     required_version: str = ""
+
+    def can_restore_into(self, version: Version) -> bool:
+        """Return whether this is a complete and trustworthy backup of the cluster, and not too new for `version`.
+
+        The snapshot must have its marks, as it does in the results of `SnapshotService`.
+        """
+        is_trusted = not (self.foreign or self.unsafe or self.verification is VerificationStatus.FAILED)
+        return self.state is SnapshotState.SUCCESS and is_trusted and not self.needs_newer_version(version)
+
+    def needs_newer_version(self, version: Version) -> bool:
+        try:
+            return is_newer(Version.parse(self.required_version or self.version), version)
+        except ValueError:  # its version is unknown
+            return False
 
 
 @dataclass(frozen=True, slots=True)

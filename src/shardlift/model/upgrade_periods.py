@@ -2,7 +2,8 @@
 
 A snapshot reports the elected master's version, but it contains the files of each primary's node. A snapshot that an
 old master takes during an upgrade therefore looks like any earlier one, and its restore fails on the new version's
-files. No API shows where a finished snapshot's primaries were, so its time decides.
+files. No API shows where a finished snapshot's primaries were, so its time decides. The exception is a snapshot that
+Shardlift takes while a canary waits, because it checks the primaries itself.
 """
 
 from __future__ import annotations
@@ -12,11 +13,11 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
 from shardlift.model.host_report import parse_version
-from shardlift.model.image import EngineKind, Version
+from shardlift.model.image import Version
 from shardlift.model.observation import ObservedNode
-from shardlift.model.snapshot import ObservedSnapshot
+from shardlift.model.release_order import get_release_order, is_newer
+from shardlift.model.snapshot import ObservedSnapshot, SnapshotState
 
-_FIRST_ELASTICSEARCH_MAJOR = 5  # OpenSearch restarted at 1
 _UNKNOWN_START = datetime.min.replace(tzinfo=UTC)
 
 
@@ -28,6 +29,8 @@ class UpgradePeriod:
     `until`: when all nodes had the same version again, or None if they do not yet.
     `is_isolated`: only a canary without shards has run the new version, so no snapshot is affected yet.
     `is_estimated`: no task recorded `since`. It is when the earliest running process of the new version started.
+    `canary_snapshots`: the names of the snapshots that Shardlift took while a canary waited.
+    `checked_snapshots`: the UUIDs of those that ended with an old master, and without shards on a new node.
     """
 
     old: Version
@@ -37,29 +40,23 @@ class UpgradePeriod:
     until: datetime | None = None
     is_isolated: bool = False
     is_estimated: bool = False
+    canary_snapshots: tuple[str, ...] = ()
+    checked_snapshots: tuple[str, ...] = ()
 
     def affects(self, snapshot: ObservedSnapshot) -> bool:
         """Return whether the snapshot may contain files of the new version."""
-        if self.is_isolated or snapshot.foreign or snapshot.started_at is None:
+        if snapshot.foreign or snapshot.uuid in self.checked_snapshots:
             return False
-        ended_earlier = snapshot.ended_at is not None and snapshot.ended_at < self.since
-        return not ended_earlier and (self.until is None or snapshot.started_at <= self.until)
+        if self.until is not None and snapshot.started_at is not None and snapshot.started_at > self.until:
+            return False
+        if snapshot.name in self.canary_snapshots:
+            return snapshot.state is not SnapshotState.RUNNING
+        if self.is_isolated or snapshot.started_at is None:
+            return False
+        return snapshot.ended_at is None or snapshot.ended_at >= self.since
 
 
 UpgradePeriods = tuple[UpgradePeriod, ...]
-
-
-def get_release_order(version: Version) -> tuple[bool, Version]:
-    """Return a sort key that places OpenSearch after Elasticsearch, like `ObservedNode.release`."""
-    return version.major < _FIRST_ELASTICSEARCH_MAJOR, version
-
-
-def get_engine_of_version(version: Version) -> EngineKind:
-    return EngineKind.OPENSEARCH if version.major < _FIRST_ELASTICSEARCH_MAJOR else EngineKind.ELASTICSEARCH
-
-
-def is_newer(version: Version, other: Version) -> bool:
-    return get_release_order(version) > get_release_order(other)
 
 
 def start_period(periods: UpgradePeriods, period: UpgradePeriod) -> UpgradePeriods:
@@ -78,8 +75,25 @@ def end_isolation(periods: UpgradePeriods, at: datetime | None) -> UpgradePeriod
 
 
 def end_periods(periods: UpgradePeriods, at: datetime) -> UpgradePeriods:
-    """Close the open periods. One that is still isolated has affected no snapshot, and is dropped."""
-    return tuple(replace(period, until=period.until or at) for period in periods if not period.is_isolated)
+    """Close the open periods. One that is still isolated is dropped, unless it must keep the marks of snapshots."""
+    kept = tuple(period for period in periods if not period.is_isolated or period.canary_snapshots)
+    return tuple(replace(period, until=period.until or at) for period in end_isolation(kept, at))
+
+
+def mark_canary_snapshot(periods: UpgradePeriods, name: str) -> UpgradePeriods:
+    """Record that a snapshot needs the new version, unless `unmark_canary_snapshot` follows."""
+    return tuple(
+        period if period.until else replace(period, canary_snapshots=(*period.canary_snapshots, name))
+        for period in periods
+    )
+
+
+def unmark_canary_snapshot(periods: UpgradePeriods, uuid: str) -> UpgradePeriods:
+    """Record that a snapshot has ended without files of the new version."""
+    return tuple(
+        period if period.until or not uuid else replace(period, checked_snapshots=(*period.checked_snapshots, uuid))
+        for period in periods
+    )
 
 
 def is_upgrade_over(periods: UpgradePeriods, nodes: Sequence[ObservedNode]) -> bool:
@@ -137,8 +151,7 @@ def mark_required_versions(
 
 def can_restore(version: Version, snapshot: ObservedSnapshot) -> bool:
     """Return whether `version` is new enough for a snapshot that `mark_required_versions` has returned."""
-    required = parse_version(snapshot.required_version or snapshot.version)
-    return required is None or not is_newer(required, version)
+    return not snapshot.needs_newer_version(version)
 
 
 def _get_start_time(node: ObservedNode) -> datetime:

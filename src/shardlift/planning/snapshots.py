@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from shardlift.model import Observation
+from shardlift.messages.formatting import format_names, pluralize
+from shardlift.messages.quoting import quote_name
+from shardlift.model import Observation, ObservedNode, ObservedRepository, ShardCopy
+from shardlift.model.backups import REPOSITORY, choose_default_repository
+from shardlift.model.release_order import is_newer
+from shardlift.model.upgrade_periods import UpgradePeriods, list_current_versions
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,6 +28,8 @@ class SnapshotCoverage:
     `too_new`: the indices whose latest backup `old_version` cannot restore.
     `for_rollback`: whether `missing` and `oldest` ignore those backups.
     `is_estimated`: whether it is uncertain when the new version first ran.
+    `obstacle`: why the cluster cannot take a snapshot now that `old_version` can restore. Only set `for_rollback`.
+    `repositories`: the cluster's snapshot repositories.
     """
 
     indices: int
@@ -36,6 +44,8 @@ class SnapshotCoverage:
     for_rollback: bool = False
     is_estimated: bool = False
     names: tuple[str, ...] = ()
+    obstacle: str = ""
+    repositories: tuple[ObservedRepository, ...] = ()
 
 
 def summarize_snapshot_coverage(observation: Observation, *, for_rollback: bool = False) -> SnapshotCoverage:
@@ -69,6 +79,8 @@ def summarize_snapshot_coverage(observation: Observation, *, for_rollback: bool 
         for_rollback=for_rollback and rollback is not None,
         names=tuple(dict.fromkeys(backups[name].snapshot for _, name in sorted(ended, reverse=True))),
         is_estimated=rollback is not None and rollback.is_estimated,
+        obstacle=_find_observed_obstacle(observation) if for_rollback else "",
+        repositories=observation.repositories,
     )
 
 
@@ -77,3 +89,60 @@ def list_indices_with_too_new_backup(observation: Observation) -> tuple[str, ...
     if (rollback := observation.rollback_backups) is None:
         return ()
     return tuple(name for name, backup in sorted(observation.backups.items()) if rollback.backups.get(name) != backup)
+
+
+def find_canary_snapshot_obstacle(
+    periods: UpgradePeriods, nodes: Sequence[ObservedNode], master: str, shards: Collection[ShardCopy]
+) -> str:
+    """Return why the oldest version in the cluster could not restore a snapshot taken now, or an empty string.
+
+    The elected master writes a snapshot's metadata, and the node of each primary writes its files. A replica counts
+    too, because it can become the primary.
+    """
+    oldest = list_current_versions(periods, nodes)[:1]
+    newer = {node.name: node.version for node in nodes if is_newer(node.version, *oldest)}
+    if master in newer:
+        return f"the elected master {quote_name(master)} runs {newer[master]}"
+    held = [name for copy in shards for name in (copy.node, copy.relocating_to) if name in newer]
+    if not held:
+        return ""
+    names = format_names([quote_name(name) for name in sorted(set(held))])
+    return f"the new version holds {pluralize(len(held), 'shard copy', 'shard copies')}, on {names}"
+
+
+def find_repository_obstacle(repositories: Sequence[ObservedRepository], bucket: str, *, is_provisioned: bool) -> str:
+    """Return why the cluster's repository cannot receive a backup, or an empty string.
+
+    A provisioned cluster gets its repository with its first snapshot.
+    """
+    if is_provisioned:
+        own = (repository for repository in repositories if repository.name == REPOSITORY)
+        chosen = next(own, ObservedRepository(REPOSITORY))
+    elif default := choose_default_repository(repositories, bucket):
+        chosen = default
+    else:
+        return f"none of the repositories is named {REPOSITORY}" if repositories else "there is no snapshot repository"
+    problems = {
+        "is read-only": chosen.read_only,
+        "failed its latest verification": chosen.has_failed_verification,
+        "needs rotation after a rollback": chosen.unsafe,
+        "could not be read": bool(chosen.problem),
+    }
+    return next((f"the repository {quote_name(chosen.name)} {text}" for text, has in problems.items() if has), "")
+
+
+def list_unknown_nodes(nodes: Sequence[ObservedNode], master: str, shards: Collection[ShardCopy]) -> list[str]:
+    """Return the master and the holders of shards whose version is unknown, because they are not among `nodes`."""
+    involved = {master, *(name for copy in shards for name in (copy.node, copy.relocating_to) if name)}
+    return sorted(involved - {node.name for node in nodes})
+
+
+def _find_observed_obstacle(observation: Observation) -> str:
+    nodes, master, shards = observation.nodes, observation.elected_master, observation.shards
+    if master is None:
+        return "the cluster has no elected master"
+    if unknown := list_unknown_nodes(nodes, master, shards):
+        return f"there is no response from {format_names([*map(quote_name, unknown)])}"
+    if observation.running_snapshots:
+        return "another snapshot is running"
+    return find_canary_snapshot_obstacle((), nodes, master, shards)

@@ -27,12 +27,16 @@ from shardlift.model import Cluster, Task, TaskKind, TaskStatus, Wait, WaitKind
 from shardlift.model.job import JobKind
 from shardlift.runner.job_processor import JobProcessor
 from shardlift.runner.reachability import UnreachableClusters
+from shardlift.snapshots.canary import CanarySnapshotTaker
+from shardlift.snapshots.starter import SnapshotStarter
 from shardlift.store.database import DatabaseStalledError
 from shardlift.store.encryption import Encryption, EncryptionError
 from shardlift.store.hooks import HookStore
 from shardlift.store.journal import Journal
 from shardlift.store.leases import LateRenewalError, Lease, Leases, PendingWork
 from shardlift.store.rollback_journal import RollbackJournal
+from shardlift.store.snapshot_objects import SnapshotObjectStore
+from shardlift.store.snapshots import SnapshotStore
 from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 
@@ -87,7 +91,11 @@ class Runner:
         self._cleaning_up: set[str] = set()
         self._postponed = frozenset[str]()
         self._unreachable = UnreachableClusters(self.clock)
-        self._hooks = HookStore(self.store.database, Encryption(self.settings.master_key_path))
+        database, encryption = self.store.database, Encryption(self.settings.master_key_path)
+        self._hooks = HookStore(database, encryption)
+        self._snapshot_starter = SnapshotStarter(
+            SnapshotStore(database), SnapshotObjectStore(database, encryption), self.store, self.backend, self.clock
+        )
 
     async def run(self) -> None:
         """Run until canceled. Work on each cluster then stops at its next await and releases the cluster lease."""
@@ -327,6 +335,7 @@ class Runner:
             clock=self.backend.get_clock(cluster, self.clock),
             with_node_address=self.backend.replace_node_address,
             claim=self._create_claim(cluster),
+            snapshots=CanarySnapshotTaker(self._snapshot_starter, journal.lease, cluster, engine),
         )
 
     def _create_claim(self, cluster: Cluster) -> ClusterClaim:

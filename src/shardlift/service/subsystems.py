@@ -171,7 +171,7 @@ class Subsystems:
             self.store,
             self.backend,
             self.clock,
-            hold_lease=self.leases.hold,
+            leases=self.leases,
         )
 
     @cached_property

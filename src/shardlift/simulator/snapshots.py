@@ -45,7 +45,7 @@ def start_snapshot(cluster: SimClusterState, name: str, indices: str, *, may_be_
     )
     names = tuple(index.name for index in chosen)
     shards = sum(index.primaries for index in chosen)
-    version = str(cluster.nodes[cluster.elected].version) if cluster.elected else ""
+    version = _get_master_version(cluster)
     snapshot = ObservedSnapshot(name, SnapshotState.RUNNING, names, _to_datetime(start_ms), None, shards, 0, version)
     cluster.snapshots[name] = replace(snapshot, uuid=f"{next(iter(cluster.nodes.values())).node_id}-{start_ms}")
     cluster.saved_indices[name] = {
@@ -175,6 +175,10 @@ def _resolve_indices(cluster: SimClusterState, indices: str) -> list[SimIndex]:
     ]
 
 
+def _get_master_version(cluster: SimClusterState) -> str:
+    return str(cluster.nodes[cluster.elected].version) if cluster.elected else ""
+
+
 def _to_datetime(millis: int) -> datetime:
     return datetime.fromtimestamp(millis / 1000, UTC)
 
@@ -188,7 +192,9 @@ def _finish_snapshot(cluster: SimClusterState, name: str, at_ms: int) -> str:
         saved.complete = index not in missing
     failed = len(missing)
     state = SnapshotState.PARTIAL if failed else SnapshotState.SUCCESS
-    cluster.snapshots[name] = replace(running, state=state, ended_at=_to_datetime(at_ms), failed_shards=failed)
+    version = _get_master_version(cluster) or running.version  # the master that finishes it writes its metadata
+    ended_at = _to_datetime(at_ms)
+    cluster.snapshots[name] = replace(running, state=state, ended_at=ended_at, failed_shards=failed, version=version)
     cluster.snapshotting = frozenset()
     movement.reroute(cluster)
     return f"snapshot {name} has ended: {state}"

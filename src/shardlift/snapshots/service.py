@@ -7,7 +7,7 @@ one repository: a directory that its nodes share, or an adopted cluster's existi
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -16,10 +16,8 @@ import structlog
 
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
-from shardlift.engine.outcomes import UnknownOutcomeError
 from shardlift.engine.protocol import Engine
 from shardlift.errors import (
-    BusyError,
     EngineError,
     RefusedError,
     ShardliftError,
@@ -32,21 +30,19 @@ from shardlift.execution.downtime.repositories import verify_repositories
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name
-from shardlift.messages.remedy import advise
 from shardlift.model import (
     Cluster,
     ObservedSnapshot,
     Snapshot,
     SnapshotSettings,
-    SnapshotState,
 )
 from shardlift.model.backups import Mount
 from shardlift.model.changes import ClusterChange, SnapshotResult, format_snapshot_subject
-from shardlift.model.cluster_objects import ClusterObjects
-from shardlift.model.snapshot import VerificationResult, VerificationStatus
+from shardlift.model.snapshot import VerificationStatus
 from shardlift.model.values import parse_comma_list
-from shardlift.model.values.names import format_name_suggestion
 from shardlift.planning.rules.backups import advise_repository_repair, advise_repository_rotation
+from shardlift.snapshots.canary import CanarySnapshotChecker
+from shardlift.snapshots.canary_request import CanarySnapshotRequester
 from shardlift.snapshots.listing import SnapshotLister, select_snapshot
 from shardlift.snapshots.repository import (
     NoRepositoryError,
@@ -57,35 +53,29 @@ from shardlift.snapshots.repository import (
     resolve_repository,
 )
 from shardlift.snapshots.repository_rotation import Rotation, rotate_repositories
-from shardlift.snapshots.repository_verification import RepositoryVerifier
 from shardlift.snapshots.retention import list_expired_snapshots
+from shardlift.snapshots.starter import SnapshotStarter
 from shardlift.snapshots.validation import (
     validate_index_patterns,
     validate_name_and_description,
     validate_settings,
 )
 from shardlift.store.cluster_status import require_not_busy
-from shardlift.store.encryption import EncryptionError
-from shardlift.store.leases import Lease, LeaseAcquirer
+from shardlift.store.leases import Lease, LeaseAcquirer, Leases
 from shardlift.store.rollback_journal import RollbackJournal
 from shardlift.store.snapshot_objects import SnapshotObjectStore
 from shardlift.store.snapshots import AutomaticSnapshots, SnapshotNote, SnapshotStore
 from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 
-_SNAPSHOTS_MAX = 500
 _POLL_INTERVAL_S = 30.0
-_ALL_OBJECTS = "templates, pipelines, scripts, policies and aliases"
 
 _log = structlog.get_logger(__name__)
 
 
 @deny_by_default
 class SnapshotService:
-    """A service that manages the snapshots of all clusters.
-
-    `hold_lease` is the function that acquires a cluster's lease for exclusive access.
-    """
+    """A service that manages the snapshots of all clusters."""
 
     def __init__(
         self,
@@ -95,14 +85,15 @@ class SnapshotService:
         backend: ClusterBackend,
         clock: Clock,
         *,
-        hold_lease: LeaseAcquirer,
+        leases: Leases,
     ) -> None:
         self._snapshot_store = snapshot_store
         self._objects = objects
         self._store = store
         self._backend = backend
         self._clock = clock
-        self._hold_lease = hold_lease
+        self._leases = leases
+        self._starter = SnapshotStarter(snapshot_store, objects, store, backend, clock)
         self._lister = SnapshotLister(store, snapshot_store)
         self._logged_errors: dict[str, str] = {}
 
@@ -110,14 +101,14 @@ class SnapshotService:
     async def list(self, cluster: Cluster) -> tuple[Snapshot, ...]:
         """Return the cluster's snapshots, newest first. Raises EngineError if the cluster is unreachable."""
         async with self._backend.open_engine(cluster) as engine:
-            listed = await self._lister.list_snapshots(cluster, engine)
-            return (await self._lister.fetch_version_history(cluster, engine)).mark_snapshots(listed) if listed else ()
+            return await self._mark_snapshots(cluster, engine, await self._lister.list_snapshots(cluster, engine))
 
     @needs_permission(Permission.READ)
     async def find(self, cluster: Cluster, name: str) -> Snapshot | None:
         """Return the snapshot with this name, or None. Faster than listing all snapshots. Raises EngineError."""
         async with self._backend.open_engine(cluster) as engine:
-            return await self._lister.find_snapshot(cluster, engine, name)
+            found = await self._lister.find_snapshot(cluster, engine, name)
+            return found and (await self._mark_snapshots(cluster, engine, [found]))[0]
 
     @needs_permission(Permission.CHECK)
     async def find_snapshot_blocker(self, cluster: Cluster) -> ShardliftError | None:
@@ -133,7 +124,7 @@ class SnapshotService:
                         repository,
                         recorded.find_result(repository, await fetch_repository_location(cluster, engine)),
                     )
-            await self._check_snapshot_limit(cluster, {snapshot.name for snapshot in listed})
+            await self._starter.check_snapshot_limit(cluster, {snapshot.name for snapshot in listed})
         except (RefusedError, UsageError, EngineError) as error:
             return error
         return None
@@ -144,6 +135,8 @@ class SnapshotService:
 
         `indices`: comma-separated names and patterns; all by default.
 
+        During a task, it works only while the canary waits, and only if the old version can restore the snapshot.
+
         Raises UsageError for a duplicate or malformed name, BusyError while a task or another snapshot runs,
         NoRepositoryError if the nodes have no snapshot directory, RefusedError if the repository fails verification,
         and EngineError.
@@ -153,10 +146,13 @@ class SnapshotService:
         indices = ",".join(parse_comma_list(indices))
         validate_index_patterns(indices)
         set_audit_action("snapshot.create", subject=name)
+        cluster = await self._store.load_cluster(cluster.id)
+        if (task := cluster.running_task) is not None and task.has_waiting_canary:
+            return await self._create_during_approval_wait(cluster, task.id, name, description, indices)
         async with self._lock_cluster(cluster) as (engine, lease):
             history = await self._lister.fetch_version_history(cluster, engine)
             note = SnapshotNote(description)
-            started = await self._create_snapshot(lease, cluster, engine, name, note, indices=indices)
+            started = await self._starter.start(lease, cluster, engine, name, note, indices=indices)
             return history.mark_snapshots([started])[0]
 
     @needs_permission(Permission.INTERNAL)
@@ -170,7 +166,7 @@ class SnapshotService:
             if (existing := await self._lister.find_snapshot(cluster, engine, name)) is not None:
                 return existing
             await require_safe_repository(self._store, cluster, engine)
-            return await self._create_snapshot(lease, cluster, engine, name, SnapshotNote(description))
+            return await self._starter.start(lease, cluster, engine, name, SnapshotNote(description))
 
     @needs_permission(Permission.TAKE_SNAPSHOTS)
     async def create_partial_snapshot(
@@ -182,7 +178,7 @@ class SnapshotService:
         """
         async with self._backend.open_engine(cluster) as engine:
             await require_safe_repository(self._store, cluster, engine)
-            return await self._create_snapshot(
+            return await self._starter.start(
                 lease, cluster, engine, name, note, indices=",".join(indices) or "-*", partial=True
             )
 
@@ -192,7 +188,7 @@ class SnapshotService:
         with suppress(NoRepositoryError, EngineError):
             async with self._backend.open_engine(cluster) as engine:
                 return (
-                    await self._verify_repository(
+                    await self._starter.verify_repository(
                         cluster, engine, await resolve_repository(cluster, engine, writes=True)
                     )
                 ).failure
@@ -298,7 +294,7 @@ class SnapshotService:
             if name in {entry.observed.name for entry in listed if not entry.observed.foreign}:
                 return  # the process crashed after taking the snapshot, but before recording it
             await self._delete_expired_snapshots(lease, cluster, engine, listed)
-            snapshot = await self._create_snapshot(
+            snapshot = await self._starter.start(
                 lease, cluster, engine, name, SnapshotNote(automatic=True), indices=schedule.settings.indices
             )
             if snapshot.observed.unsafe:
@@ -334,94 +330,25 @@ class SnapshotService:
 
     # Internal helpers
 
-    async def _create_snapshot(
-        self,
-        lease: Lease,
-        cluster: Cluster,
-        engine: Engine,
-        name: str,
-        metadata: SnapshotNote,
-        *,
-        indices: str = "",
-        partial: bool = False,
+    async def _create_during_approval_wait(
+        self, cluster: Cluster, task_id: str, name: str, description: str, indices: str
     ) -> Snapshot:
-        repository = await resolve_repository(cluster, engine, writes=True)
-        changes = self._create_sender(lease, engine)
-        await changes.settle(format_snapshot_subject(name))
-        listed = await engine.list_snapshots(repository, ())
-        running = next((snapshot.name for snapshot in listed if snapshot.state is SnapshotState.RUNNING), None)
-        if running is not None:
-            raise BusyError(
-                f"cluster {cluster.name} is taking the snapshot {running}",
-                field="cluster",
-                value=cluster.id,
-                remedy=advise("wait until `shardlift snapshot list {}` shows that it has finished", cluster.name),
-            )
-        names = {snapshot.name for snapshot in listed}
-        if name in names:
-            raise UsageError(
-                f"a snapshot named {name!r} already exists", field="name", value=name, remedy="choose a different name"
-            )
-        await self._check_snapshot_limit(cluster, names, name)
-        if get_cluster_type(cluster.driver).is_provisioned:
-            await add_repository(self._backend, self._create_sender(lease, engine), cluster)
-        await verify_repositories(engine, self._create_journal(lease), repository)
-        verification = await self._verify_repository(cluster, engine, repository)
-        # Scheduled snapshots and restores go ahead, and so does an account that is not permitted to verify.
-        if not (metadata.automatic or partial or verification.skipped):
-            require_working_repository(cluster, repository, verification)
-        # Write the note first, so that an automatic snapshot still expires after a lost response or a crash.
-        await self._snapshot_store.write_note(cluster.id, name, metadata, names)
-        objects = await _read_objects(cluster, engine)
-        change = ClusterChange(
-            format_snapshot_subject(name), f"start the snapshot {name}", SnapshotResult(repository, name, exists=True)
-        )
-        try:
-            await changes.send(change, lambda: engine.take_snapshot(repository, name, indices or "*", partial=partial))
-        except UnknownOutcomeError as error:
-            error.remedy = advise("try again unless `shardlift snapshot list {}` shows {}", cluster.name, name)
-            raise
-        except EngineError as error:
-            if error.status == 404:  # noqa: PLR2004  # Not Found
-                known = sorted({copy.index for copy in await engine.fetch_shards()})
-                missing = next((index for index in indices.split(",") if "*" not in index and index not in known), "")
-                remedy = f"{format_name_suggestion(missing, known)}specify existing indices, or omit the option"
-                raise UsageError(error.message, field="indices", value=indices, remedy=remedy) from None
-            raise
-        if not cluster.snapshots.enabled:
-            await self._snapshot_store.enable(cluster.id)
-        started = await self._lister.find_snapshot(cluster, engine, name)
-        if started is None:
-            raise EngineError(f"the engine accepted snapshot {name}, but does not list it", remedy="try again")
-        skipped = await self._save_objects(cluster, started.observed, objects, listed)
-        recorded = await self._snapshot_store.update_verifications(
-            cluster.id, lambda known: known.add_snapshot(repository, started.observed)
-        )
-        (observed,) = recorded.mark_snapshots(repository, verification.location, [started.observed])
-        return replace(started, observed=observed, skipped=skipped)
+        async with self._backend.open_engine(cluster) as engine:
+            requester = CanarySnapshotRequester(self._starter, self._leases, cluster, engine)
+            skipped = await requester.start(task_id, name, description, indices)
+        if (started := await self.find(cluster, name)) is None:
+            raise EngineError(f"the snapshot {name} was deleted as soon as it had started", remedy="try again")
+        return replace(started, skipped=skipped)
 
-    async def _save_objects(
-        self,
-        cluster: Cluster,
-        snapshot: ObservedSnapshot,
-        objects: ClusterObjects | None,
-        others: Sequence[ObservedSnapshot],
-    ) -> tuple[str, ...]:
-        """Save the cluster's objects with the snapshot. Return those that could not be saved."""
-        if objects is None:
-            return (_ALL_OBJECTS,)
-        try:
-            await self._objects.save(
-                cluster, snapshot.uuid, objects, self._clock.now(), {other.uuid for other in others}
-            )
-        except (EncryptionError, UsageError) as error:
-            _log.warning("cannot save templates and aliases", cluster=cluster.name, error=error.message)
-            return (_ALL_OBJECTS,)
-        return objects.unreadable
-
-    async def _verify_repository(self, cluster: Cluster, engine: Engine, repository: str) -> VerificationResult:
-        verifier = RepositoryVerifier(self._snapshot_store, self._clock, cluster, engine)
-        return await verifier.verify(repository, await fetch_repository_location(cluster, engine))
+    async def _mark_snapshots(
+        self, cluster: Cluster, engine: Engine, listed: Sequence[Snapshot]
+    ) -> tuple[Snapshot, ...]:
+        """Set `required_version`. First check an ended snapshot of a canary's wait, which may be unattended."""
+        if not listed:
+            return ()
+        if cluster.running_task is not None:
+            await CanarySnapshotChecker(self._store, cluster, engine).close_ended_requests(cluster.running_task.id)
+        return (await self._lister.fetch_version_history(cluster, engine)).mark_snapshots(listed)
 
     async def _delete_snapshots(
         self, lease: Lease, cluster: Cluster, engine: Engine, snapshots: Sequence[Snapshot]
@@ -453,28 +380,8 @@ class SnapshotService:
     def _create_journal(self, lease: Lease) -> RollbackJournal:
         return RollbackJournal(self._store.database, lease)
 
-    async def _check_snapshot_limit(self, cluster: Cluster, names: Collection[str], name: str | None = None) -> None:
-        """Raise UsageError if the cluster has reached the snapshot limit.
-
-        Only snapshots taken by Shardlift count. Lifecycle policies keep a snapshot for each mounted index, and those
-        could otherwise use up the limit.
-        """
-        own_count = len((await self._snapshot_store.load_snapshot_metadata(cluster.id)).keys() & names)
-        if own_count >= _SNAPSHOTS_MAX:
-            raise UsageError(
-                f"Shardlift has already taken {own_count} snapshots of {cluster.name}",
-                field="name",
-                value=name,
-                remedy=advise(
-                    "list them with `shardlift snapshot list {}`, and permanently delete an old one with "
-                    "`shardlift snapshot delete {} NAME`",
-                    cluster.name,
-                    cluster.name,
-                ),
-            )
-
     def _lock_cluster(self, cluster: Cluster) -> AbstractAsyncContextManager[tuple[Engine, Lease]]:
-        return lock_cluster(self._store, self._backend, self._hold_lease, cluster)
+        return lock_cluster(self._store, self._backend, self._leases.hold, cluster)
 
 
 @asynccontextmanager
@@ -487,18 +394,6 @@ async def lock_cluster(
         require_not_busy(await store.load_cluster(cluster.id))  # a task may have started while we waited for the lease
         async with backend.open_engine(cluster) as engine:
             yield engine, lease
-
-
-async def _read_objects(cluster: Cluster, engine: Engine) -> ClusterObjects | None:
-    """Read the cluster's templates, pipelines and other objects, or return None on error.
-
-    A snapshot without them is better than no snapshot.
-    """
-    try:
-        return await engine.objects.read(cluster.engine)
-    except EngineError as error:
-        _log.warning("cannot read templates and aliases", cluster=cluster.name, error=error.message)
-        return None
 
 
 def _require_not_mounted(snapshot: ObservedSnapshot, mounts: Sequence[Mount]) -> None:

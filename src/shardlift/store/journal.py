@@ -233,9 +233,9 @@ class Journal:
     async def update_upgrade_periods(self, change: Callable[[UpgradePeriods], UpgradePeriods]) -> None:
         """Apply `change` to `Cluster.upgrade_periods`. Nothing is written if they stay the same."""
         periods = await self.load_upgrade_periods()
-        if (changed := change(periods)) != periods:
-            statement = update(cluster).where(cluster.c.id == self.lease.cluster_id)
-            await self._write_rows(statement.values(mixed_versions=encode_upgrade_periods(changed)))
+        if change(periods) != periods:
+            async with self._open_fenced_transaction() as connection:
+                await change_upgrade_periods(connection, self.lease.cluster_id, change)
 
     async def end_task(
         self,
@@ -418,6 +418,16 @@ class Journal:
         async with self._open_fenced_transaction() as connection:
             await connection.execute(_BUMP_REVISION, {"of_task": task_id})
             await connection.execute(change, {"of_task": task_id} | values)
+
+
+async def change_upgrade_periods(
+    connection: AsyncConnection, cluster_id: str, change: Callable[[UpgradePeriods], UpgradePeriods]
+) -> None:
+    """Apply `change` to `Cluster.upgrade_periods` atomically."""
+    match = cluster.c.id == cluster_id
+    stored = await connection.scalar(select(cluster.c.mixed_versions).where(match).with_for_update(key_share=True))
+    changed = encode_upgrade_periods(change(decode_upgrade_periods(stored)))
+    await connection.execute(update(cluster).where(match).values(mixed_versions=changed))
 
 
 def build_end_task_statement(task_id: str | None, status: TaskStatus, message: str | None, at: datetime) -> Update:

@@ -363,6 +363,15 @@ class Leases:
             yield lease
 
     @asynccontextmanager
+    async def hold_if_free(self, cluster_id: str) -> AsyncIterator[Lease | None]:
+        """Like `hold`, but yield None immediately if the lease is held."""
+        if (lease := await self.claim(cluster_id)) is None:
+            yield None
+            return
+        async with self.keep_alive(lease, self._renew_s, pause_max_s=STALL_TIMEOUT_S):
+            yield lease
+
+    @asynccontextmanager
     async def keep_alive(self, lease: Lease, renew_s: float, *, pause_max_s: float = math.inf) -> AsyncIterator[Lease]:
         """Renew a lease every `renew_s` seconds during the `with` block, and release it on exit.
 

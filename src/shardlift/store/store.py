@@ -36,6 +36,7 @@ from shardlift.store.codec import (
 )
 from shardlift.store.database import Database, fetch_column, fetch_rows, fetch_value, write_rows
 from shardlift.store.history import reclaim_space
+from shardlift.store.running_tasks import RUNNING_TASK_COLUMNS, read_running_tasks
 from shardlift.store.scheduling import SPARE, TASK_QUEUE, build_queue_params
 from shardlift.store.tables import (
     build_project_filter,
@@ -57,7 +58,7 @@ _NODES = (
 )
 _CLUSTER = select(cluster).where((cluster.c.id == bindparam("id")) | (cluster.c.name == bindparam("name"))).limit(2)
 _CLUSTER_IN_PROJECT = _CLUSTER.where(cluster.c.project_id == bindparam("project"))
-_KINDS = select(task.c.cluster_id, task.c.kind, task.c.status).where(
+_KINDS = select(task.c.cluster_id, task.c.kind, task.c.status, *RUNNING_TASK_COLUMNS).where(
     task.c.cluster_id.in_(bindparam("clusters", expanding=True))
 )
 _RUNNING_AND_ROLLBACKS = _KINDS.where(task.c.status == str(TaskStatus.RUNNING)).union_all(_KINDS.where(IS_ROLLBACK))
@@ -469,6 +470,9 @@ async def _load_cluster_details(connection: AsyncConnection, rows: Sequence[Row[
     tasks = (await connection.execute(_RUNNING_AND_ROLLBACKS, {"clusters": ids})).all()
     busy = {row.cluster_id: row.kind for row in tasks if row.status == TaskStatus.RUNNING}
     clusters = {row.id: decode_cluster(row, members[row.id], busy.get(row.id)) for row in rows}
+    running = [row for row in tasks if row.status == TaskStatus.RUNNING]
+    for row, running_task in zip(running, await read_running_tasks(connection, running), strict=True):
+        clusters[row.cluster_id] = replace(clusters[row.cluster_id], running_task=running_task)
     for cluster_id in sorted({row.cluster_id for row in tasks if row.kind == TaskKind.ROLLING_BACK}):
         clusters[cluster_id] = replace(
             clusters[cluster_id], abandoned=await read_abandoned_histories(connection, cluster_id)

@@ -421,6 +421,21 @@ setting_change = Table(
 )
 
 # A `model.changes.ClusterChange` that may have been sent, and whose outcome is not known yet.
+snapshot_request = Table(
+    "snapshot_request",
+    metadata,
+    Column("task_id", ForeignKey("task.id", ondelete="CASCADE"), primary_key=True),
+    Column("id", String(32), primary_key=True),
+    Column("created_at", UtcTime, nullable=False),
+    Column("name", String(64), nullable=False),
+    Column("description", Text, nullable=False),
+    Column("indices", Text, nullable=False),
+    Column("state", String(16), nullable=False),
+    Column("repository", Text, nullable=False),
+    Column("skipped", JSON, nullable=False),
+    Column("error", JSON(none_as_null=True)),
+)
+
 pending_change = Table(
     "pending_change",
     metadata,

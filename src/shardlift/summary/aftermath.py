@@ -13,7 +13,7 @@ from shardlift.model import Finding, SubStep, Task, TaskStatus
 from shardlift.model.configuration_edits import EDITS_REMEDY, list_configuration_edits
 from shardlift.model.finding import Timing
 from shardlift.model.reindexing import RebuildResult
-from shardlift.model.upgrade_periods import get_engine_of_version
+from shardlift.model.release_order import get_engine_of_version
 from shardlift.planning.paths.version_advice import is_advice_for_version
 from shardlift.planning.restore_points import RestorePoint, get_source_version
 from shardlift.planning.rules.read_only_indices import list_read_only_indices

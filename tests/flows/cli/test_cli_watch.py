@@ -198,6 +198,30 @@ def test_keypress_approves_canary(books: Call, fast_home: Path, monkeypatch: pyt
     assert [find_overlong_lines(frame.plain, 80) for frame in session.frames] == [[]] * len(session.frames)
 
 
+def test_keypress_takes_snapshot(books: Call, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")
+    with run_in_terminal(
+        ["upgrade", "books", *TO, "--canary", "--yes", "--watch"], fast_home, env={"NO_COLOR": "1"}
+    ) as session:
+        session.wait_for_screen("Press s to")
+        session.send_keys("s")
+        session.wait_for_screen("Started the snapshot")
+        assert books("task", "approve", "books")[0] == 0
+        assert session.wait_for_exit() == 0
+    (snapshot,) = books("snapshot", "list", "books", "--json")[1]["snapshots"]
+    assert (snapshot["state"], snapshot["version"], snapshot["required_version"]) == ("SUCCESS", "2.19.4", "")
+
+
+def test_snapshot_while_other_command_runs_canary_and_after_it_is_killed(books: Call) -> None:
+    with start_cli_process("upgrade", "books", *TO, "--canary", "--yes", "--watch") as watcher:
+        watcher.wait_for_message("shardlift snapshot create books")
+        code, attended, _ = books("snapshot", "create", "books", "--name", "attended", "--json")
+        assert (code, attended["state"], attended["required_version"]) == (0, "SUCCESS", "")
+        watcher.kill()
+    code, unattended, _ = books("snapshot", "create", "books", "--name", "unattended", "--json")
+    assert (code, unattended["state"], unattended["required_version"]) == (0, "SUCCESS", "")
+
+
 def test_keypress_rejects_canary(books: Call, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The command also watches the rejection task, and its exit code reports the upgrade as failed."""
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")

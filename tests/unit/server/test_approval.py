@@ -84,3 +84,13 @@ async def test_missing_or_incomplete_snapshot_causes_warning(wording) -> None:
         True,
     ]
     assert describe_point_of_no_return(complete, START) == wording
+
+
+async def test_web_ui_offers_and_takes_snapshot_while_canary_waits(world: ApiProject) -> None:
+    task_id, _ = await run_until_canary(world)
+    browser, url = await sign_in_with_token(world.api, world.credentials.token), f"/tasks/{task_id}"
+    snapshots = f"/clusters/{world.cluster.id}/snapshots"
+    assert f'href="{snapshots}">Take a snapshot' in (await browser.get(url)).text
+    assert f'href="{snapshots}">Take a snapshot' in (await browser.get(f"{url}/approve")).text
+    assert (await browser.submit_form(snapshots, name="last")).status_code == 303
+    assert await world.service.snapshots.find(world.cluster, "last") is not None

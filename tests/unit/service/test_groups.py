@@ -118,7 +118,7 @@ async def test_group_cannot_span_projects(world: ApiProject, wording) -> None:
 async def test_upgrade_is_blocked_immediately_if_snapshot_cannot_start(
     world: ApiProject, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("shardlift.snapshots.service._SNAPSHOTS_MAX", 0)
+    monkeypatch.setattr("shardlift.snapshots.starter._SNAPSHOTS_MAX", 0)
     url, body = "/api/v1/clusters/books", {"image": NEW, "snapshot": True, "clusters": ["books"]}
     for path, status in ((f"{url}/checks", 200), (f"{url}/route", 412), ("/api/v1/groups", 412)):
         response = await world.call("POST", path, body=body, token=True)

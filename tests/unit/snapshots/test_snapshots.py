@@ -71,7 +71,7 @@ class SnapshotHarness:
             service.store,
             service.backend,
             self.calendar,
-            hold_lease=service.leases.hold,
+            leases=service.leases,
         )
 
     async def load_cluster(self) -> Cluster:

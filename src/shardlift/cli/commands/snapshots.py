@@ -27,7 +27,8 @@ from shardlift.cli.display.snapshots import (
     is_no_backup,
     needs_new_version,
     print_snapshot_result,
-    take_snapshot,
+    start_snapshot,
+    wait_for_snapshot,
 )
 from shardlift.cli.display.termination import InterruptedCommandError
 from shardlift.cli.options.common import ClusterRef
@@ -63,15 +64,17 @@ def create(
 ) -> None:
     """Take a snapshot and wait for it. Exits with code 1 if it fails, is incomplete or is unsafe after a rollback.
 
-    It first verifies the repository, and exits with code 3 if that fails.
+    It first verifies the repository, and exits with code 3 if that fails. During an upgrade, it works only while the
+    canary waits for approval, and exits with code 1 if the old version turns out to be unable to restore the snapshot.
     """
     client = get_api_client(context)
-    snapshot = take_snapshot(client, cluster, name, waits=not no_wait, description=description, indices=indices)
+    started = start_snapshot(client, cluster, name, description=description, indices=indices)
+    snapshot = started if no_wait else wait_for_snapshot(client, cluster, started)
     if as_json:
         print_json(snapshot)
     else:
         print_snapshot_result(snapshot, cluster, make_stdout_console())
-    if is_no_backup(snapshot):
+    if is_no_backup(snapshot) or (needs_new_version(snapshot) and not needs_new_version(started)):
         raise typer.Exit(1)
 
 

@@ -31,8 +31,8 @@ _VERIFICATIONS: Mapping[str, str] = {
 }
 
 
-def take_snapshot(
-    client: NativeApiClient, cluster: str, name: str | None = None, *, waits: bool = True, **fields: str
+def start_snapshot(
+    client: NativeApiClient, cluster: str, name: str | None = None, **fields: str
 ) -> api.SnapshotDocument:
     """Start a snapshot, and return it. `fields` are added to the request."""
     body = {"name": name or f"snapshot-{datetime.now(UTC):%Y%m%d-%H%M%S}", **fields}
@@ -41,7 +41,13 @@ def take_snapshot(
         print_notice(f"warning: could not save the {' and '.join(skipped)}; see `shardlift docs restore#permissions`")
     if error := snapshot.get("verification_error"):
         print_notice(f"warning: could not verify the repository: {error}; see `shardlift docs snapshots#verification`")
-    while snapshot["state"] == SnapshotState.RUNNING and waits:  # the engine always finishes a snapshot
+    return snapshot
+
+
+def wait_for_snapshot(client: NativeApiClient, cluster: str, snapshot: api.SnapshotDocument) -> api.SnapshotDocument:
+    """Return the snapshot once it has ended."""
+    skipped = snapshot.get("skipped")
+    while snapshot["state"] == SnapshotState.RUNNING:  # the engine always finishes a snapshot
         client.sleep(_POLL_INTERVAL_S)
         snapshot = _get_listed_snapshot(snapshot, client.get("clusters", cluster, "snapshots")["snapshots"])
     if skipped:
@@ -60,7 +66,7 @@ def offer_snapshot(client: NativeApiClient, cluster: str) -> None:
     if not typer.confirm(to_printable(f"Take a snapshot of {cluster} first?"), default=True, err=True):
         return
     print_notice(f"taking a snapshot of {cluster} ...")
-    snapshot = take_snapshot(client, cluster)
+    snapshot = wait_for_snapshot(client, cluster, start_snapshot(client, cluster))
     print_snapshot_result(snapshot, cluster, make_stderr_console())
     if is_no_backup(snapshot):
         raise ShardliftError(
@@ -73,7 +79,10 @@ def _get_listed_snapshot(wanted: api.SnapshotDocument, listed: list[api.Snapshot
     for snapshot in listed:
         if snapshot["snapshot_id"] == wanted["snapshot_id"]:
             return snapshot
-    raise NotFoundError(f"another client deleted snapshot {wanted['name']} meanwhile", remedy="take a new snapshot")
+    raise NotFoundError(
+        f"another client deleted snapshot {wanted['name']} meanwhile, or a canary's rejection canceled it",
+        remedy="take a new snapshot",
+    )
 
 
 def print_snapshot_result(snapshot: api.SnapshotDocument, cluster: str, console: Console) -> None:

@@ -19,6 +19,7 @@ from shardlift.messages.quoting import to_printable
 from shardlift.messages.scripts import is_script
 from shardlift.model import StepStatus, SubStep, TaskStatus, Wait, WaitAction, WaitKind
 from shardlift.model.wait import CANARY_PROBLEM, DO_NOT_APPROVE, CanaryProblem
+from shardlift.summary.data import ActionKind
 from shardlift.summary.phase import Phase
 
 if TYPE_CHECKING:
@@ -31,6 +32,9 @@ _PROMPTS = {
     "r": "Or press r to reject it.",
     "": "",
 }
+SNAPSHOT_KEY = "s"
+_SNAPSHOT_PROMPT = f"Press {SNAPSHOT_KEY} to take a snapshot first."
+_RESERVED_LINES = 5  # two for the nodes, and a blank line before the health, the details and the prompt
 _MAX_LISTED_NODES = 12
 _WAITS_SHOWN = 3  # with more active nodes, each is limited to one line
 
@@ -60,6 +64,11 @@ class TaskView:
         return keys | ({"r": WaitAction.REJECT} if WaitAction.REJECT in wait.get("actions", ()) else {})
 
     @property
+    def offers_snapshot(self) -> bool:
+        """Whether a key takes a snapshot, which the summary offers only if the old version could restore it."""
+        return any(action["kind"] == ActionKind.TAKE_SNAPSHOT for action in self.tracker.summary.get("actions", ()))
+
+    @property
     def confirmation_reason(self) -> str:
         """The reason why an approval must be confirmed, or an empty string if no confirmation is needed."""
         if not self.tracker.summary:
@@ -72,8 +81,10 @@ class TaskView:
     @property
     def prompt_text(self) -> str:
         if self.is_confirming and "y" in self.key_bindings:
-            return f"{self.confirmation_reason}. Press y again to approve, or any other key to go back."
-        return _PROMPTS["".join(self.key_bindings)]
+            snapshot = f"{SNAPSHOT_KEY} to take a snapshot, " if self.offers_snapshot else ""
+            return f"{self.confirmation_reason}. Press y again to approve, {snapshot}or any other key to go back."
+        decision = _PROMPTS["".join(self.key_bindings)]
+        return f"{decision} {_SNAPSHOT_PROMPT}".lstrip() if self.offers_snapshot else decision
 
     def draw(self, output: OutputBuffer) -> None:
         tracker = self.tracker
@@ -88,10 +99,14 @@ class TaskView:
         add_progress_bar(output, part, ": ".join(filter(None, (self.hop_label, live.get("title")))))
         output.add_blank_line()
         add_cluster_health(below, live)
-        if summary.get("state", "running") != "running":
-            self._add_wait_details(below, get_max_view_height(output) - len(output.lines) - len(below.lines) - 5)
+        prompt = OutputBuffer(output.console)
         if self.is_prompting and self.prompt_text:
-            below.add_blank_line().text(self.prompt_text, style="bold")
+            prompt.text(self.prompt_text, style="bold")
+        if summary.get("state", "running") != "running":
+            used = len(output.lines) + len(below.lines) + max(len(prompt.lines), 1)
+            self._add_wait_details(below, get_max_view_height(output) - used - _RESERVED_LINES)
+        if prompt.lines:
+            below.add_blank_line().lines.extend(prompt.lines)
         if task.get("phase") == Phase.PREPARES:
             add_status_row(
                 output,

@@ -20,11 +20,12 @@ from shardlift.cli.display.outcome import CommandResult
 from shardlift.cli.display.output import make_stderr_console, print_notice
 from shardlift.cli.display.prompts import is_interactive
 from shardlift.cli.display.screen import LiveDisplay, can_redraw, print_log_line
+from shardlift.cli.display.snapshots import start_snapshot
 from shardlift.cli.display.summary import add_aftermath, add_next_steps, add_rollback_options, add_summary
 from shardlift.cli.display.task_log import TaskLog
 from shardlift.cli.display.task_references import shorten_task_reference
 from shardlift.cli.display.task_tracker import WAIT_S, TaskTracker
-from shardlift.cli.display.task_view import TaskView, add_result_details, describe_task_result
+from shardlift.cli.display.task_view import SNAPSHOT_KEY, TaskView, add_result_details, describe_task_result
 from shardlift.errors import NotFoundError, ShardliftError
 from shardlift.messages.quoting import command
 from shardlift.model import TaskStatus, WaitAction, WaitKind
@@ -236,10 +237,16 @@ class _Watcher:
     def _read_key_action(self, keys: KeyReader) -> WaitAction | None:
         """Return the action selected by a key press, if any.
 
-        An approval without a snapshot needs a second `y`. Any other key returns to the first prompt.
+        An approval without a snapshot needs a second `y`. Any other key returns to the first prompt. The snapshot key
+        selects no action, because the wait continues.
         """
         view = self._view
         key = keys.poll_key()
+        if key == SNAPSHOT_KEY and view.offers_snapshot:
+            self._set_prompt_visible(is_open=False)
+            self._start_snapshot()
+            view.is_confirming, keys.ready = False, False  # keys pressed in the meantime must not approve
+            return None
         action = view.key_bindings.get(key)
         if view.is_confirming and action is WaitAction.APPROVE:
             return action
@@ -251,6 +258,19 @@ class _Watcher:
             )  # a double press must not confirm the new prompt
             return None
         return action
+
+    def _start_snapshot(self) -> None:
+        """Start a snapshot without waiting for it, so that the operator can still approve or reject the canary."""
+        tracker = self._tracker
+        print_notice("Verifying the repository and starting a snapshot ...")
+        try:
+            snapshot = start_snapshot(self._client, tracker.task["cluster_id"])
+        except ShardliftError as error:
+            print_notice("the snapshot request failed: " + error.explanation)
+        else:
+            print_notice(f"Started the snapshot {snapshot['name']}. An approval takes effect once it has ended.")
+        tracker.wait_for_change(self._client, rest=False, wait_s=0)
+        tracker.refresh_summary(self._client)
 
     def _set_prompt_visible(self, *, is_open: bool) -> None:
         if is_open != self._view.is_prompting:

@@ -12,6 +12,7 @@ from shardlift.execution.context import POLL_IDLE_FACTOR, RejectedError, StepCon
 from shardlift.execution.shards.canary_shards import CanaryShards
 from shardlift.model import EXCLUDE_NAME, ObservedNode, Version, Wait, WaitKind, make_pause_wait
 from shardlift.model.observation import Members
+from shardlift.model.snapshot import RUNNING_SNAPSHOT
 from shardlift.model.task import WITHOUT_DATA
 from shardlift.model.wait import (
     CAN_REVERT,
@@ -22,6 +23,7 @@ from shardlift.model.wait import (
     CanaryProblem,
 )
 from shardlift.planning.rejection import find_version_obstacle
+from shardlift.store.journal import TaskControlState
 
 _POLL_INTERVAL_S = 15.0
 _POLL_INTERVAL_MAX_S = 30.0  # the canary's death must be reported within a minute
@@ -39,6 +41,8 @@ async def wait_for_approval(
     allocation exclusion, Shardlift restores it. A canary that stops does not fail the task, which would lift that
     exclusion and end the chance to reject it.
 
+    The snapshots that operators request are taken here. An approval takes effect once they have ended.
+
     `earlier`: the evidence so far.
     `verify`: checks each process of the canary against the plan.
     """
@@ -50,8 +54,16 @@ async def wait_for_approval(
     read_at_s = -math.inf
     async with CanaryShards(ctx, earlier) as shards:
         async for _ in ctx.poll_until_timeout(math.inf):
-            if await _is_wait_over(ctx):
+            control = await _load_control(ctx)
+            if control.aborting:
+                await ctx.snapshots.finish(ctx.task_id)
                 return
+            # No request is accepted after the approval, so this order cannot miss one.
+            snapshot = await ctx.snapshots.advance(ctx.task_id)
+            if control.approved and snapshot is None:
+                return
+            if control.paused:
+                raise SuspendedError(make_pause_wait(ctx.task_id))
             await _keep_canary_apart(ctx)
             if (start_s := ctx.clock.elapsed_s()) >= read_at_s:
                 with suppress(EngineError):
@@ -66,6 +78,8 @@ async def wait_for_approval(
             await shards.refresh()
             can_revert = earlier.get(CAN_REVERT) if members is None else shards.held == 0 and _can_revert(ctx, members)
             wait = _describe_wait(ctx, history | ({CAN_REVERT: True} if can_revert else {}), shards)
+            if snapshot is not None:
+                wait = _add_snapshot(wait, snapshot, is_approved=control.approved)
             if wait != reported:
                 await ctx.report(wait.as_progress())
                 reported = wait
@@ -79,15 +93,19 @@ async def _keep_canary_apart(ctx: StepContext) -> None:
             await ctx.undo_log.add_list_item(EXCLUDE_NAME, ctx.node.name)
 
 
-async def _is_wait_over(ctx: StepContext) -> bool:
+async def _load_control(ctx: StepContext) -> TaskControlState:
     control = await ctx.control()
     if control.rejected:
         raise RejectedError("an operator rejected the canary")
-    if control.approved or control.aborting:
-        return True
-    if control.paused:
-        raise SuspendedError(make_pause_wait(ctx.task_id))
-    return False
+    return control
+
+
+def _add_snapshot(wait: Wait, name: str, *, is_approved: bool) -> Wait:
+    """Return the wait while a snapshot is running. After an approval, only the snapshot is left to wait for."""
+    if is_approved:
+        return Wait(WaitKind.OTHER, f"the snapshot {name} to end, before the approval takes effect")
+    reason = f"{wait.reason}; the snapshot {name} is running"
+    return Wait(wait.kind, reason, {**wait.evidence, RUNNING_SNAPSHOT: name})
 
 
 def _update_history(history: Mapping[str, object], members: Members, name: str) -> dict[str, object]:

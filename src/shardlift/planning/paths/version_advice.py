@@ -8,7 +8,7 @@ from dataclasses import replace
 from shardlift.messages.formatting import format_release
 from shardlift.model import Finding, PlannedHop, Severity, Version
 from shardlift.model.finding import Timing
-from shardlift.model.upgrade_periods import get_engine_of_version
+from shardlift.model.release_order import get_engine_of_version
 
 
 def is_advice_for_version(finding: Finding, version: Version | None) -> bool:

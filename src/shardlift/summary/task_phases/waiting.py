@@ -5,13 +5,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
+from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.quoting import command
 from shardlift.messages.remedy import Remedy, read_remedy
 from shardlift.messages.scripts import is_script
 from shardlift.model import SubStep, TaskKind, Wait, WaitAction, make_pause_wait
+from shardlift.model.snapshot import RUNNING_SNAPSHOT
 from shardlift.model.wait import CONNECTION_PROBLEM, IS_REPLICATED, SINGLE_COPIES
 from shardlift.planning.gates import GATES
-from shardlift.summary.data import ActionKind, Fact, Summary
+from shardlift.planning.snapshots import find_repository_obstacle
+from shardlift.summary.data import ActionKind, Fact, Summary, SummaryAction
 from shardlift.summary.facts import (
     describe_last_snapshot,
 )
@@ -145,8 +148,13 @@ class WaitingTaskSummarizer(TaskSummarizer):
         reason += " soon, because replicas are missing" * bool(missing)
         is_final = self.task.kind is TaskKind.UPGRADING
         gap = describe_insufficient_snapshots(cluster_state.snapshots) if is_final else ""
+        obstacle = self._find_snapshot_obstacle()
         take = command("shardlift snapshot create {}", self._cluster_name)
-        remedy = f"To take a snapshot first, run `{take}`"
+        remedy = self._describe_running_snapshot() or (
+            f"Shardlift cannot take a usable snapshot now, because {obstacle}"
+            if obstacle
+            else f"To take a snapshot first, run `{take}`"
+        )
         actions = [replace(approve, confirmation=gap and f"{gap}, and approval cannot be undone. {remedy}")]
         if can_reject:
             actions.append(self._make_action(ActionKind.REJECT, text("Reject {}", canary)))
@@ -154,9 +162,33 @@ class WaitingTaskSummarizer(TaskSummarizer):
         if not is_final:
             return self._build_summary(headline, detail, phase_fact, *actions, required_action="Yes", reason=reason)
         detail = join_text((detail, describe_point_of_no_return(cluster_state.snapshots, cluster_state.now)))
+        if not obstacle:
+            cluster_id = cluster_state.cluster.id
+            actions.append(SummaryAction(ActionKind.TAKE_SNAPSHOT, "Take a snapshot", take, cluster_id=cluster_id))
+        if gap or self._describe_running_snapshot():
+            detail = join_text((detail, as_message(to_sentence(remedy))))
         summary = self._build_summary(headline, detail, phase_fact, *actions, required_action="Yes", reason=reason)
-        return replace(
-            summary, facts=(*summary.facts, describe_last_snapshot(cluster_state.snapshots, cluster_state.now))
+        facts = (*summary.facts, describe_last_snapshot(cluster_state.snapshots, cluster_state.now))
+        return replace(summary, facts=facts, detail_commands=(take,) if gap and not obstacle else ())
+
+    def _describe_running_snapshot(self) -> str:
+        """Describe the snapshot that an approval would wait for. An unattended task's record may be out of date."""
+        name = self.task.waits.evidence.get(RUNNING_SNAPSHOT) if self.task.waits else None
+        if not name or self.cluster_state.unattended:
+            return ""
+        return f"The snapshot {name} is running, and an approval takes effect once it has ended"
+
+    def _find_snapshot_obstacle(self) -> str:
+        """Return why `snapshot create` would be refused, or would not provide a backup for the old version."""
+        coverage = self.cluster_state.snapshots
+        if self._describe_running_snapshot():
+            return "another snapshot is running"
+        if coverage is None or coverage.missing is None:
+            return "it could not read the repositories"
+        cluster = self.cluster_state.cluster
+        is_provisioned = get_cluster_type(cluster.driver).is_provisioned
+        return coverage.obstacle or find_repository_obstacle(
+            coverage.repositories, cluster.snapshots.bucket, is_provisioned=is_provisioned
         )
 
     def summarize_manual_step(self) -> Summary:

@@ -26,7 +26,7 @@ from shardlift.server.web.live import register_live_route, serve_live_page
 from shardlift.server.web.rendering import PageContent, make_download_response, render_content, render_full_page
 from shardlift.server.web.reports import build_task_context, build_task_report
 from shardlift.server.web.views.action_menu import MenuAction, find_next_node, format_cli_equivalent, list_menu_actions
-from shardlift.server.web.views.buttons import Button
+from shardlift.server.web.views.buttons import Button, build_button
 from shardlift.server.web.views.cluster import compare_canary_metrics, highlight_log_levels, select_log_excerpt
 from shardlift.server.web.views.history import LIMITS
 from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change
@@ -34,6 +34,7 @@ from shardlift.service.service import Service
 from shardlift.simulator import faults
 from shardlift.summary import state_loader, summaries
 from shardlift.summary.cluster_state import ClusterState
+from shardlift.summary.data import ActionKind
 from shardlift.summary.overview import needs_no_attention
 from shardlift.summary.phase import Phase
 from shardlift.summary.recovery_options import describe_insufficient_snapshots, describe_point_of_no_return
@@ -220,7 +221,7 @@ async def confirm_approval(visit: VisitorDep, task_id: str) -> Response:
     state, task = await _load_task_state(visit, task_id)
     if not _needs_confirmation(state):
         return RedirectResponse(f"/tasks/{task.id}", 303)
-    return _render_confirmation(visit, state, task, Form({}))
+    return await _render_confirmation(visit, state, task, Form({}))
 
 
 @router.post("/tasks/{task_id}/do/approve")
@@ -236,7 +237,7 @@ async def approve(visit: VisitorDep, task_id: str) -> Response:
     set_audit_action("approve", project_id=task.project_id, cluster_id=task.cluster_id, task_id=task.id)
     error = UsageError("this approval cannot be undone", field="sure", remedy="select the checkbox to confirm")
     form.add_error(visit, error, "sure")
-    return _render_confirmation(visit, state, task, form)
+    return await _render_confirmation(visit, state, task, form)
 
 
 def _needs_confirmation(state: ClusterState) -> bool:
@@ -244,7 +245,7 @@ def _needs_confirmation(state: ClusterState) -> bool:
     return is_upgrade and state.phase is Phase.APPROVAL and bool(describe_insufficient_snapshots(state.snapshots))
 
 
-def _render_confirmation(visit: Visitor, state: ClusterState, task: Task, form: Form) -> HTMLResponse:
+async def _render_confirmation(visit: Visitor, state: ClusterState, task: Task, form: Form) -> HTMLResponse:
     choice = MenuAction(
         "approve",
         "Approve the canary without a snapshot",
@@ -253,8 +254,20 @@ def _render_confirmation(visit: Visitor, state: ClusterState, task: Task, form: 
         f"/tasks/{task.id}/do/approve",
         confirmation_label="Yes, although this upgrade can never be undone",
     )
-    values = {"menu_actions": [choice], "cli_command": format_cli_equivalent(state), "back_url": f"/tasks/{task.id}"}
+    choices = [*await _list_snapshot_choices(visit, state), choice]
+    values = {"menu_actions": choices, "cli_command": format_cli_equivalent(state), "back_url": f"/tasks/{task.id}"}
     return form.render_page(visit, "actions.html", cluster_state=state, **values)
+
+
+async def _list_snapshot_choices(visit: Visitor, state: ClusterState) -> list[MenuAction]:
+    """Return the offer to take a snapshot, if the summary makes it."""
+    summary = await summaries.summarize_cluster(visit.service, state, may_act=True, may_rebuild=False)
+    explanation = "The old version can restore a snapshot that ends before the approval takes effect."
+    return [
+        MenuAction("snapshot", "Take a snapshot first", explanation, action.label, build_button(action).url, post=False)
+        for action in summary.actions
+        if action.kind is ActionKind.TAKE_SNAPSHOT
+    ]
 
 
 def render_actions_page(visit: Visitor, state: ClusterState, form: Form, back: str, only: str = "") -> HTMLResponse:

@@ -1,0 +1,190 @@
+"""The start of a snapshot, under the cluster lease: its checks, its request and its records."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from dataclasses import dataclass, replace
+
+import structlog
+
+from shardlift.engine.outcomes import UnknownOutcomeError
+from shardlift.engine.protocol import Engine
+from shardlift.errors import (
+    BusyError,
+    EngineError,
+    UsageError,
+)
+from shardlift.execution.backend import ClusterBackend
+from shardlift.execution.changes import ChangeSender
+from shardlift.execution.downtime.repositories import verify_repositories
+from shardlift.hosts.kinds import get_cluster_type
+from shardlift.messages.remedy import advise
+from shardlift.model import (
+    Cluster,
+    ObservedSnapshot,
+    Snapshot,
+    SnapshotState,
+)
+from shardlift.model.changes import ClusterChange, SnapshotResult, format_snapshot_subject
+from shardlift.model.cluster_objects import ClusterObjects
+from shardlift.model.snapshot import VerificationResult
+from shardlift.model.values.names import format_name_suggestion
+from shardlift.snapshots.listing import SnapshotLister
+from shardlift.snapshots.repository import (
+    add_repository,
+    fetch_repository_location,
+    require_working_repository,
+    resolve_repository,
+)
+from shardlift.snapshots.repository_verification import RepositoryVerifier
+from shardlift.store.encryption import EncryptionError
+from shardlift.store.leases import Lease
+from shardlift.store.rollback_journal import RollbackJournal
+from shardlift.store.snapshot_objects import SnapshotObjectStore
+from shardlift.store.snapshots import SnapshotNote, SnapshotStore
+from shardlift.store.store import Store
+from shardlift.timing.clock import Clock
+
+ALL_OBJECTS = "templates, pipelines, scripts, policies and aliases"
+_SNAPSHOTS_MAX = 500
+
+_log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True)
+class SnapshotStarter:
+    """Starts snapshots. It checks no permissions."""
+
+    snapshot_store: SnapshotStore
+    objects: SnapshotObjectStore
+    store: Store
+    backend: ClusterBackend
+    clock: Clock
+
+    async def start(
+        self,
+        lease: Lease,
+        cluster: Cluster,
+        engine: Engine,
+        name: str,
+        metadata: SnapshotNote,
+        *,
+        indices: str = "",
+        partial: bool = False,
+        before_sending: Callable[[str], Awaitable[None]] | None = None,
+    ) -> Snapshot:
+        """Start a snapshot. `before_sending` receives the repository's name once nothing else prevents it."""
+        repository = await resolve_repository(cluster, engine, writes=True)
+        journal = RollbackJournal(self.store.database, lease)
+        changes = ChangeSender.from_journal(journal, engine)
+        await changes.settle(format_snapshot_subject(name))
+        listed = await engine.list_snapshots(repository, ())
+        _require_no_conflict(cluster, name, listed)
+        names = {snapshot.name for snapshot in listed}
+        await self.check_snapshot_limit(cluster, names, name)
+        if get_cluster_type(cluster.driver).is_provisioned:
+            await add_repository(self.backend, changes, cluster)
+        await verify_repositories(engine, journal, repository)
+        verification = await self.verify_repository(cluster, engine, repository)
+        # Scheduled snapshots and restores go ahead, and so does an account that is not permitted to verify.
+        if not (metadata.automatic or partial or verification.skipped):
+            require_working_repository(cluster, repository, verification)
+        # Write the note first, so that an automatic snapshot still expires after a lost response or a crash.
+        await self.snapshot_store.write_note(cluster.id, name, metadata, names)
+        objects = await _read_objects(cluster, engine)
+        change = ClusterChange(
+            format_snapshot_subject(name), f"start the snapshot {name}", SnapshotResult(repository, name, exists=True)
+        )
+        if before_sending is not None:
+            await before_sending(repository)
+        try:
+            await changes.send(change, lambda: engine.take_snapshot(repository, name, indices or "*", partial=partial))
+        except UnknownOutcomeError as error:
+            error.remedy = advise("try again unless `shardlift snapshot list {}` shows {}", cluster.name, name)
+            raise
+        except EngineError as error:
+            if error.status == 404:  # noqa: PLR2004  # Not Found
+                known = sorted({copy.index for copy in await engine.fetch_shards()})
+                missing = next((index for index in indices.split(",") if "*" not in index and index not in known), "")
+                remedy = f"{format_name_suggestion(missing, known)}specify existing indices, or omit the option"
+                raise UsageError(error.message, field="indices", value=indices, remedy=remedy) from None
+            raise
+        if not cluster.snapshots.enabled:
+            await self.snapshot_store.enable(cluster.id)
+        started = await SnapshotLister(self.store, self.snapshot_store).find_snapshot(cluster, engine, name)
+        if started is None:
+            raise EngineError(f"the engine accepted snapshot {name}, but does not list it", remedy="try again")
+        skipped = await self._save_objects(cluster, started.observed, objects, listed)
+        recorded = await self.snapshot_store.update_verifications(
+            cluster.id, lambda known: known.add_snapshot(repository, started.observed)
+        )
+        (observed,) = recorded.mark_snapshots(repository, verification.location, [started.observed])
+        return replace(started, observed=observed, skipped=skipped)
+
+    async def _save_objects(
+        self,
+        cluster: Cluster,
+        snapshot: ObservedSnapshot,
+        objects: ClusterObjects | None,
+        others: Sequence[ObservedSnapshot],
+    ) -> tuple[str, ...]:
+        """Save the cluster's objects with the snapshot. Return those that could not be saved."""
+        if objects is None:
+            return (ALL_OBJECTS,)
+        try:
+            await self.objects.save(cluster, snapshot.uuid, objects, self.clock.now(), {other.uuid for other in others})
+        except (EncryptionError, UsageError) as error:
+            _log.warning("cannot save templates and aliases", cluster=cluster.name, error=error.message)
+            return (ALL_OBJECTS,)
+        return objects.unreadable
+
+    async def verify_repository(self, cluster: Cluster, engine: Engine, repository: str) -> VerificationResult:
+        verifier = RepositoryVerifier(self.snapshot_store, self.clock, cluster, engine)
+        return await verifier.verify(repository, await fetch_repository_location(cluster, engine))
+
+    async def check_snapshot_limit(self, cluster: Cluster, names: Collection[str], name: str | None = None) -> None:
+        """Raise UsageError if the cluster has reached the snapshot limit.
+
+        Only snapshots taken by Shardlift count. Lifecycle policies keep a snapshot for each mounted index, and those
+        could otherwise use up the limit.
+        """
+        own_count = len((await self.snapshot_store.load_snapshot_metadata(cluster.id)).keys() & names)
+        if own_count >= _SNAPSHOTS_MAX:
+            raise UsageError(
+                f"Shardlift has already taken {own_count} snapshots of {cluster.name}",
+                field="name",
+                value=name,
+                remedy=advise(
+                    "list them with `shardlift snapshot list {}`, and permanently delete an old one with "
+                    "`shardlift snapshot delete {} NAME`",
+                    cluster.name,
+                    cluster.name,
+                ),
+            )
+
+
+def _require_no_conflict(cluster: Cluster, name: str, listed: Sequence[ObservedSnapshot]) -> None:
+    running = next((snapshot.name for snapshot in listed if snapshot.state is SnapshotState.RUNNING), None)
+    if running is not None:
+        raise BusyError(
+            f"cluster {cluster.name} is taking the snapshot {running}",
+            field="cluster",
+            value=cluster.id,
+            remedy=advise("wait until `shardlift snapshot list {}` shows that it has finished", cluster.name),
+        )
+    if any(snapshot.name == name for snapshot in listed):
+        raise UsageError(
+            f"a snapshot named {name!r} already exists", field="name", value=name, remedy="choose a different name"
+        )
+
+
+async def _read_objects(cluster: Cluster, engine: Engine) -> ClusterObjects | None:
+    """Read the cluster's templates, pipelines and other objects, or return None on error.
+
+    A snapshot without them is better than no snapshot.
+    """
+    try:
+        return await engine.objects.read(cluster.engine)
+    except EngineError as error:
+        _log.warning("cannot read templates and aliases", cluster=cluster.name, error=error.message)
+        return None
