@@ -9,28 +9,50 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import BusyError
 from shardlift.messages.remedy import advise
-from shardlift.model import Cluster, ClusterStatus, TaskStatus
+from shardlift.model import Cluster, ClusterStatus
 from shardlift.model.job import JobKind
+from shardlift.model.running_task import RunningTask
 from shardlift.store.database import Database, write_rows
+from shardlift.store.running_tasks import find_running_task
 from shardlift.store.scheduling import ACTIVE_JOB
 from shardlift.store.tables import (
     cluster,
     job,
-    task,
 )
 
+_REMOVING = "it is being deleted"
 
-def make_task_conflict_error(cluster_id: str) -> BusyError:
+
+def advise_running_task(running: RunningTask | None, cluster_ref: str) -> str:
+    """Return the remedy for a request that conflicts with a task. `running` is None if its state is unknown.
+
+    A rejection depends on the state of the nodes, so only the status offers it.
+    """
+    if running is None:
+        return advise("`shardlift status {}` shows its progress, and whether it is waiting for approval", cluster_ref)
+    if running.is_ending:
+        return advise("wait for the task to end; `shardlift task watch {}` follows it", running.id)
+    if running.is_paused:
+        then = ", and then approve or reject its canary" if running.has_waiting_canary else ""
+        return advise("the task is paused: resume it with `shardlift task resume {}`{}", running.id, then)
+    if running.has_waiting_canary:
+        return advise(
+            "the task's canary is waiting for approval: `shardlift status {}` shows its health and whether you can "
+            "reject it, and `shardlift task approve {}` approves it",
+            cluster_ref,
+            running.id,
+        )
+    return advise("wait for the task or abort it; `shardlift task list {}` shows it", cluster_ref)
+
+
+def make_task_conflict_error(cluster_id: str, running: RunningTask | None = None) -> BusyError:
     """Return the error for a cluster that already has a RUNNING task."""
     return BusyError(
         "another task is running on this cluster",
         field="cluster",
         value=cluster_id,
-        remedy=advise("wait for the task or abort it; `shardlift task list {}` shows it", cluster_id),
+        remedy=advise_running_task(running, cluster_id),
     )
-
-
-_REMOVING = "it is being deleted"
 
 
 async def mark_cluster_available(database: Database, cluster_id: str, at: datetime) -> None:
@@ -74,7 +96,7 @@ def require_not_busy(cluster: Cluster) -> None:
             f"cluster {cluster.name} is busy: {cluster.busy_with}",
             field="cluster",
             value=cluster.id,
-            remedy=advise("wait for its task or abort it; `shardlift task list {}` shows it", cluster.name),
+            remedy=advise_running_task(cluster.running_task, cluster.name),
         )
 
 
@@ -85,20 +107,13 @@ async def require_available_in_transaction(connection: AsyncConnection, cluster_
         require_available(row.name, ClusterStatus(row.status))
 
 
-async def find_running_task(connection: AsyncConnection, cluster_id: str) -> str | None:
-    """Return the ID of the cluster's running task, if there is one."""
-    running = select(task.c.id).where(task.c.cluster_id == cluster_id, task.c.status == str(TaskStatus.RUNNING))
-    return await connection.scalar(running)
-
-
 async def require_idle_in_transaction(connection: AsyncConnection, target: Cluster) -> None:
-    task_id = await find_running_task(connection, target.id)
-    if task_id is not None:
+    if (running := await find_running_task(connection, target.id)) is not None:
         raise BusyError(
-            f"cluster {target.name} is busy: task {task_id} is running",
+            f"cluster {target.name} is busy: task {running.id} is running",
             field="cluster",
             value=target.name,
-            remedy=advise("wait for the task to finish, or run `shardlift task abort {} --watch`", task_id),
+            remedy=advise_running_task(running, target.name),
         )
     kinds = set(await connection.scalars(select(job.c.kind).where(job.c.cluster_id == target.id, ACTIVE_JOB)))
     if JobKind.UPGRADE in kinds:

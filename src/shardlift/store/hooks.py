@@ -14,10 +14,11 @@ from shardlift.errors import BusyError, EngineError, NotFoundError
 from shardlift.messages.remedy import advise
 from shardlift.model import Access, Cluster, TrafficHook
 from shardlift.model.containers import advise_adoption
-from shardlift.store.cluster_status import find_running_task
+from shardlift.store.cluster_status import advise_running_task
 from shardlift.store.codec import from_json, to_json
 from shardlift.store.database import Database, fetch_value
 from shardlift.store.encryption import Encryption, load_used_key_ids
+from shardlift.store.running_tasks import find_running_task
 from shardlift.store.tables import cluster, setting_change
 
 TRAFFIC = "traffic"
@@ -51,12 +52,12 @@ class HookStore:
             name = await connection.scalar(select(cluster.c.name).where(cluster.c.id == cluster_id))
             if name is None:
                 raise NotFoundError(f"cluster {cluster_id!r} not found", field="cluster", value=cluster_id)
-            if await find_running_task(connection, cluster_id) is not None:
+            if (running := await find_running_task(connection, cluster_id)) is not None:
                 raise BusyError(
                     f"the traffic hook of cluster {name} cannot be changed while a task is running",
                     field="cluster",
                     value=cluster_id,
-                    remedy=advise("wait for the task or abort it; `shardlift task list {}` shows it", name),
+                    remedy=advise_running_task(running, name),
                 )
             values: dict[str, Any] = {"traffic_hook": null(), "traffic_hook_sealed": None}
             if hook is not None:

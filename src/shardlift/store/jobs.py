@@ -12,12 +12,16 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import BusyError
-from shardlift.messages.remedy import advise
 from shardlift.model import Rebuild, Task, TaskStatus, Wait
 from shardlift.model.comparison import Comparison
 from shardlift.model.job import Job, JobKind, JobStatus, LastHop
 from shardlift.model.reindexing import RebuildResult
-from shardlift.store.cluster_status import find_running_task, make_task_conflict_error, require_available_in_transaction
+from shardlift.model.running_task import RunningTask
+from shardlift.store.cluster_status import (
+    advise_running_task,
+    make_task_conflict_error,
+    require_available_in_transaction,
+)
 from shardlift.store.codec import (
     decode_rebuild,
     decode_request,
@@ -34,6 +38,7 @@ from shardlift.store.database import Database, fetch_rows, fetch_value, write_ro
 from shardlift.store.earlier_paths import convert_routes_to_jobs
 from shardlift.store.journal import Journal
 from shardlift.store.leases import Lease
+from shardlift.store.running_tasks import find_running_task
 from shardlift.store.scheduling import ACTIVE_JOB, DUE_JOBS, build_due_job_params
 from shardlift.store.store import insert_task
 from shardlift.store.tables import job, route, task
@@ -196,8 +201,8 @@ async def abort_job(connection: AsyncConnection, job_id: str, at: datetime) -> N
     await connection.execute(update(job).where(*match).values(status=status, aborting=True, ended_at=at, **_NO_WAIT))
 
 
-def make_job_conflict_error(kind: JobKind, cluster_id: str, name: str) -> BusyError:
-    """Return the error for a cluster that already has a job of this kind."""
+def make_job_conflict_error(kind: JobKind, cluster_id: str, name: str, running: RunningTask | None = None) -> BusyError:
+    """Return the error for a cluster that already has a job of this kind. `running` is its task, if known."""
     if kind is JobKind.COMPARE:
         return BusyError(
             f"another comparison is running on cluster {name}",
@@ -216,14 +221,14 @@ def make_job_conflict_error(kind: JobKind, cluster_id: str, name: str) -> BusyEr
         f"an upgrade of cluster {name} is already in progress",
         field="cluster",
         value=cluster_id,
-        remedy=advise("wait for it to finish, or abort it; `shardlift status {}` shows it", name),
+        remedy=advise_running_task(running, name),
     )
 
 
 async def _insert_job(connection: AsyncConnection, new: Job) -> None:
     await require_available_in_transaction(connection, new.cluster_id)
-    if new.kind is not JobKind.UPGRADE and await find_running_task(connection, new.cluster_id) is not None:
-        raise make_task_conflict_error(new.cluster_id)
+    if new.kind is not JobKind.UPGRADE and (running := await find_running_task(connection, new.cluster_id)):
+        raise make_task_conflict_error(new.cluster_id, running)
     rebuilds = [encode_rebuild(rebuild) for rebuild in new.rebuilds]
     values = to_row(job, new, request=encode_request(new.request), rebuilds=rebuilds, results=None)
     # A worker of an earlier release must not rebuild for such a request, because it would copy protected indices.

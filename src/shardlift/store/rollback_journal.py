@@ -14,11 +14,12 @@ from shardlift.model import RollbackData, Task, TaskStatus
 from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.job import JobKind
 from shardlift.store.abandoned_history import load_upgrade_time, read_abandoned_histories, record_repositories
-from shardlift.store.cluster_status import find_running_task, make_task_conflict_error
+from shardlift.store.cluster_status import make_task_conflict_error
 from shardlift.store.codec import from_json, to_json
 from shardlift.store.database import Database, fetch_value
 from shardlift.store.jobs import abort_job
 from shardlift.store.journal import Journal, SettingChange, build_end_task_statement, load_undo_log
+from shardlift.store.running_tasks import find_running_task
 from shardlift.store.scheduling import ACTIVE_JOB, ROLLBACK_DATA
 from shardlift.store.store import insert_task
 from shardlift.store.tables import cluster, job, setting_change, task
@@ -59,8 +60,8 @@ class RollbackJournal(Journal):
         """
         async with self._open_fenced_transaction() as connection:
             await self._set_rollback_data(connection, None)
-            if idle and await find_running_task(connection, self.lease.cluster_id) is not None:
-                raise make_task_conflict_error(self.lease.cluster_id)
+            if idle and (running := await find_running_task(connection, self.lease.cluster_id)):
+                raise make_task_conflict_error(self.lease.cluster_id, running)
 
     async def _set_rollback_data(self, connection: AsyncConnection, text: str | None) -> None:
         await connection.execute(update(cluster).where(cluster.c.id == self.lease.cluster_id).values(kept=text))

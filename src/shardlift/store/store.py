@@ -18,7 +18,6 @@ from shardlift.model import Cluster, Node, Policy, StepStatus, SubStep, Task, Ta
 from shardlift.model.task import IMAGE_CHANGING_KINDS
 from shardlift.store.abandoned_history import IS_ROLLBACK, read_abandoned_histories
 from shardlift.store.cluster_status import (
-    find_running_task,
     make_task_conflict_error,
     require_available_in_transaction,
     require_idle_in_transaction,
@@ -36,7 +35,7 @@ from shardlift.store.codec import (
 )
 from shardlift.store.database import Database, fetch_column, fetch_rows, fetch_value, write_rows
 from shardlift.store.history import reclaim_space
-from shardlift.store.running_tasks import RUNNING_TASK_COLUMNS, read_running_tasks
+from shardlift.store.running_tasks import RUNNING_TASK_COLUMNS, find_running_task, read_running_tasks
 from shardlift.store.scheduling import SPARE, TASK_QUEUE, build_queue_params
 from shardlift.store.tables import (
     build_project_filter,
@@ -161,8 +160,8 @@ class Store:
     async def replace_cluster(self, new: Cluster) -> None:
         """Update an existing cluster and replace its nodes. Raises BusyError while a task is running on it."""
         async with self.database.write() as connection:
-            if await find_running_task(connection, new.id) is not None:
-                raise make_task_conflict_error(new.id)
+            if (running := await find_running_task(connection, new.id)) is not None:
+                raise make_task_conflict_error(new.id, running)
             preserved = {"traffic_hook", "snapshot_settings", "kept"}
             values = to_row(cluster, new, version=str(new.version))
             values = {name: value for name, value in values.items() if name not in preserved}
@@ -359,7 +358,14 @@ class Store:
                 await connection.execute(_RESET_BATCH, {"of_task": task_id})
                 return True
         except IntegrityError:
-            raise make_task_conflict_error((await self.load_task(task_id)).cluster_id) from None
+            busy = await self.load_cluster((await self.load_task(task_id)).cluster_id)
+            raise make_task_conflict_error(busy.id, busy.running_task) from None
+
+    async def find_superseding_task(self, task_id: str) -> str | None:
+        """Return the ID of a newer task that prevents a retry of this one."""
+        async with self.database.read() as connection:
+            newer: str | None = await connection.scalar(_SUPERSEDING_TASK, {"of_task": task_id})
+            return newer
 
     async def set_task_flags(
         self,

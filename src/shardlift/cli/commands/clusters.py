@@ -217,7 +217,7 @@ def _confirm_deletion(cluster: api.ClusterDocument) -> None:
             f"cluster {name} cannot be deleted: a task is running",
             field="cluster",
             value=name,
-            remedy=advise("wait for the task or abort it; `{}` shows it", command("shardlift task list {}", name)),
+            remedy=advise("`shardlift status {}` shows its progress, and whether it is waiting for approval", name),
         )
     consequence = (
         f"this deletes cluster {name}, its {pluralize(len(cluster['nodes']), 'node')}, and all its data and snapshots"

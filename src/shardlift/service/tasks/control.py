@@ -18,11 +18,9 @@ from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Image, Task, TaskKind, TaskStatus, Wait, WaitKind, describe_partial_progress
 from shardlift.model.requests import PolicyChange
 from shardlift.service.tasks.policies import apply_policy_change
+from shardlift.store.cluster_status import advise_running_task
 from shardlift.store.store import Store, set_policy
 from shardlift.timing.clock import Clock
-
-_NEW_UPGRADE_REMEDY = "start a new upgrade for the remaining nodes"
-_NO_RETRY_REMEDIES = {TaskStatus.RUNNING: "wait for it to finish", TaskStatus.SUCCESS: "no action is needed"}
 
 
 class TaskControl:
@@ -48,14 +46,14 @@ class TaskControl:
 
     async def pause(self, task: Task) -> None:
         """Pause a RUNNING task before its next node, or immediately if its canary is waiting for approval."""
-        require_task_in_progress(task, "paused")
+        await require_task_in_progress(self._store, task, "paused")
         if not task.paused:
             await self._store.set_task_flags(task.id, paused=True)
 
     async def resume(self, task: Task) -> None:
         """Resume a paused task. It continues when it reaches the front of the queue."""
         if not task.rejected or task.aborting:  # Restoring a backup also pauses tasks with a pending rejection.
-            require_task_in_progress(task, "resumed")
+            await require_task_in_progress(self._store, task, "resumed")
         if task.paused:
             await self._store.set_task_flags(task.id, paused=False, resumed_at=self._clock.now())
 
@@ -66,11 +64,11 @@ class TaskControl:
         """
         if task.approved and task.status is TaskStatus.SUCCESS:
             return
-        require_task_in_progress(task, "approved")
+        await require_task_in_progress(self._store, task, "approved")
         if not any(node.canary for node in task.plan.nodes):
             raise RefusedError(
                 f"task {task.id} has no canary to approve",
-                remedy=advise("no approval is needed; `shardlift upgrade --canary` makes the first node a canary"),
+                remedy="no approval is needed; the option --canary makes the first node of a new task a canary",
             )
         if not task.approved:
             await self._store.set_task_flags(task.id, approved=True, resumed_at=self._clock.now())
@@ -83,7 +81,7 @@ class TaskControl:
         """
         policy = apply_policy_change(task.policy, change)
         if task.status is not TaskStatus.FAILED or task.aborting:
-            require_task_in_progress(task, "given a different policy")
+            await require_task_in_progress(self._store, task, "given a different policy")
         if change.canary and not task.policy.canary:
             raise UsageError(
                 f"task {task.id} was planned without a canary",
@@ -98,9 +96,8 @@ class TaskControl:
         if not await set_policy(
             self._store.database, task.id, changed, approved=change.canary is False, at=self._clock.now()
         ):
-            raise RefusedError(
-                f"task {task.id} has already ended", remedy="start a new upgrade for any remaining nodes"
-            )
+            remedy = await advise_next_step(self._store, await self._store.load_task(task.id))
+            raise RefusedError(f"task {task.id} has already ended", remedy=remedy)
 
     async def retry(self, task: Task) -> None:
         """Continue a FAILED task from its failed sub-step, even if it was paused."""
@@ -115,7 +112,7 @@ class TaskControl:
             raise RefusedError(
                 f"task {task.id} is {task.status}{' and was aborted' if task.aborting else ''}; only a FAILED task "
                 "that was not aborted can be retried",
-                remedy=(not task.aborting and _NO_RETRY_REMEDIES.get(task.status)) or _NEW_UPGRADE_REMEDY,
+                remedy=await advise_next_step(self._store, task),
             )
 
     async def abort(self, task: Task) -> None:
@@ -161,16 +158,26 @@ def _require_not_rejected(task: Task, action: str) -> None:
         )
 
 
-def require_task_in_progress(task: Task, action: str) -> None:
+async def require_task_in_progress(store: Store, task: Task, action: str) -> None:
     """Raise RefusedError if the task has ended or is about to end."""
     _require_not_rejected(task, action)
     if task.status is TaskStatus.RUNNING and not task.aborting:
         return
+    state = "being aborted" if task.status is TaskStatus.RUNNING else str(task.status)
+    raise RefusedError(f"task {task.id} cannot be {action}: it is {state}", remedy=await advise_next_step(store, task))
+
+
+async def advise_next_step(store: Store, task: Task) -> str:
+    """Return the remedy for a request that the task's state refuses. The service accepts its commands in that state."""
+    if task.status is TaskStatus.SUCCESS:
+        return "no action is needed"
+    cluster = await store.load_cluster(task.cluster_id)
     if task.status is TaskStatus.RUNNING:
-        remedy = "wait for it to stop at the next safe point"
-    elif task.status is TaskStatus.FAILED and not task.aborting:
-        remedy = advise("run `shardlift task retry {}` to continue from the failed sub-step", task.id)
-    else:
-        remedy = "start a new upgrade for any remaining nodes"
-    state = "being aborted" if task.aborting and task.status is TaskStatus.RUNNING else str(task.status)
-    raise RefusedError(f"task {task.id} cannot be {action}: it is {state}", remedy=remedy)
+        return advise_running_task(cluster.running_task, cluster.name)
+    if cluster.running_task is not None or await store.find_superseding_task(task.id):
+        return advise("the cluster has another task; `shardlift status {}` shows its state", cluster.name)
+    if task.can_continue:
+        return advise("run `shardlift task retry {}` to continue from the failed sub-step", task.id)
+    if task.kind is TaskKind.UPGRADING:
+        return "start a new upgrade for any remaining nodes"
+    return advise("`shardlift status {}` shows what is left to do", cluster.name)

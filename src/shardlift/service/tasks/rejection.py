@@ -13,7 +13,7 @@ from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Image, NodePlan, StepStatus, SubStep, Task, TaskKind, TaskStatus, WaitKind
 from shardlift.planning.rejection import FINISH_UPGRADE_REMEDY
-from shardlift.service.tasks.control import require_task_in_progress
+from shardlift.service.tasks.control import advise_next_step, require_task_in_progress
 from shardlift.store.rejection import request_rejection
 from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
@@ -32,9 +32,9 @@ class RejectionService:
 
         Raises RefusedError, without changing anything, if the canary cannot be rejected.
         """
-        if _is_rejected(task):
+        if await _is_rejected(self._store, task):
             return
-        canary = _require_canary_awaiting_approval(task)
+        canary = await _require_canary_awaiting_approval(self._store, task)
         cluster = await self._store.load_cluster(task.cluster_id)
         old = self._get_previous_image(cluster, task, canary)
         await self._require_revertible(cluster, task, canary, old)
@@ -48,8 +48,8 @@ class RejectionService:
                 ) from None
         if not await request_rejection(self._store.database, task.id, self._clock.now()):
             current = await self._store.load_task(task.id)
-            if not _is_rejected(current):
-                _require_canary_awaiting_approval(current)
+            if not await _is_rejected(self._store, current):
+                await _require_canary_awaiting_approval(self._store, current)
                 raise _make_rejection_error(
                     canary, "its task changed after the request", "check the task status, then try again"
                 )
@@ -83,7 +83,7 @@ class RejectionService:
             raise _make_rejection_error(canary, obstacle.reason, obstacle.remedy)
 
 
-def _is_rejected(task: Task) -> bool:
+async def _is_rejected(store: Store, task: Task) -> bool:
     """Return whether a request to reject the canary has already been accepted.
 
     `task` can be the upgrade task or the rejection task. After a rejection, looking up a task by cluster name finds the
@@ -91,25 +91,31 @@ def _is_rejected(task: Task) -> bool:
     """
     if task.kind is TaskKind.REJECTING:
         if task.status is not TaskStatus.SUCCESS:
-            require_task_in_progress(task, "rejected again")
+            await require_task_in_progress(store, task, "rejected again")
         return True
     return task.rejected
 
 
-def _require_canary_awaiting_approval(task: Task) -> NodePlan:
+async def _require_canary_awaiting_approval(store: Store, task: Task) -> NodePlan:
     """Return the task's canary. Raises RefusedError unless it is waiting for approval."""
+    if task.status is TaskStatus.SUCCESS and task.kind is TaskKind.UPGRADING:
+        raise RefusedError(
+            f"task {task.id} cannot be rejected: it has succeeded",
+            remedy=advise("to return to the old version, see `shardlift docs recovery`"),
+        )
     canary = task.plan.canary
     if canary is None or task.kind is not TaskKind.UPGRADING:
         lacks = "canary to reject" if canary is None else "old version to revert to, because it is not an upgrade"
+        remedy = advise("run `shardlift task abort {}` to end the task and leave its nodes as they are", task.id)
+        is_abortable = task.status is TaskStatus.RUNNING and not task.aborting
         raise RefusedError(
-            f"task {task.id} has no {lacks}",
-            remedy=advise("run `shardlift task abort {}` to end the task and leave its nodes as they are", task.id),
+            f"task {task.id} has no {lacks}", remedy=remedy if is_abortable else await advise_next_step(store, task)
         )
     if task.approved:
         raise _make_rejection_error(
             canary, "it has already been approved", "finish the upgrade, or restore a snapshot into a new cluster"
         )
-    require_task_in_progress(task, "rejected")
+    await require_task_in_progress(store, task, "rejected")
     rejoins = task.get_node_steps(canary.name)[SubStep.CLUSTER_REJOIN].status is StepStatus.RUNNING
     if not rejoins or task.waits is None or task.waits.kind not in {WaitKind.APPROVAL, WaitKind.PAUSE}:
         raise _make_rejection_error(
