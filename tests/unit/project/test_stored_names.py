@@ -29,6 +29,7 @@ from shardlift.store.journal import SettingChange
 from shardlift.store.keys import Key, KeyRow
 from shardlift.store.notices import NoticeRow
 from shardlift.store.sessions import SessionRow
+from shardlift.store.snapshot_requests import SnapshotRequest
 from shardlift.store.snapshots import SnapshotNote
 
 ROOT = Path(__file__).parents[3]
@@ -50,6 +51,7 @@ STORED = (
     SessionRow,
     SettingChange,
     SnapshotNote,
+    SnapshotRequest,
     model.Task,
     TimeSeries,
     model.TrafficHook,
