@@ -9,10 +9,12 @@ from dataclasses import replace
 
 import pytest
 
+from shardlift.engine.outcomes import UnknownOutcomeError
 from shardlift.errors import BusyError, EngineError, UsageError
 from shardlift.model import EXCLUDE_NAME, ObservedSnapshot, SnapshotSettings, SnapshotState, Strategy, Task, WaitKind
 from shardlift.model.requests import RestartRequest, UpgradeKind, UpgradeRequest
 from shardlift.model.snapshot import VerificationStatus
+from shardlift.simulator import snapshots
 from shardlift.simulator.builder import make_sim_image
 from shardlift.simulator.entities import MIB, IndexSpec
 from shardlift.summary import state_loader, summaries
@@ -272,6 +274,22 @@ async def test_next_process_finishes_request_after_crash(lab: SimulationLab, tas
     await lab.service.approve(task.id)
     await lab.finish_upgrade(task)
     assert (await fetch_ended_snapshot(lab)).can_restore_into(OLD.version)
+
+
+async def test_snapshot_that_starts_after_its_request_was_given_up_is_marked(lab: SimulationLab, task: Task) -> None:
+    def time_out(when: str, call: str, _where: str) -> None:
+        if (when, call) == ("before", "take_snapshot"):
+            raise UnknownOutcomeError("timed out")
+
+    lab.fault = time_out
+    async with hold_lease_in_runner(lab):
+        with pytest.raises(EngineError, match=r"timed out|may still"):
+            await start_snapshot(lab)
+        await lab.clock.sleep(SNAPSHOT_S)
+        lab.world.advance()
+        snapshots.start_snapshot(lab.world, "last", "*")
+        assert (await fetch_ended_snapshot(lab)).required_version == "3.4.0"
+        assert (await lab.reload_task(task)).waits.kind is WaitKind.APPROVAL
 
 
 async def test_failed_read_after_start_does_not_lose_snapshot(lab: SimulationLab, task: Task) -> None:

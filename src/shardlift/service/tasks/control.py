@@ -173,7 +173,9 @@ async def advise_next_step(store: Store, task: Task) -> str:
         return "no action is needed"
     cluster = await store.load_cluster(task.cluster_id)
     if task.status is TaskStatus.RUNNING:
-        return advise_running_task(cluster.running_task, cluster.name)
+        running = cluster.running_task
+        is_working = running is not None and not (running.is_ending or running.is_paused or running.has_waiting_canary)
+        return "wait for it to finish" if is_working else advise_running_task(running, cluster.name)
     if cluster.running_task is not None or await store.find_superseding_task(task.id):
         return advise("the cluster has another task; `shardlift status {}` shows its state", cluster.name)
     if task.can_continue:

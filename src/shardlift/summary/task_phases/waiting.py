@@ -165,7 +165,8 @@ class WaitingTaskSummarizer(TaskSummarizer):
         if not obstacle:
             cluster_id = cluster_state.cluster.id
             actions.append(SummaryAction(ActionKind.TAKE_SNAPSHOT, "Take a snapshot", take, cluster_id=cluster_id))
-        if gap or self._describe_running_snapshot():
+        is_listed = cluster_state.snapshots is not None and cluster_state.snapshots.missing is not None
+        if (gap and is_listed) or self._describe_running_snapshot():  # a failed listing is already reported
             detail = join_text((detail, as_message(to_sentence(remedy))))
         summary = self._build_summary(headline, detail, phase_fact, *actions, required_action="Yes", reason=reason)
         facts = (*summary.facts, describe_last_snapshot(cluster_state.snapshots, cluster_state.now))
