@@ -6,11 +6,10 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from shardlift.model import ObservedSnapshot, SnapshotState, Task, Version
+from shardlift.model import ObservedSnapshot, Task, Version
 from shardlift.model.host_report import parse_version
 from shardlift.model.plan import PriorSnapshots
-from shardlift.model.snapshot import VerificationStatus
-from shardlift.model.upgrade_periods import can_restore, get_release_order
+from shardlift.model.release_order import get_release_order
 
 SnapshotsByName = Mapping[str, ObservedSnapshot]
 
@@ -50,7 +49,7 @@ def find_restore_point(task: Task, listed: SnapshotsByName | None) -> RestorePoi
         return None
     if listed is None:
         return RestorePoint(version, recorded.snapshots, recorded.ended_at, recorded.missing, is_verified=False)
-    usable = {name: snapshot for name, snapshot in listed.items() if _is_usable(snapshot, version)}
+    usable = {name: snapshot for name, snapshot in listed.items() if snapshot.can_restore_into(version)}
     newer = [snapshot for snapshot in usable.values() if _was_taken_during(snapshot, task)]
     newer.sort(key=lambda snapshot: snapshot.started_at or task.created_at, reverse=True)
     needed = _drop_superseded([*newer, *(usable[name] for name in recorded.snapshots if name in usable)])
@@ -71,7 +70,7 @@ def find_point_before_rebuild(
     if (version := get_source_version(task)) is None:
         return None
     for snapshot in (listed[name] for name in reversed(names) if name in listed):
-        if _is_usable(snapshot, version) and not set(rebuilt).isdisjoint(snapshot.indices):
+        if snapshot.can_restore_into(version) and not set(rebuilt).isdisjoint(snapshot.indices):
             return RestorePoint(version, (snapshot.name,), snapshot.ended_at, is_before_rebuild=True)
     return None
 
@@ -84,11 +83,6 @@ def drop_repeated_points(points: Iterable[RestorePoint]) -> list[RestorePoint]:
         if not kept or not known.issuperset((*point.snapshots, *point.lost)):
             kept.append(point)
     return kept
-
-
-def _is_usable(snapshot: ObservedSnapshot, version: Version) -> bool:
-    is_suspect = snapshot.unsafe or snapshot.foreign or snapshot.verification is VerificationStatus.FAILED
-    return snapshot.state is SnapshotState.SUCCESS and not is_suspect and can_restore(version, snapshot)
 
 
 def _was_taken_during(snapshot: ObservedSnapshot, task: Task) -> bool:

@@ -87,7 +87,8 @@ def _iter_remaining_steps(record: UpgradeRecord) -> Iterator[Step]:
         left = following and get_source_version(following)
         for finding in task.plan.findings:
             if task is not record.tasks[0] and _is_due_before_approval(finding, task):
-                yield _build_step(finding, finding.remedy)
+                step = _build_step(finding, finding.remedy)
+                yield replace(step, title=text("Before you approve: {}", step.title))
             elif finding.afterward and not (left and str(left) in finding.afterward):
                 yield _build_step(finding, finding.afterward)
     for result in record.rebuilds:

@@ -346,11 +346,12 @@ def make_check_upgrade_action(cluster: Cluster, label: str, image: str) -> Summa
     return SummaryAction(ActionKind.CHECK_UPGRADE, label, cli_command, main=True, cluster_id=cluster.id, image=image)
 
 
-def create_finding_step(finding: Mapping[str, Any]) -> Step:
+def create_finding_step(finding: Mapping[str, Any], *, with_evidence: bool = False) -> Step:
     """Build an operator step from a stored finding."""
     title = as_message(f"{finding['subject']}: {finding['reason']}")
     remedy = read_remedy(finding)
-    return Step(title, as_message(to_sentence(remedy)), commands=remedy.commands)
+    evidence = f"Evidence: {finding['evidence'].rstrip('.')}. " if with_evidence and finding["evidence"] else ""
+    return Step(title, as_message(evidence + to_sentence(remedy)), commands=remedy.commands)
 
 
 def is_blocked_by_old_indices(cluster_state: ClusterState) -> bool:
@@ -468,7 +469,7 @@ def _summarize_blocked_path(
         )
     retry_at = None if cluster_state.unattended else path.look_at
     retry_note = text("Shardlift will retry {}.", format_time_phrase(retry_at, cluster_state.now)) if retry_at else ""
-    steps = tuple(create_finding_step(finding) for finding in finding_list)
+    steps = tuple(create_finding_step(finding, with_evidence=True) for finding in finding_list)
     return replace(
         summary,
         sentence=text("{} is waiting for {}: it cannot be upgraded to {} yet", cluster.name, audience, target),

@@ -45,6 +45,8 @@ from shardlift.simulator.builder import make_sim_image
 from shardlift.simulator.driver import SimDriver
 from shardlift.store.journal import Journal
 from shardlift.summary.check_loader import summarize_upgrade_check
+from shardlift.summary.state_loader import load_cluster_state
+from shardlift.summary.summaries import summarize_cluster
 from tests.support.clusters.worlds import NEW, OLD, SimulationLab
 
 VIRTUAL_TIME = True
@@ -336,6 +338,9 @@ async def test_failed_rehearsal_precedes_the_snapshot_and_leaves_the_upgrade_pen
     path = await slow.service.upgrade_paths.load_latest(slow.cluster)
     assert (path.status, path.waits.rules) == (UpgradePathStatus.RUNNING, ("target_starts",))
     assert not slow.world.snapshots
+    state = await load_cluster_state(slow.service, slow.cluster)
+    (step,) = (await summarize_cluster(slow.service, state, may_act=True, may_rebuild=True)).steps
+    assert SlowPreparationDriver.cause in step.text
 
 
 @pytest.mark.slow

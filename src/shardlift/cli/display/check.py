@@ -59,8 +59,8 @@ def render_check_report(
     add_plan(output, hops[0], "Plan of hop 1" if path_hops[1:] else "Plan")
     output.add_blank_line().add_fields(format_summary_facts(summary)).add_blank_line()
     _add_passed_check_count(output, hops)
-    for page in dict.fromkeys(filter(None, (hop.get("read_first") for hop in hops))):
-        output.text(page, lead="Breaking changes: ", hanging_indent=2)
+    if pages := dict.fromkeys(filter(None, (hop.get("read_first") for hop in hops))):
+        output.text(" and ".join(pages), lead="Breaking changes: ", hanging_indent=2)
     return output
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -35,6 +36,7 @@ _PROMPTS = {
 SNAPSHOT_KEY = "s"
 _SNAPSHOT_PROMPT = f"Press {SNAPSHOT_KEY} to take a snapshot first."
 _RESERVED_LINES = 5  # two for the nodes, and a blank line before the health, the details and the prompt
+_AGE = re.compile(r"\b\d{1,4} (?:minute|hour|day)s? old")  # a snapshot that gets older is no reason to print again
 _MAX_LISTED_NODES = 12
 _WAITS_SHOWN = 3  # with more active nodes, each is limited to one line
 
@@ -128,10 +130,11 @@ class TaskView:
         if summary["detail"]:
             needs.text(get_summary_detail(summary))
         add_next_steps(needs.add_blank_line(), summary, self.tracker.summarized_task)
+        words = " ".join(word for line in needs.lines for word in str(line).split())
         # The view would move a long line out of its script.
         if len(needs.lines) <= width and not any(map(is_script, summary["commands"])):
             output.add_blank_line().lines.extend(needs.lines)
-        elif (text := "".join(map(str, needs.lines))) != self._printed:
+        elif (text := _AGE.sub("", words)) != self._printed:
             self._printed = text
             needs.print()
 
