@@ -174,6 +174,7 @@ async def test_refused_before_wait_and_after_approval(lab: SimulationLab) -> Non
         await start_snapshot(lab)
 
 
+@pytest.mark.databases
 async def test_error_reaches_client_and_task_keeps_waiting(lab: SimulationLab, task: Task) -> None:
     async with hold_lease_in_runner(lab):
         await start_snapshot(lab)
@@ -185,6 +186,7 @@ async def test_error_reaches_client_and_task_keeps_waiting(lab: SimulationLab, t
 
 
 @pytest.mark.usefixtures("task")
+@pytest.mark.databases
 async def test_request_is_withdrawn_if_holder_never_answers(lab: SimulationLab) -> None:
     async with lab.service.leases.hold(lab.cluster.id):
         with pytest.raises(BusyError, match="has not started the snapshot"):
@@ -224,6 +226,7 @@ async def test_marked_if_canary_receives_shard(lab: SimulationLab) -> None:
     assert (await fetch_ended_snapshot(lab)).required_version == "3.4.0"
 
 
+@pytest.mark.databases
 async def test_approval_takes_effect_after_snapshot(lab: SimulationLab, task: Task, wording) -> None:
     await start_snapshot(lab)
     await lab.service.approve(task.id)
