@@ -248,9 +248,9 @@ async def fetch_cluster_details(
     if cluster_state.reading.health is None:
         return None
     members = frozenset(node.ephemeral_id for node in cluster_state.reading.nodes)
-    return await service.monitor.fetch_cached(
-        ("survey", cluster_state.cluster.id, hash(members)), query_details, STALE_S / 2, timeout_s
-    )
+    master = await fetch_elected_master(service, cluster_state) if cluster_state.phase is Phase.APPROVAL else None
+    key = "survey", cluster_state.cluster.id, hash((members, master, cluster_state.cluster.upgrade_periods))
+    return await service.monitor.fetch_cached(key, query_details, STALE_S / 2, timeout_s)
 
 
 def list_reachable_releases(service: Service, cluster: Cluster) -> list[tuple[Image, int]]:

@@ -325,6 +325,22 @@ async def test_summary_offers_snapshot(lab: SimulationLab) -> None:
     assert f"`{offer.command}`" in summary.detail
 
 
+async def test_cached_summary_notices_new_master(lab: SimulationLab, task: Task) -> None:
+    assert advises_snapshot(await summarize(lab))
+    elect(lab, task.total[0])
+    await lab.clock.sleep(2)
+    assert not advises_snapshot(await summarize(lab))
+
+
+@pytest.mark.usefixtures("task")
+async def test_cached_summary_notices_new_snapshot(lab: SimulationLab) -> None:
+    assert (await summarize(lab)).actions[0].confirmation
+    await lab.service.snapshots.create(lab.cluster, "last", indices="index-0")
+    await lab.clock.sleep(10)
+    await fetch_snapshots(lab)
+    assert "The others are in last" in (await summarize(lab)).detail
+
+
 @pytest.mark.parametrize("obstacle", ["master", "shard", "running"])
 async def test_summary_gives_reason_instead_of_refused_command(
     lab: SimulationLab, task: Task, obstacle: str, wording

@@ -295,7 +295,7 @@ class Upgrades:
         """Raise BusyError if an upgrade path has work left."""
         for job in await self._jobs.list_active(JobKind.UPGRADE, cluster.id):
             if not job.has_finished_all_hops:
-                raise make_job_conflict_error(JobKind.UPGRADE, cluster.id, cluster.name)
+                raise make_job_conflict_error(JobKind.UPGRADE, cluster.id, cluster.name, cluster.running_task)
 
     def _make_job(self, upgrade: ResolvedUpgrade) -> Job:
         cluster = upgrade.cluster
