@@ -20,7 +20,7 @@ from shardlift.planning.rules.read_only_indices import list_read_only_indices
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import Changes, Step, Summary, WayBack
 from shardlift.summary.phase import Phase
-from shardlift.summary.upgrade_record import UpgradeRecord
+from shardlift.summary.whole_upgrade import WholeUpgrade
 from shardlift.summary.wording import (
     as_message,
     format_count,
@@ -32,21 +32,21 @@ from shardlift.summary.wording import (
 )
 
 
-def add_aftermath(summary: Summary, cluster_state: ClusterState, record: UpgradeRecord | None) -> Summary:
-    if record is None:
+def add_aftermath(summary: Summary, cluster_state: ClusterState, upgrade: WholeUpgrade | None) -> Summary:
+    if upgrade is None:
         return summary
-    ways_back = tuple(_describe_way_back(point, cluster_state) for point in record.restore_points)
+    ways_back = tuple(_describe_way_back(point, cluster_state) for point in upgrade.restore_points)
     last_resort = None
     if ways_back and cluster_state.phase is Phase.DONE:
         latest = next((way for way in reversed(ways_back) if way.snapshots), ways_back[-1])
-        title = "The way back after that" if record.tasks[-1].plan.keeps else "The way back"
+        title = "The way back after that" if upgrade.tasks[-1].plan.keeps else "The way back"
         last_resort = Step(title, latest.text, commands=latest.commands)
     return replace(
         summary,
         ways_back=ways_back,
         last_resort=last_resort,
-        afterward=tuple(dict.fromkeys(_iter_remaining_steps(record))),
-        changes=tuple(changes for changes in _iter_changes(record) if changes.lines),
+        afterward=tuple(dict.fromkeys(_iter_remaining_steps(upgrade))),
+        changes=tuple(changes for changes in _iter_changes(upgrade) if changes.lines),
     )
 
 
@@ -80,18 +80,18 @@ def _describe_way_back(point: RestorePoint, cluster_state: ClusterState) -> WayB
 # What is left to do
 
 
-def _iter_remaining_steps(record: UpgradeRecord) -> Iterator[Step]:
+def _iter_remaining_steps(upgrade: WholeUpgrade) -> Iterator[Step]:
     """Yield the steps of all hops. Advice that names a version is omitted once the cluster has moved on from it."""
-    tasks = record.completing_tasks
+    tasks = upgrade.completing_tasks
     for task, following in zip_longest(tasks, tasks[1:]):
         left = following and get_source_version(following)
         for finding in task.plan.findings:
-            if task is not record.tasks[0] and _is_due_before_approval(finding, task):
+            if task is not upgrade.tasks[0] and _is_due_before_approval(finding, task):
                 step = _build_step(finding, finding.remedy)
                 yield replace(step, title=text("Before you approve: {}", step.title))
             elif finding.afterward and not (left and str(left) in finding.afterward):
                 yield _build_step(finding, finding.afterward)
-    for result in record.rebuilds:
+    for result in upgrade.rebuilds:
         if result.warning:
             yield Step(text("The rebuild of {} has a warning", result.index), as_message(to_sentence(result.warning)))
 
@@ -111,17 +111,17 @@ def _build_step(finding: Finding, advice: str) -> Step:
 # What has changed
 
 
-def _iter_changes(record: UpgradeRecord) -> Iterator[Changes]:
-    yield Changes("Renamed indices", _list_renames(record.rebuilds), UPDATE_DELETION_JOBS)
-    findings = [finding for task in record.completing_tasks for finding in task.plan.findings]
+def _iter_changes(upgrade: WholeUpgrade) -> Iterator[Changes]:
+    yield Changes("Renamed indices", _list_renames(upgrade.rebuilds), UPDATE_DELETION_JOBS)
+    findings = [finding for task in upgrade.completing_tasks for finding in task.plan.findings]
     yield Changes("Read-only indices", list_read_only_indices(findings))
-    edits = dict.fromkeys(edit for task in record.tasks for edit in _list_edits(task, record))
+    edits = dict.fromkeys(edit for task in upgrade.tasks for edit in _list_edits(task, upgrade))
     yield Changes("Configuration edits", tuple(edits), to_sentence(EDITS_REMEDY))
 
 
-def _list_edits(task: Task, record: UpgradeRecord) -> Sequence[str]:
+def _list_edits(task: Task, upgrade: WholeUpgrade) -> Sequence[str]:
     """Return a task's edits. Its sub-steps have them if it has ended early, or was stored before any host was read."""
-    if task in record.completing_tasks and (edits := list_configuration_edits(task.plan.findings)):
+    if task in upgrade.completing_tasks and (edits := list_configuration_edits(task.plan.findings)):
         return edits
     restored = (row.evidence.get("translated") for row in task.steps if row.order == SubStep.CONFIGURATION_RESTORATION)
     return [str(edit) for edits_of_node in restored if isinstance(edits_of_node, list) for edit in edits_of_node]

@@ -30,7 +30,7 @@ from shardlift.summary.rollback_data import list_rollback_options
 from shardlift.summary.state_loader import attach_recovery_task, find_target_image
 from shardlift.summary.task_summary import summarize_task
 from shardlift.summary.unattended import describe_unattended_task, summarize_unattended_task
-from shardlift.summary.upgrade_record import load_upgrade_record
+from shardlift.summary.whole_upgrade import load_whole_upgrade
 from shardlift.summary.wording import join_text
 
 _RECORDS_MAX = 200
@@ -69,7 +69,7 @@ async def summarize_task_or_upgrade_path(
     """
     summary = await _select_summary(service, cluster_state, records, may_act=may_act, may_rebuild=may_rebuild)
     summary = describe_canary_problem(add_kibana_reminder(summary, cluster_state), cluster_state)
-    summary = add_aftermath(summary, cluster_state, await load_upgrade_record(service, cluster_state))
+    summary = add_aftermath(summary, cluster_state, await load_whole_upgrade(service, cluster_state))
     if cluster_state.is_interrupted:
         summary = _add_connection_steps(summarize_unattended_task(cluster_state, summary.actions), cluster_state)
     elif cluster_state.unattended:

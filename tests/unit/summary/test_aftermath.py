@@ -21,7 +21,7 @@ from shardlift.model.plan import PriorSnapshots
 from shardlift.planning.paths.version_advice import defer_advice
 from shardlift.planning.restore_points import find_restore_point
 from shardlift.summary.aftermath import add_aftermath
-from shardlift.summary.upgrade_record import UpgradeRecord
+from shardlift.summary.whole_upgrade import WholeUpgrade
 from tests.support.clusters.samples import IMAGE
 from tests.support.clusters.summaries import STEPS, make_cluster_state, render_plain_text, summarize_sample_task
 
@@ -33,8 +33,8 @@ def test_successful_upgrade_repeats_its_snapshot_and_the_remaining_request() -> 
     backup = PriorSnapshots(("nightly",), state.now - timedelta(hours=3))
     plan = replace(state.task.plan, findings=(replace(finding, afterward=f"send {request}"),), backup=backup)
     state = replace(state, task=replace(state.task, plan=plan))
-    record = UpgradeRecord([state.task], [], [find_restore_point(state.task, None)])
-    summary = add_aftermath(summarize_sample_task(state), state, record)
+    upgrade = WholeUpgrade([state.task], [], [find_restore_point(state.task, None)])
+    summary = add_aftermath(summarize_sample_task(state), state, upgrade)
     assert [step.commands for step in summary.afterward] == [(request,)]
     assert all(part in render_plain_text(summary.last_resort.text) for part in ("nightly", "3 hours old"))
 
@@ -46,8 +46,8 @@ def summarize_two_hops(first_findings, second_findings, **second_changes):
         replace(state.task, plan=replace(state.task.plan, findings=findings))
         for findings in (first_findings, second_findings)
     )
-    record = UpgradeRecord([first, replace(second, **second_changes)], [], [])
-    return add_aftermath(summarize_sample_task(state), state, record)
+    upgrade = WholeUpgrade([first, replace(second, **second_changes)], [], [])
+    return add_aftermath(summarize_sample_task(state), state, upgrade)
 
 
 def make_warning(reason: str, **fields) -> Finding:

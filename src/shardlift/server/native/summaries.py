@@ -13,7 +13,7 @@ from shardlift.summary.aftermath import add_aftermath
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.live_status import build_live_status
 from shardlift.summary.status_line import format_status_line
-from shardlift.summary.upgrade_record import load_upgrade_record
+from shardlift.summary.whole_upgrade import load_whole_upgrade
 from shardlift.summary.wording import join_text
 
 
@@ -53,7 +53,7 @@ async def build_path_summary_document(service: Service, state: ClusterState, pat
     )
     if state.is_idle and state.task is not None and state.task.id == path.task_id:
         state = replace(state, path=path)
-        summary = add_aftermath(summary, state, await load_upgrade_record(service, state))
+        summary = add_aftermath(summary, state, await load_whole_upgrade(service, state))
     return SummaryDocument.model_validate(summary)
 
 

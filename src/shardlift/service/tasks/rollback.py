@@ -247,5 +247,5 @@ def _make_no_rollback_data_error(cluster: Cluster, last: Task | None) -> Refused
     elif last.kind is TaskKind.UPGRADING and not _has_started_installation(last):
         reason, remedy = "its upgrade did not change any node", "there is nothing to undo"
     else:
-        reason = "`shardlift task finalize` deleted it"
+        reason = "`task finalize` deleted it"
     return RefusedError(f"cluster {cluster.name} has no rollback data: {reason}", remedy=remedy)

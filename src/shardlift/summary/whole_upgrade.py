@@ -26,7 +26,7 @@ _SNAPSHOTS_TIMEOUT_S = 5.0
 
 
 @dataclass(frozen=True, slots=True)
-class UpgradeRecord:
+class WholeUpgrade:
     """The tasks that have changed nodes, the rebuilds, and the ways back. Each list starts with the oldest."""
 
     tasks: Sequence[Task]
@@ -39,8 +39,8 @@ class UpgradeRecord:
         return [task for task in self.tasks if task.status in {TaskStatus.RUNNING, TaskStatus.SUCCESS}]
 
 
-async def load_upgrade_record(service: Service, state: ClusterState) -> UpgradeRecord | None:
-    """Load the record of an upgrade that awaits an approval or has ended. In any other state, return None."""
+async def load_whole_upgrade(service: Service, state: ClusterState) -> WholeUpgrade | None:
+    """Load an upgrade that awaits an approval or has ended. In any other state, return None."""
     task, path = state.task, state.path
     if task is None or state.phase not in {Phase.APPROVAL, Phase.DONE, Phase.STOPPED}:
         return None
@@ -63,7 +63,7 @@ async def load_upgrade_record(service: Service, state: ClusterState) -> UpgradeR
             names = [name for name in list_rebuild_snapshot_names(path.id, number) if name not in point.snapshots]
             points.append(find_point_before_rebuild(hop, names, listed, rebuilt))
         points.append(_apply_current_coverage(point, state) if point and hop.status is TaskStatus.RUNNING else point)
-    return UpgradeRecord(tasks, rebuilds, drop_repeated_points(filter(None, points)))
+    return WholeUpgrade(tasks, rebuilds, drop_repeated_points(filter(None, points)))
 
 
 def _has_changed_nodes(task: Task, state: ClusterState) -> bool:
