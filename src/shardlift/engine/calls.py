@@ -233,6 +233,9 @@ _METADATA_FIELDS = (
     "indices.*.system",
 )
 _TEMPLATE_FIELDS = (
+    # Every template that can create an index has one of these two fields.
+    "templates.*.order",
+    "index_template.index_template.*.index_patterns",
     "templates.*.settings",
     *(f"{kind}.{kind}.*.template.settings" for kind in ("index_template", "component_template")),
     # Only the vector engines are needed from the mappings.

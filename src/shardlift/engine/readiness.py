@@ -81,7 +81,7 @@ async def fetch_readiness(
         fetch_optional(DATE_FORMATS, parse_date_formats, wanted=elasticsearch and only_6),
         fetch_optional(NESTED, has_nested_documents, wanted=before_bug),
         fetch_optional(ROOT, parse_build_dates, wanted=undated),
-        fetch_optional(TEMPLATES, parse_template_definitions, wanted=True),
+        fetch_optional(TEMPLATES, parse_template_definitions, wanted=bool(known)),
     )
     prefix = find_api_prefix(nodes)
     deprecations, hosts, expiry, agents, old_security, domains = await asyncio.gather(
@@ -112,7 +112,7 @@ async def fetch_readiness(
         data_mounts=mounts or {},
         unknown_settings=frozenset(node.name for node in nodes) - reported,
         authentication=realms if prefix is None else domains,
-        template_definitions=definitions,
+        template_definitions=definitions if known else (),
     )
 
 
@@ -145,10 +145,10 @@ def count_idle_search_contexts(stats: Json) -> dict[str, int]:
 
 
 def parse_templates(state: Json) -> tuple[ObservedTemplate, ...]:
-    """Return the legacy, composable and component templates that have settings, from the cluster state metadata."""
+    """Return the legacy and composable templates, and the component templates with settings, from the metadata."""
     metadata = state.get("metadata", {})
     composable = {
-        f"_{kind}": {name: entry["template"] for name, entry in metadata.get(kind, {}).get(kind, {}).items()}
+        f"_{kind}": {name: entry.get("template", {}) for name, entry in metadata.get(kind, {}).get(kind, {}).items()}
         for kind in ("index_template", "component_template")
     }
     return tuple(
