@@ -12,12 +12,12 @@ from shardlift.summary.data import Step, Summary
 from trials.summaries.statements import list_offered_actions
 
 _COMMAND = re.compile(r"`(shardlift [^`]+)`")
-_SENTENCE_END = re.compile(r"\. ")
+_SENTENCE_END = re.compile(r"\. |; or ")
 _EARLIER_STEP = re.compile(r"\b(then|once|after|afterward|when)\b", re.IGNORECASE)
 
 
 def iter_commands(text: str) -> Iterator[str]:
-    """Yield the commands in a text, except those whose sentence first names another step."""
+    """Yield the commands in a text, except those whose sentence or alternative first names another step."""
     for match in _COMMAND.finditer(text):
         if not _EARLIER_STEP.search(_SENTENCE_END.split(text[: match.start()])[-1]):
             yield match[1]

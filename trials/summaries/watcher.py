@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import re
+import shlex
 import sqlite3
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
@@ -40,10 +41,9 @@ _RUNNING_PATH = "SELECT id FROM job WHERE kind = 'UPGRADE' AND status = 'RUNNING
 _REQUEST_TIMEOUT_S = 3.0  # far longer than the simulated calls of a check
 # What an operator may type in any state, and whose error must then advise something that works.
 _ATTEMPTS = (
-    *(f"shardlift task {action} {{}}" for action in ("approve", "reject", "pause", "resume", "retry", "abort")),
-    *(f"shardlift task {action} {{}}" for action in ("rollback", "finalize")),
-    *(f"shardlift {action} {{}}" for action in ("route resume", "route abort", "snapshot create", "check", "upgrade")),
-)
+    "task approve", "task reject", "task pause", "task resume", "task retry", "task abort", "task rollback",
+    "task finalize", "route resume", "route abort", "snapshot create", "check", "upgrade",
+)  # fmt: skip
 
 
 class _AcceptedError(BaseException):
@@ -152,14 +152,14 @@ class SummaryWatcher:
         cluster = state.cluster
         sender = CommandSender(copy, cluster, self._trial.build_printed_request())
         printed = dict.fromkeys(iter_summary_commands(state, summary), "prints")
-        for template in _ATTEMPTS:
-            attempt = template.format(cluster.name)
+        for words in _ATTEMPTS:
+            attempt = shlex.join(["shardlift", *words.split(), cluster.name])
             if error := await self._send_once(state, ("attempt", attempt), partial(sender.send, attempt)):
-                printed |= dict.fromkeys(iter_error_commands(error), f"refuses `{attempt}`, and advises")
+                printed |= dict.fromkeys(iter_error_commands(error), f"refuses {attempt!r}, and advises")
         refusals = []
         for command, source in printed.items():
             if error := await self._send_once(state, command, partial(sender.send, command)):
-                refusals.append(f"{source} `{command}`, which is refused ({error.message})")
+                refusals.append(f"{source} {command!r}, which is refused ({error.message})")
         return refusals
 
     async def _send_once(

@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from typing import Any
 
+EDITS_REASON = "Shardlift will change the configuration for "  # followed by the release. Stored tasks contain this text
 KIBANA_USES_CLUSTER = "Kibana uses this cluster"
 KIBANA_BETWEEN_HOPS = " must run between the hops, but the upgrade path does not wait for it"
 _VERSION = re.compile(r"\b\d{1,3}\.\d{1,3}\.\d{1,3}\b")

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from shardlift.messages.shared_causes import EDITS_REASON
 from shardlift.model.finding import Finding
 
-EDITS_REASON = "Shardlift will change the configuration for "  # followed by the release. Stored tasks contain this text
 EDITS_REMEDY = "if configuration management such as Ansible or Puppet deploys these files, make the same edits there"
 
 

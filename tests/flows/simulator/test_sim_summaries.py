@@ -28,6 +28,16 @@ def test_alarm_during_a_master_handover_is_found(tmp_path: Path, template: Path)
     assert "has no elected master" in violation
 
 
-@pytest.mark.parametrize("seed", [4_000_079, 4_000_205], ids=["silent cluster with a stopped node", "just approved"])
+@pytest.mark.parametrize(
+    "seed",
+    [4_000_079, 4_000_205, 4_000_007, 4_000_052, 4_050_000],
+    ids=[
+        "silent cluster with a stopped node",
+        "just approved",
+        "finalize needs a repair",
+        "aborted while paused",
+        "check and snapshot during a path",
+    ],
+)
 def test_summary_offers_only_what_is_possible(seed: int, tmp_path: Path, template: Path) -> None:
     assert run_trial(seed, tmp_path, template).violations == ()

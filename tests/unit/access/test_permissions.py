@@ -164,7 +164,7 @@ async def test_reindexing_in_upgrade_path_requires_administrator(world: ApiProje
 
     await world.service.upgrades.enqueue([UpgradeRequest(cluster.id, NEW_ES)])
     finding = {"rule": "index_compatible", "subject": "index-1", "reason": "old", "remedy": "rebuild it"}
-    blocked = Wait(WaitKind.HOP_BLOCKED, "old", {"findings": [finding]})
+    blocked = Wait(WaitKind.HOP_BLOCKED, "old", {"findings": [finding]}, until=world.service.clock.now())
     async with world.service.leases.hold(cluster.id) as lease:
         await JobJournal(world.service.store.database, lease).record_job_wait(
             (await paths.load_latest(cluster)).id, blocked

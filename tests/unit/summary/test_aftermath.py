@@ -8,6 +8,7 @@ from datetime import timedelta
 import pytest
 
 from shardlift.messages.quoting import quote_name
+from shardlift.messages.shared_causes import EDITS_REASON
 from shardlift.model import (
     EngineKind,
     Finding,
@@ -16,7 +17,6 @@ from shardlift.model import (
     TaskStatus,
     Version,
 )
-from shardlift.model.configuration_edits import EDITS_REASON
 from shardlift.model.plan import PriorSnapshots
 from shardlift.planning.paths.version_advice import defer_advice
 from shardlift.planning.restore_points import find_restore_point

@@ -7,8 +7,9 @@ from collections.abc import Iterator
 
 from shardlift.messages.formatting import format_release, pluralize
 from shardlift.messages.quoting import to_printable
+from shardlift.messages.shared_causes import EDITS_REASON
 from shardlift.model import Finding
-from shardlift.model.configuration_edits import EDITS_REASON, EDITS_REMEDY
+from shardlift.model.configuration_edits import EDITS_REMEDY
 from shardlift.model.finding import Timing
 from shardlift.planning.rules.rule_input import RuleInput, warns
 

@@ -9,6 +9,7 @@ from shardlift.messages.formatting import format_names, format_release, format_s
 from shardlift.messages.remedy import advise
 from shardlift.model import (
     Finding,
+    Health,
     Observation,
     ObservedNode,
     Readiness,
@@ -40,13 +41,17 @@ def upgrade_finalized(rule_input: RuleInput) -> Iterator[Finding]:
     cluster = rule_input.cluster
     if cluster.kept is None or rule_input.kind not in _REFUSED:
         return
+    observation = rule_input.observation
+    is_mixed = len({node.release for node in observation.nodes}) > 1
+    needs_repair = is_mixed or rule_input.missing_nodes or observation.health.status is Health.RED
     yield blocks(
         reason=f"the cluster can still be rolled back, and {_REFUSED[rule_input.kind]} would make that impossible",
         evidence=f"the hosts have rollback data for {format_release(cluster.kept.release)} from "
         f"{cluster.kept.since:%Y-%m-%d %H:%M} UTC",
         remedy=advise(
-            "keep the new version with `shardlift task finalize {}`, which frees the rollback data; or roll back "
+            "{}keep the new version with `shardlift task finalize {}`, which frees the rollback data; or roll back "
             "with `shardlift task rollback {}`, which deletes all writes since then",
+            "repair the cluster, and then " if needs_repair else "",
             cluster.name,
             cluster.name,
         ),

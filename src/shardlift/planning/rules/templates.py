@@ -78,5 +78,5 @@ def _advise_correction(template: TemplateDefinition, draft: Draft, parts: Sequen
     if template.is_complete and is_corrected and len(update) <= _REQUEST_CHARS_MAX:
         return advise("store the corrected template, also in any application that installs it: {}", update)
     edits = "; ".join(dict.fromkeys(part.advice for part in parts))
-    current = request(f"GET {template.kind.path}", template.name)
+    current = request("GET " + template.kind.path, template.name)
     return f"{current}, and store the returned template again with these changes: {edits}"
