@@ -350,7 +350,7 @@ def create_finding_step(finding: Mapping[str, Any], *, with_evidence: bool = Fal
     """Build an operator step from a stored finding."""
     title = as_message(f"{finding['subject']}: {finding['reason']}")
     remedy = read_remedy(finding)
-    evidence = f"Evidence: {finding['evidence'].rstrip('.')}. " if with_evidence and finding["evidence"] else ""
+    evidence = f"Evidence: {finding['evidence'].rstrip('.')}. " if with_evidence and finding.get("evidence") else ""
     return Step(title, as_message(evidence + to_sentence(remedy)), commands=remedy.commands)
 
 

@@ -229,7 +229,7 @@ async def begin_upgrade(visit: VisitorDep, name: str) -> Response:
             )
         if visit.form.get("planned_ignore_rules", "") != form["ignore_rules"]:
             raise UsageError("the plan ignored other rules", field="other", remedy="review the new plan, then start")
-        # No host is prepared before a snapshot or a rebuild, so the response is quick.
+        # The job prepares the hosts itself, so the response is quick unless the request ignores the rehearsal's rule.
         if request.snapshot or (await service.upgrades.resolve(request, visit.user.project_id)).old_indices:
             await service.upgrades.start(request, visit.user.project_id)
             return redirect_after_change(visit, f"/clusters/{cluster.id}")
