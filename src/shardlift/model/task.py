@@ -256,18 +256,11 @@ class Task:
         if self.status is not TaskStatus.RUNNING:
             return None
         if self.at_rest and self.paused:
-            return self._drop_ended_wait(self.between_nodes or make_pause_wait(self.id))
+            return self.between_nodes or make_pause_wait(self.id)
         running = (row for row in self.steps if row.status is _RUNNING)
-        return self._drop_ended_wait(self.between_nodes or next((wait for row in running if (wait := row.waits)), None))
-
-    def _drop_ended_wait(self, wait: Wait | None) -> Wait | None:
-        """Return None if an operator has ended the wait, which the runner only notices at its next poll."""
-        is_over = {
-            WaitKind.APPROVAL: self.approved or self.rejected or self.aborting,
-            WaitKind.GATES: self.policy.gates is None or self.aborting,
-            WaitKind.PAUSE: self.aborting,
-            WaitKind.WINDOW: self.aborting,
-        }
+        wait = self.between_nodes or next((wait for row in running if (wait := row.waits)), None)
+        # The runner only notices a decision or a new policy at its next poll.
+        is_over = {WaitKind.APPROVAL: self.approved or self.rejected, WaitKind.GATES: self.policy.gates is None}
         return None if wait and is_over.get(wait.kind) else wait
 
     @property
@@ -339,7 +332,9 @@ class Task:
     @property
     def waiting_for(self) -> str | None:
         """The reason why the next node has not started, with the commands that can end the wait."""
-        return str(wait) if (wait := self._drop_ended_wait(self.between_nodes)) else None
+        if self.between_nodes is None:
+            return None
+        return self.between_nodes.reason if self.aborting else str(self.between_nodes)  # an aborted task refuses them
 
     def get_node_steps(self, node: str) -> tuple[StepRow, ...]:
         return tuple(self._steps_by_node.get(node, ()))
