@@ -176,9 +176,8 @@ def test_multi_hop_upgrade_takes_snapshot_and_rebuilds_indices(site: WebUiServer
     assert site.call_api("GET", "clusters/mail/tasks")["total"] == 0, "the plan for this release has not been reviewed"
     click_button(page, "Start the upgrade")
     expect_headline(page, "mail is waiting for you: 5 indices are too old")
-    assert [snapshot["state"] for snapshot in site.call_api("GET", "clusters/mail/snapshots")["snapshots"]] == [
-        "SUCCESS"
-    ]
+    snapshots = site.call_api("GET", "clusters/mail/snapshots")["snapshots"]
+    assert [snapshot["state"] for snapshot in snapshots] == ["SUCCESS"] * 2, "before the first hop and the rebuild"
     click_link(page, "Clusters")
     click_link(page, "1 waiting for you")
     expect(page.locator("#clusters")).to_contain_text("hop 1 of 2 is done")
