@@ -168,7 +168,7 @@ class SummaryWatcher:
         """Send a request to a copy of the database, once in each situation, and return its refusal.
 
         A text cannot know whether the cluster, a node or a host will respond, so that is no refusal. Neither is a wait
-        for a runner, because none works on the copy.
+        for a runner, because none works on the copy. Only the request itself verifies the rollback data on the hosts.
         """
         task, path = state.task, state.path
         progress = task and (task.id, task.paused, task.approved, task.execute_times), path and path.begun
@@ -181,7 +181,9 @@ class SummaryWatcher:
                 async with asyncio.timeout(_REQUEST_TIMEOUT_S):
                     await request()
         except ShardliftError as error:
-            if error.connection_problem is None and "not responding" not in error.message:
+            is_damaged = any(kept.damaged for node in self._trial.world.nodes.values() for kept in node.kept.values())
+            finds_damage = is_damaged and "rollback data of" in error.message and "has changed" in error.message
+            if error.connection_problem is None and "not responding" not in error.message and not finds_damage:
                 return error
         return None
 
