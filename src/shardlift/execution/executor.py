@@ -113,6 +113,8 @@ class Executor:
         """
         failed = next((row for row in self._task.steps if row.status is StepStatus.FAILED), None)
         await self._run.undo_log.record_claim(self._context.claim.key, self._context.claim.value)
+        if self._context.hosts.inspects and not self._task.policy.is_operator_managed:
+            await self._run.undo_log.record_prepared_hosts()
         try:
             self._raise_if_rejected()
             if failed is not None:

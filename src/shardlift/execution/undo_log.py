@@ -403,6 +403,14 @@ class UndoLog:
         for address in {"", *others} - known:
             await self._add_change(HOSTS, "", address, before=None, ours="")
 
+    async def record_prepared_hosts(self) -> None:
+        """Record the files that the task's request has staged, so that they are removed even if no node is started.
+
+        If another task has files on the hosts, its cleanup removes them. It keeps its backups while it can be retried.
+        """
+        if not await self.list_host_file_changes():
+            await self.record_host_files()
+
     async def list_unreverted_changes(self) -> tuple[SettingChange, ...]:
         """Return all changes that have not been reverted yet, newest first."""
         return tuple(await self._journal.list_unrestored_changes())

@@ -17,6 +17,8 @@ from shardlift.access.audit import AuditEntry, use_audit_entry
 from shardlift.access.permissions import AccessLevel, use_access_level
 from shardlift.admission.admission import RequestDeadline
 from shardlift.errors import DriverError, NotPermittedError, RefusedError, ShardliftError
+from shardlift.execution.context import StepFailedError
+from shardlift.execution.executor import StepEvent
 from shardlift.hosts.activity import track_activity
 from shardlift.hosts.protocol import Hosts
 from shardlift.model import (
@@ -184,6 +186,28 @@ async def test_abort_cancels_preparation_and_cleans_up_hosts(slow: SimulationLab
         await slow.service.abort(task.id)
         assert (await driving).status is TaskStatus.FAILED
     assert (get_slow_driver(slow).calls, slow.world.effects) == (["download", "tidy"], [])
+
+
+async def abort_before_first_node(lab: SimulationLab) -> None:
+    task = await lab.submit_upgrade()
+    await lab.service.abort(task.id)
+    await lab.run_tasks()
+
+
+async def test_abort_before_first_node_removes_staged_packages(slow: SimulationLab) -> None:
+    await abort_before_first_node(slow)
+    assert get_slow_driver(slow).calls == ["download", "rehearses", "tidy"]
+
+
+async def test_abort_before_first_node_keeps_backups_of_failed_task(slow: SimulationLab) -> None:
+    def fail_first_step(event: StepEvent) -> None:
+        if event.kind == "begun":
+            raise StepFailedError("injected")
+
+    await slow.submit_upgrade()
+    assert (await slow.run_tasks(fail_first_step)).can_continue
+    await abort_before_first_node(slow)
+    assert "tidy" not in get_slow_driver(slow).calls
 
 
 @pytest.mark.parametrize("seconds", [50, 500])

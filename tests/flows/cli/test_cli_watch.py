@@ -180,6 +180,23 @@ def test_failed_upgrade_suggests_retry_until_aborted(books: Call, monkeypatch: p
     assert "task retry" not in err
 
 
+def count_unreverted_changes(state_dir: Path) -> int:
+    with closing(sqlite3.connect(state_dir / "shardlift.db")) as database:
+        return database.execute("SELECT count(*) FROM setting_change WHERE NOT restored").fetchone()[0]
+
+
+def test_abort_of_failed_task_cleans_up_without_server(
+    books: Call, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A failed task keeps its spare node for a retry, as it keeps its packages on real hosts."""
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # must not expire on a busy machine
+    assert books("fault", "add", "books", "step", "--order", "3")[0] == 0
+    assert books("upgrade", "books", *TO, "--strategy", "surge", "--watch")[0] == 1
+    assert count_unreverted_changes(fast_home) > 0
+    assert books("task", "abort", "books")[0] == 0
+    assert count_unreverted_changes(fast_home) == 0
+
+
 def test_keypress_approves_canary(books: Call, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # must not expire on a busy machine
     with run_in_terminal(

@@ -14,6 +14,7 @@ from shardlift.cli.connection.client import NativeApiClient
 from shardlift.cli.connection.fallbacks import NO_SUMMARY, as_status
 from shardlift.cli.connection.lookups import find_pending_upgrade, find_upgrade_path
 from shardlift.cli.connection.session import Session, format_watch_hint, get_api_client, get_cli_session
+from shardlift.cli.display.interruption import clean_up_after_abort
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.outcome import CommandResult, add_task_fields
 from shardlift.cli.display.output import AsJson, make_stdout_console, print_json, print_notice
@@ -303,6 +304,8 @@ def abort(
         outcome = follow_task(session, task, can_prompt=not as_json)
         code = outcome.report(as_json=as_json)
         raise typer.Exit(code if outcome.left_early else 0)
+    if ending["status"] != TaskStatus.RUNNING:
+        clean_up_after_abort(session, ending["cluster_id"])
     _print_action_result(
         session, ending, as_json=as_json, first="Aborted." if ending["status"] != TaskStatus.RUNNING else ""
     )

@@ -8,6 +8,7 @@ import typer
 
 from shardlift.cli.connection.fallbacks import NO_SUMMARY
 from shardlift.cli.connection.session import format_watch_hint, get_api_client, get_cli_session
+from shardlift.cli.display.interruption import clean_up_after_abort
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import AsJson, make_stdout_console, print_notice
 from shardlift.cli.display.summary import add_aftermath
@@ -71,6 +72,8 @@ def resume(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False)
 def abort(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
     """Abort an upgrade path and its running task. No further hops are started."""
     path = get_api_client(context).post("clusters", cluster, "route", "abort")
+    if any(hop["status"] in {TaskStatus.FAILED, TaskStatus.PARTIAL_FAILED} for hop in path["hops"]):
+        clean_up_after_abort(get_cli_session(context), path["cluster_id"])
     print_upgrade_path(get_api_client(context), path, as_json=as_json)
     if any(hop["status"] == TaskStatus.RUNNING for hop in path["hops"]):
         print_notice(

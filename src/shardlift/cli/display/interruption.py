@@ -60,6 +60,18 @@ def run_with_graceful_shutdown(session: Session, cluster_id: str, *, path: bool 
     raise KeyboardInterrupt
 
 
+def clean_up_after_abort(session: Session, cluster_id: str) -> None:
+    """Remove what an aborted task has left in the cluster and on its hosts, unless a server does that.
+
+    Does nothing while a task is running, because the runner would also continue it. The cleanup then follows its end.
+    """
+    if session.has_server():
+        return
+    if all(task["status"] != TaskStatus.RUNNING for task in _fetch_latest_task(session.get_client(), cluster_id)):
+        with run_with_graceful_shutdown(session, cluster_id):
+            print_notice("cleaning up after the task ...")
+
+
 def _shut_down_gracefully(session: Session, cluster_id: str, hangup: HangupHandler) -> None:
     session.is_stopping = True
     session.deadline.cancel()
