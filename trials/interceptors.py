@@ -6,12 +6,16 @@ It can make a call fail, or kill the calling process before or after the call.
 from __future__ import annotations
 
 import random
+from typing import TYPE_CHECKING
 
 from shardlift.engine.outcomes import UnknownOutcomeError
 from shardlift.errors import DriverError, EngineError
 from trials.invariants import Invariants
 from trials.process import KilledError, SimulatedProcess
 from trials.scenario import Rest
+
+if TYPE_CHECKING:
+    from trials.blocked_stops import StopBlocker
 
 _TIMEOUT_S = 10.0
 _BUSY = 429
@@ -28,6 +32,7 @@ class TrialInterceptor:
         self._rng = dice
         self._failure_rates = rest
         self.busy_until_s = 0.0
+        self.stop_blocker: StopBlocker | None = None
         self._response_lost = False
 
     async def before_call(self, call: str, where: str, *, effect: bool) -> None:
@@ -37,6 +42,10 @@ class TrialInterceptor:
         the side effect.
         """
         self._require_alive()
+        if call == "host.connect":
+            if self.stop_blocker is not None:
+                self.stop_blocker.before_connection(where)
+            return
         if effect:
             self._process.record_crash_point(f"before {call} {where}")
         if call.startswith(_HOST):
@@ -56,6 +65,8 @@ class TrialInterceptor:
             self._invariants.record_side_effect(call, where)
             self._process.record_crash_point(f"after {call} {where}")
         self._require_alive()
+        if call == "host.stop" and self.stop_blocker is not None:
+            self.stop_blocker.after_stop(where)
         if lost:
             self._invariants.log_event(f"network: the answer to {call} {where} is lost")
             await self._process.clock.sleep(_TIMEOUT_S)

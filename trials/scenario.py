@@ -28,6 +28,7 @@ _INDEX_FAULT_MODULUS, _PINNED, _SINGLE = 17, 7, 14  # an index is pinned to a no
 _SEEDS_PER_KIND = 1_000_000
 _FIRST_AILMENT_SEED = 500_000
 _FIRST_DELAY_SEED = 250_000  # in each half of a kind's seeds
+_FIRST_BLOCKED_STOP_SEED = 100_000  # in the seeds of each kind
 _FIRST_RETURNING_NODE_SEED = 125_000
 _ABSENCE_S = (3.0, 120.0)
 _EXTRA_MASTER = "trial-spare-master"
@@ -233,6 +234,11 @@ def has_only_delays(seed: int) -> bool:
     return has_delays(seed) and not has_ailments(seed) and seed % 2 == 0
 
 
+def has_blocked_stops(seed: int) -> bool:
+    """Return whether the trial also has the faults of `trials.blocked_stops`."""
+    return _FIRST_BLOCKED_STOP_SEED <= seed % _SEEDS_PER_KIND < _FIRST_RETURNING_NODE_SEED
+
+
 def has_only_returning_node(seed: int) -> bool:
     """Return whether the trial's only fault is a node that leaves the cluster and returns, so that it must succeed."""
     return _FIRST_RETURNING_NODE_SEED <= seed < _FIRST_DELAY_SEED
@@ -269,7 +275,8 @@ def generate_scenario(seed: int) -> TrialScenario:
     )
     scenario = replace(scenario, faults=_add_index_fault(seed, names, _add_extra_fault(seed, names, scenario.faults)))
     has_only_mild_ailments = has_ailments(seed) and not has_delays(seed) and seed < _SEEDS_PER_KIND and seed % 2 == 0
-    if has_only_mild_ailments or has_only_delays(seed):
+    has_only_blocked_stops = has_blocked_stops(seed) and seed < _SEEDS_PER_KIND and seed % 2 == 0
+    if has_only_mild_ailments or has_only_delays(seed) or has_only_blocked_stops:
         scenario = replace(scenario, faults=(), kills=(), rest=Rest(), abort_at_s=None, must_succeed=True)
     scenario = _convert_to_zone_migration(scenario) if moves else scenario
     if has_only_returning_node(seed):

@@ -30,13 +30,21 @@ from shardlift.store.sqlite_schema import migrate
 from shardlift.store.sync_connection import NullConnectionHooks, SynchronousConnection
 from shardlift.store.tables import cluster
 from trials.ailments import AilmentInjector
+from trials.blocked_stops import StopBlocker
 from trials.cluster import IMAGES, OLD, PROJECT, TARGET, build_cluster_record, build_simulated_cluster
 from trials.delays import DelayInjector
 from trials.faults import inject_faults
 from trials.interceptors import TrialInterceptor
 from trials.invariants import Invariants
 from trials.process import SimulatedProcess, create_process_task
-from trials.scenario import TrialScenario, has_ailments, has_delays, has_only_delays, has_only_returning_node
+from trials.scenario import (
+    TrialScenario,
+    has_ailments,
+    has_blocked_stops,
+    has_delays,
+    has_only_delays,
+    has_only_returning_node,
+)
 from trials.snapshot_offers import SnapshotOfferChecker
 from trials.virtual_time import VirtualClock
 
@@ -121,6 +129,9 @@ class Trial:
         self._is_watched = False
         self._ailments: asyncio.Task[None] | None = None
         self._delays: DelayInjector | None = None
+        self._stop_blocker = None
+        if has_blocked_stops(scenario.seed):
+            self._stop_blocker = StopBlocker(self, scenario.seed, self._run_in_background)
         self.time_factor = _SLOW_TIME_FACTOR if has_delays(scenario.seed) else 1
         self.violation_event = asyncio.Event()
         self.invariants.on_violation = self.violation_event.set
@@ -145,6 +156,7 @@ class Trial:
 
     def _build_backend(self, process: SimulatedProcess) -> SimBackend:
         interceptor = self.interceptor_type(process, self.invariants, self.rng, self.scenario.rest)
+        interceptor.stop_blocker = self._stop_blocker
         self.interceptors.append(interceptor)
         process.on_commit = self.wait_for_watcher
         return SimBackend(self.world, self.images, interceptor, self.build_driver(interceptor))

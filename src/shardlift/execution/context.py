@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 
 from shardlift.config.settings import Settings
 from shardlift.engine.protocol import Engine
@@ -12,6 +12,7 @@ from shardlift.execution.claims import ClusterClaim
 from shardlift.execution.load_balancer import ClusterLoadBalancer
 from shardlift.execution.requested_snapshots import RequestedSnapshots
 from shardlift.execution.undo_log import UndoLog
+from shardlift.hosts.guards import Check, StopGuard
 from shardlift.hosts.protocol import Driver, Hosts, MachineDriver, Provisioner, RollbackDriver, require_capability
 from shardlift.messages.remedy import get_commands
 from shardlift.model import (
@@ -146,10 +147,6 @@ async def _skip_rate_adjustment(_moving: bool) -> None:
     return None
 
 
-async def _skip_recheck() -> bool:
-    return False
-
-
 @dataclass(frozen=True, slots=True)
 class StepContext:
     """The state and callbacks available to a sub-step for one node of a task.
@@ -170,7 +167,7 @@ class StepContext:
     `rejected_task_id`: for a rejection, the ID of the upgrade whose canary is reverted.
     `waits_for_absent_nodes`: false during the cleanup after a task, which must not depend on a node that is down.
     `adjust_rate`: call it on every poll during relocations, passing whether any copies are moving.
-    `recheck_stop`: call it right before a stop. It repeats outdated safety checks, and returns whether it did.
+    `stop_guard`: the checks on which the stop in this sub-step relies, if any.
     """
 
     task_id: str
@@ -205,7 +202,7 @@ class StepContext:
     rejected_task_id: str | None = None
     waits_for_absent_nodes: bool = True
     adjust_rate: Callable[[bool], Awaitable[None]] = _skip_rate_adjustment
-    recheck_stop: Callable[[], Awaitable[bool]] = _skip_recheck
+    stop_guard: StopGuard | None = None
 
     @property
     def inherited_progress(self) -> Mapping[str, object]:
@@ -284,6 +281,10 @@ class StepContext:
             node=self.node,
             own_exclusions=own_exclusions,
         )
+
+    def with_stop_guard(self, check: Check, checked_s: float | None = None) -> StepContext:
+        """Return a context whose stop repeats the check if it is delayed or resent."""
+        return replace(self, stop_guard=StopGuard(check, self.clock, checked_s))
 
     async def raise_if_aborted(self, when: str) -> None:
         """Raise AbortedError if an abort was requested. Call this only where the task can safely end."""

@@ -341,7 +341,10 @@ class Driver(Hosts):
 
     @abstractmethod
     async def stop(self, node: Node, *, timeout_s: float) -> StopResult:
-        """Send SIGTERM and wait up to `timeout_s`. If the process is still running, send SIGKILL and wait 10 s more."""
+        """Send SIGTERM and wait up to `timeout_s`. If the process is still running, send SIGKILL and wait 10 s more.
+
+        Implementations send the signal through `guards.deliver_stop`.
+        """
 
     @abstractmethod
     async def back_up_config(self, node: Node, *, task_id: str) -> Backup:

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import asynccontextmanager
 
 from shardlift.errors import DriverError
+from shardlift.hosts.guards import deliver_stop
 from shardlift.hosts.protocol import (
     Backup,
     ConfigRestoreResult,
@@ -36,6 +37,7 @@ from shardlift.simulator.interceptors import Interceptor, NullInterceptor
 from shardlift.simulator.world import SimWorld
 
 _STOP_S = 0.3
+_RETRY_S = 60.0
 _SCRIPT_S = 5.0
 _REBOOT_S = 40.0
 _DISK_FULL_RATIO = 0.96  # Just below the level that `SimWorld.fill_disk` produces.
@@ -90,15 +92,25 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
 
     async def stop(self, node: Node, *, timeout_s: float) -> StopResult:
         """Stop the node's process. A hung process ignores SIGTERM and is killed after `timeout_s`."""
-        simulated = self._get_sim_node(node)
-        if simulated.pid is None:
-            return StopResult(already_done=True, killed=False, took_s=0)
-        hung = simulated.hung
-        async with self._simulate_host_change("stop", node):
-            self._get_world(node).stop(simulated)
-        took_s = timeout_s if hung else _STOP_S
-        await self._get_world(node).clock.sleep(took_s)
-        return StopResult(already_done=False, killed=hung, took_s=took_s)
+        world = self._get_world(node)
+
+        async def is_running() -> bool:
+            return self._get_sim_node(node).pid is not None
+
+        async def send(_limit_s: float) -> StopResult:
+            await self._interceptor.before_call("host.connect", node.name, effect=False)
+            simulated = self._get_sim_node(node)
+            if simulated.pid is None:
+                return StopResult(already_done=True, killed=False, took_s=0)
+            hung = simulated.hung
+            async with self._simulate_host_change("stop", node):
+                world.stop(simulated)
+            return StopResult(already_done=False, killed=hung, took_s=timeout_s if hung else _STOP_S)
+
+        result = await deliver_stop(is_running, send, retry_s=_RETRY_S, clock=world.clock)
+        if result.took_s:
+            await world.clock.sleep(result.took_s)
+        return result
 
     async def back_up_config(self, node: Node, *, task_id: str) -> Backup:
         simulated = self._get_sim_node(node)

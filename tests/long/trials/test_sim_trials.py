@@ -22,6 +22,7 @@ __all__ = ["template"]
 # For each bug, a seed that finds it.
 SEED_BY_BUG = {
     "abort while a node is down": 459,
+    "stop is resent without checks": 100_008,
     "canary takes shards": 86,
     "change before log": 461,
     "slow member counts as gone": 500_014,

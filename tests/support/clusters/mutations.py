@@ -21,6 +21,7 @@ from shardlift.execution.procedures.rolling import RollingProcedure
 from shardlift.execution.shards import evacuation, explicit_moves
 from shardlift.execution.steps import cluster_rejoin, node_shutdown
 from shardlift.execution.undo_log import UndoLog
+from shardlift.hosts.guards import StopGuard
 from shardlift.model import EXCLUDE_ID, EXCLUDE_NAME, Node, StepStatus, SubStep
 from shardlift.model.observation import Members
 from shardlift.planning.plan import batches
@@ -429,7 +430,19 @@ def move_shards_without_check() -> Iterator[None]:
         yield
 
 
+@contextmanager
+def resend_stop_without_checks() -> Iterator[None]:
+    """Let the retries of a stop rely on the checks before its first attempt."""
+
+    async def keep_old_checks(_self: StopGuard) -> bool:
+        return False
+
+    with patch.object(StopGuard, "renew", keep_old_checks), patch.object(StopGuard, "expire", lambda _self: None):
+        yield
+
+
 MUTATIONS: Mapping[str, MutationFactory] = {
+    "stop is resent without checks": resend_stop_without_checks,
     "shards move while a node is absent": move_shards_without_check,
     "slow member counts as gone": treat_slow_members_as_gone,
     "failed logins are not limited": disable_login_throttle,

@@ -9,6 +9,7 @@ import uuid
 from collections.abc import Collection
 from contextlib import suppress
 from datetime import datetime
+from functools import partial
 
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError, RefusedError
@@ -141,6 +142,7 @@ class RollbackSteps:
         await self._require_rollback_data(ctx)
         if self._downtime.task.plan.automatic:
             await self._require_no_writes(ctx)
+            ctx = ctx.with_stop_guard(partial(self._require_no_writes, ctx))
         return await get_host_operations(ctx.policy).stop(ctx)
 
     async def _require_no_writes(self, ctx: StepContext) -> None:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 from shardlift.errors import EngineError, ShardliftError
 from shardlift.execution.context import Step, StepContext, StepFailedError, StepResult, Steps, make_skipped_step
@@ -21,6 +23,7 @@ from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
 from shardlift.model import RollbackData, SubStep
 from shardlift.model.sub_step import STOPPING
+from shardlift.timing.deadlines import STOP_CHECK_VALID_S
 
 _KEPT_BYTES = "kept_bytes"
 
@@ -34,7 +37,8 @@ class FullRestartSteps:
     def __init__(self, downtime: FullRestartState) -> None:
         self._downtime = downtime
         self._lock = asyncio.Lock()
-        self._checked = self._may_stop = False
+        self._checked = False
+        self._may_stop_s: float | None = None
         self._refusal: ShardliftError | None = None
         self._first_try = downtime.get_step_start_time(SubStep.NODE_SHUTDOWN) is None
         self._saved_bytes: dict[str, int] = {}
@@ -119,7 +123,8 @@ class FullRestartSteps:
         Once any node has changed, the data saved at the first stop is never overwritten.
         """
         await self._check_before_first_stop(ctx)
-        stopped = await get_host_operations(ctx.policy).stop(ctx)
+        guarded = ctx.with_stop_guard(partial(self._check_before_delayed_stop, ctx), self._may_stop_s)
+        stopped = await get_host_operations(ctx.policy).stop(guarded)
         if self._downtime.task.plan.keeps is None:
             return stopped
         if self._downtime.has_changed_nodes:
@@ -170,7 +175,7 @@ class FullRestartSteps:
         async with self._lock:
             if self._refusal is not None:
                 raise self._refusal
-            if self._may_stop:
+            if self._may_stop_s is not None:
                 return
             try:
                 in_service = await self._downtime.is_in_service()
@@ -182,7 +187,37 @@ class FullRestartSteps:
             except ShardliftError as error:
                 self._refusal = error
                 raise
-            self._may_stop = True
+            self._may_stop_s = ctx.clock.elapsed_s()
+
+    async def _check_before_delayed_stop(self, ctx: StepContext) -> None:
+        """Repeat the checks when a node's stop is late, or must be resent.
+
+        Once the downtime has begun, the cluster is neither complete nor healthy. The stops then continue, unless a node
+        that is still running has changed its version.
+        """
+        async with self._lock:
+            if await self._has_downtime_begun(ctx):
+                with suppress(EngineError):  # the remaining nodes may have no master
+                    await self._require_planned_versions(ctx)
+                return
+            await self._check_safety(ctx)
+            await self._require_planned_versions(ctx)
+            await wait_for_running_snapshots(ctx)
+            self._may_stop_s = ctx.clock.elapsed_s()
+
+    async def _has_downtime_begun(self, ctx: StepContext) -> bool:
+        """Return whether this task has stopped a node, or the stop of another node may be on its way."""
+        downtime = self._downtime
+        if downtime.has_changed_nodes or downtime.get_finished_nodes(SubStep.NODE_SHUTDOWN):
+            return True
+        stopping = {name for name in downtime.task.total if downtime.rows[name, SubStep.NODE_SHUTDOWN].begin}
+        if stopping != {ctx.node.name} and ctx.clock.elapsed_s() - (self._may_stop_s or 0) < STOP_CHECK_VALID_S:
+            return True
+        try:
+            members = await ctx.engine.fetch_members()
+        except EngineError:
+            return True
+        return any(name not in members for name in stopping)
 
     async def _recheck_safety(self, ctx: StepContext) -> None:
         if not self._checked:

@@ -10,6 +10,8 @@ from shardlift.execution.nodes.missing_plugins import find_missing_plugins
 from shardlift.execution.nodes.process_exit import make_engine_exit_error
 from shardlift.execution.nodes.spare_nodes import take_over_spare_node_data
 from shardlift.execution.nodes.versions import start_planned_version
+from shardlift.hosts.guards import StopWait
+from shardlift.hosts.protocol import StopResult
 from shardlift.hosts.ssh.scripts import load_script
 from shardlift.messages.formatting import pluralize
 from shardlift.messages.quoting import quote_name
@@ -44,15 +46,7 @@ class DriverOperations:
         if not ctx.is_restart and (ctx.policy.downtime or ctx.image.version.major != ctx.cluster.version.major):
             ctx.check_lease()
             await ctx.driver.stop_dashboards()
-        progress = {
-            "waiting_for": f"the engine process to exit; it is killed after {ctx.settings.stop_timeout_s:.0f} s",
-            STOPPING: True,
-        }
-        await ctx.report(progress)
-        while await ctx.recheck_stop():
-            await ctx.report(progress)
-        ctx.check_lease()
-        stopped = await ctx.driver.stop(ctx.node, timeout_s=ctx.settings.stop_timeout_s)
+        stopped = await _stop_engine(ctx)
         evidence: dict[str, object] = {"killed": stopped.killed, "took_s": round(stopped.took_s, 3)}
         if stopped.already_done:
             return StepResult("The engine process had already exited.", evidence)
@@ -184,6 +178,29 @@ class DriverOperations:
         await ctx.driver.discard_old_data(ctx.node, task_id=ctx.task_id)
         ctx.check_lease()
         await ctx.driver.finish_installation(task_id=ctx.task_id, timeout_s=ctx.settings.boot_timeout_s)
+
+
+async def _stop_engine(ctx: StepContext) -> StopResult:
+    timeout_s = ctx.settings.stop_timeout_s
+
+    async def report(wait: StopWait) -> None:
+        progress: dict[StopWait, dict[str, object]] = {
+            StopWait.CHECKS: {"waiting_for": "the checks before the stop, which are repeated after a delay"},
+            StopWait.HOST: {"waiting_for": "the node's host to respond, so that the engine can be stopped"},
+            StopWait.EXIT: {
+                "waiting_for": f"the engine process to exit; it is killed after {timeout_s:.0f} s",
+                STOPPING: True,
+            },
+        }
+        await ctx.report(progress[wait])
+        ctx.check_lease()
+
+    await report(StopWait.EXIT)
+    if ctx.stop_guard is None:
+        return await ctx.driver.stop(ctx.node, timeout_s=timeout_s)
+    ctx.stop_guard.report = report
+    with ctx.stop_guard.activate():
+        return await ctx.driver.stop(ctx.node, timeout_s=timeout_s)
 
 
 async def confirm_data_paths(ctx: StepContext) -> None:

@@ -129,7 +129,8 @@ async def _run_host_command(ctx: StepContext, action: str) -> dict[str, object]:
         await ctx.report(
             {"waiting_for": description, _STATE_DIR_KEY: state_dir_id, _DEADLINE_KEY: until.isoformat(), **stopping}
         )
-        if not await ctx.recheck_stop() and ctx.clock.elapsed_s() - start_s < _MAX_CLOCK_SKEW_S / 2:
+        was_outdated = ctx.stop_guard is not None and await ctx.stop_guard.renew()
+        if not was_outdated and ctx.clock.elapsed_s() - start_s < _MAX_CLOCK_SKEW_S / 2:
             break
     log_dir = ctx.settings.home / "host-commands"
     log_dir.mkdir(mode=0o700, exist_ok=True)

@@ -7,6 +7,7 @@ repair.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 import structlog
@@ -14,11 +15,16 @@ import structlog
 from shardlift.errors import DriverError, UnresponsiveMemberError
 from shardlift.execution.context import StepContext
 from shardlift.execution.nodes.versions import start_planned_version
+from shardlift.hosts.guards import StopGuard
 from shardlift.hosts.protocol import CannotRevertError, HostUnreachableError, RevertDriver
 from shardlift.model import EngineKind, NewHost, SubStep, Version
 
 _FIRST_STRICT_MAJOR = 8  # from this version, Elasticsearch refuses any older node in a cluster of newer ones
 _log = structlog.get_logger(__name__)
+
+
+class _NodeJoinedError(Exception):
+    """The node has joined the cluster just before it would have been stopped for its revert."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +46,27 @@ async def revert_failed_node(ctx: StepContext, failed: SubStep) -> NodeRevertRes
     """
     if not SubStep.NODE_REPLACEMENT <= failed <= SubStep.CLUSTER_REJOIN or ctx.policy.is_operator_managed:
         return None
+
+    async def require_not_joined() -> None:
+        if await _is_member(ctx):
+            raise _NodeJoinedError
+
+    # A node that was only slow may join during the download of the old release, and then receive shard copies.
+    while True:  # the next iteration finds the node in the cluster, and reports its version
+        with suppress(_NodeJoinedError), StopGuard(require_not_joined, ctx.clock).activate():
+            return await _revert_node(ctx, failed)
+
+
+async def _is_member(ctx: StepContext) -> bool:
+    """Return whether the node is in the cluster. On a new host, it may have joined under a different name."""
+    members = await ctx.engine.fetch_members()
+    if ctx.node.name in members or (host := ctx.plan.host) is None:
+        return ctx.node.name in members
+    address = f"[{host.address}]:" if ":" in host.address else f"{host.address}:"
+    return any(member.address.startswith(address) for member in members.by_name.values())
+
+
+async def _revert_node(ctx: StepContext, failed: SubStep) -> NodeRevertResult | None:
     if ctx.plan.host is not None:
         return await _restart_node_on_old_host(ctx, ctx.plan.host)
     if not ctx.needs_replacement:
@@ -90,13 +117,7 @@ async def _restart_node_on_old_host(ctx: StepContext, host: NewHost) -> NodeReve
 
     The installation on the old host is still intact. Does nothing if the node is already in the cluster.
     """
-    # It may have joined from the new host under a different name, and received shard copies.
-    address = f"[{host.address}]:" if ":" in host.address else f"{host.address}:"
-    members = await ctx.engine.fetch_members()
-    is_member = ctx.node.name in members or any(
-        member.address.startswith(address) for member in members.by_name.values()
-    )
-    if is_member or host.model:
+    if await _is_member(ctx) or host.model:
         return None
     old = replace(ctx.node, address=host.source)
     if ctx.node.address != host.source:

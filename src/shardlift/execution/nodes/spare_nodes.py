@@ -25,7 +25,7 @@ from shardlift.execution.shards.evacuation import evacuate_node
 from shardlift.execution.shards.explicit_moves import move_unreplicated_shards
 from shardlift.execution.shards.recovery_rate import run_with_raised_recovery_limit
 from shardlift.execution.undo_log import VOTING, UndoLog
-from shardlift.lease_gate import limit_pause
+from shardlift.hosts.guards import StopGuard
 from shardlift.messages.formatting import pluralize
 from shardlift.model import EXCLUDE_ID, Health, InstanceType, Node
 from shardlift.planning.plan.spare_nodes import choose_spare_roles, needs_master_eligible_spare
@@ -34,7 +34,6 @@ from shardlift.planning.roles import is_data_node
 from shardlift.planning.safety import find_last_copies, format_shard_names
 from shardlift.store.codec import decode_spare_node, to_json
 from shardlift.store.journal import TaskControlState
-from shardlift.timing.deadlines import STOP_CHECK_VALID_S
 
 _LEAVE_TIMEOUT_S = 60.0
 _HANDOVER_TIMEOUT_S = 60.0
@@ -264,9 +263,14 @@ async def _stop_spare(spare_ctx: StepContext) -> None:
 
     Raises StepFailedError if it has the only started copy of a shard, or any copy while another node is down.
     """
-    with limit_pause(STOP_CHECK_VALID_S):
+
+    async def check() -> None:
         await _require_safe_to_stop(spare_ctx)
         spare_ctx.check_lease()
+
+    guard = StopGuard(check, spare_ctx.clock)
+    await check()
+    with guard.activate():
         await spare_ctx.driver.stop(spare_ctx.node, timeout_s=spare_ctx.settings.stop_timeout_s)
 
 

@@ -12,12 +12,17 @@ from shardlift.execution.downtime.state import FullRestartState
 from shardlift.execution.nodes.versions import WrongRollbackVersionError, start_planned_version, verify_rollback_data
 from shardlift.execution.procedures.procedure import FailureRecoveryResult
 from shardlift.hosts.concurrency import map_concurrently
+from shardlift.hosts.guards import StopGuard
 from shardlift.messages.formatting import format_names
 from shardlift.messages.remedy import advise
 from shardlift.model import Node, NodePlan, RollbackData, SubStep, TaskKind, Version
 from shardlift.model.host_report import parse_version
 
 _RESTARTED = "all nodes are running again unchanged; a retry starts over"
+
+
+class _ClusterFormedError(Exception):
+    """The nodes have elected a master just before they would have been stopped for a rollback."""
 
 
 async def recover_cluster(downtime: FullRestartState, ctx: StepContext, *, were_running: bool) -> FailureRecoveryResult:
@@ -93,13 +98,25 @@ async def _prepare_automatic_rollback(
     async def is_data_untouched() -> bool:
         return all(await map_concurrently(nodes, lambda node: driver.is_data_untouched(node, task_id=task_id)))
 
+    async def require_no_master() -> None:
+        if await _has_master(ctx):
+            raise _ClusterFormedError
+
+    async def stop(node: Node) -> bool:
+        with suppress(_ClusterFormedError):
+            await driver.stop(node, timeout_s=ctx.settings.stop_timeout_s)
+            return True
+        return False
+
+    guard = StopGuard(require_no_master, ctx.clock)
     if downtime.get_finished_nodes(SubStep.CLUSTER_REJOIN) or await _has_master(ctx) or not await is_data_untouched():
         return written
     await map_concurrently(nodes, lambda node: verify_rollback_data(driver, node, task_id, rollback_data.version))
     running = await downtime.fetch_running_nodes()
     ctx.check_lease()
-    await map_concurrently(nodes, lambda node: driver.stop(node, timeout_s=ctx.settings.stop_timeout_s))
-    if await is_data_untouched():
+    with guard.activate():
+        stopped = await map_concurrently(nodes, stop)
+    if all(stopped) and await is_data_untouched():
         return None
     await _start_nodes(downtime, ctx, {node.name: {ctx.image.version} for node in nodes if node.name in running})
     return written

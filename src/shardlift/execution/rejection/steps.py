@@ -7,6 +7,7 @@ instead of failing if the cluster still needs the canary. Waiting does no harm, 
 from __future__ import annotations
 
 import math
+from functools import partial
 
 from shardlift.execution.context import POLL_IDLE_FACTOR, Step, StepContext, StepFailedError, StepResult
 from shardlift.execution.host_work import get_host_operations
@@ -62,6 +63,7 @@ async def stop_canary(ctx: StepContext) -> StepResult:
     """
     if not ctx.policy.by_hand:  # a manual stop repeats the check itself until the operator acts
         await _wait_until_safe_to_stop(ctx)
+        ctx = ctx.with_stop_guard(partial(_wait_until_safe_to_stop, ctx))
     return await get_host_operations(ctx.policy).stop(ctx)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from functools import partial
 
 from shardlift.execution.context import StepContext, StepFailedError, StepResult
 from shardlift.execution.host_work import get_host_operations
@@ -15,7 +15,6 @@ from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.ssh.scripts import load_script
 from shardlift.planning.rules.unassigned import is_waiting_for_node
 from shardlift.planning.safety import find_last_copies
-from shardlift.timing.deadlines import STOP_CHECK_VALID_S
 
 # A node that is only briefly unresponsive does not count as down.
 _GRACE_PERIOD_S = 10.0
@@ -29,10 +28,13 @@ async def shut_down_node(ctx: StepContext) -> StepResult:
     stopped process does nothing.
     """
     await check_stop_prerequisites(ctx)
+    check = partial(_require_safe_to_stop, ctx)
     if await ctx.hosts.find_process(ctx.node) is not None:
         await _check_other_hosts(ctx)
         await add_temporary_master(ctx)
-        ctx = await _run_stop_checks(ctx)
+        ctx = ctx.with_stop_guard(check, checked_s=await check())
+    elif not ctx.policy.is_operator_managed:  # the engine may start again before the stop arrives
+        ctx = ctx.with_stop_guard(check)
     return await get_host_operations(ctx.policy).stop(ctx)
 
 
@@ -56,25 +58,6 @@ async def _check_other_hosts(ctx: StepContext) -> None:
     if installs and ctx.hosts.inspects and not ctx.upgraded_batches:
         others = [node for node in ctx.cluster.nodes if node.name not in ctx.down_nodes]
         await map_concurrently(others, lambda node: ctx.driver.check_installation(node, ctx.image, task_id=ctx.task_id))
-
-
-async def _run_stop_checks(ctx: StepContext) -> StepContext:
-    """Check that the node can stop, and return a context that repeats the check if the stop is delayed.
-
-    The stop can be delayed if, for example, the Shardlift process is suspended.
-    """
-    checked_s = await _require_safe_to_stop(ctx)
-
-    async def recheck() -> bool:
-        nonlocal checked_s
-        if ctx.clock.elapsed_s() - checked_s < STOP_CHECK_VALID_S:
-            return False
-        await ctx.report({"waiting_for": "the checks before the stop, which are repeated after a delay"})
-        await _require_safe_to_stop(ctx)
-        checked_s = ctx.clock.elapsed_s()  # otherwise, checks that are always this slow would repeat forever
-        return True
-
-    return replace(ctx, recheck_stop=recheck)
 
 
 async def _require_safe_to_stop(ctx: StepContext) -> float:

@@ -16,6 +16,7 @@ from shardlift.hosts.compose.container import LABEL, SECRET_LENGTH_MIN, Containe
 from shardlift.hosts.compose.invocation import Invocation, build_model_invocation
 from shardlift.hosts.compose.variables import advise_setting_variables
 from shardlift.hosts.configuration.change import redact_config
+from shardlift.hosts.guards import run_retry_check
 from shardlift.hosts.protocol import CompletedCommand, HostUnreachableError
 from shardlift.hosts.ssh.commands import SshHost
 from shardlift.model.access import ComposeProject
@@ -60,7 +61,7 @@ class Docker:
     def __init__(self, host: SshHost, project: ComposeProject, *, retry_s: float = 60.0) -> None:
         self.host = host
         self.project = project
-        self._retry_s = retry_s
+        self.retry_s = retry_s
         self._is_verified = not project.docker_id
 
     async def run_unchecked(
@@ -73,9 +74,10 @@ class Docker:
                     await self._verify_engine()
                     return await self._call_once(argv, stdin, timeout_s)
                 except HostUnreachableError:
-                    if stopwatch.elapsed_s() >= self._retry_s:
+                    if stopwatch.elapsed_s() >= self.retry_s:
                         raise
                 await asyncio.sleep(_RETRY_PAUSE_S)
+                await run_retry_check()
 
     async def run(self, *argv: str, action: str, stdin: bytes = b"", timeout_s: float = _TIMEOUT_S) -> bytes:
         """Run a command and return its output. On failure, raise DriverError with the message "cannot <action>"."""

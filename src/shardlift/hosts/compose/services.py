@@ -22,10 +22,8 @@ from shardlift.hosts.compose.project import ProjectFiles, find_defining_file
 from shardlift.hosts.compose.shutdown import stop_service
 from shardlift.hosts.compose.state import ProjectState, StateFile
 from shardlift.hosts.protocol import StopResult
-from shardlift.lease_gate import limit_pause
 from shardlift.messages.remedy import advise
 from shardlift.model.access import ComposeNode
-from shardlift.timing.deadlines import STOP_CHECK_VALID_S
 
 _START_ACTIONS = frozenset({"configs", "secrets", "pre_start", "post_start"})
 
@@ -77,8 +75,7 @@ class Services:
         return HelperContainer(self.docker, self.helper_image, node, container)
 
     async def stop(self, service: str, timeout_s: float) -> StopResult:
-        with limit_pause(STOP_CHECK_VALID_S):
-            await self._record_sidecars(service)
+        await self._record_sidecars(service)
         return await stop_service(self.docker, service, timeout_s)
 
     async def _record_sidecars(self, service: str) -> None:
