@@ -12,7 +12,7 @@ from shardlift.messages.quoting import command
 from shardlift.messages.remedy import advise
 
 AGENT = "/usr/local/sbin/shardlift-host"
-PROTOCOL = 8
+PROTOCOL = 9
 SAFE_PROTOCOL = 3
 """The oldest protocol that supports every task on a host whose installed version is the running one."""
 # These agents report only their digest.

@@ -47,11 +47,11 @@ _REHEARSAL_TIMEOUT_S = 660.0  # up to 300 s waiting for another rehearsal, then 
 # /run belongs to root, and is empty after a reboot. Two installations may upload at the same time.
 _UPLOAD = """umask 077 && mkdir -p "${1%/*}" && cat >"$1.$$" || exit
 test "$(sha256sum <"$1.$$" | cut -c 1-64)" = "$2" && mv "$1.$$" "$1" || exit 1"""
-PARTS = """head files arguments unit configured_paths next_start systemd guard data_entries data_paths staging sources
-    installation packages deb rpm archive plugin_names plugins keystore configuration restore_configuration restore
-    install_job tidy moves spare settle kept kept_release running last_start metadata sandbox_environment rehearsal
-    rehearsal_inputs rollback_rehearsal ask sandbox evidence diagnosis home_files deleted_files trust_store
-    deprecation_log main"""
+PARTS = """head files durability arguments unit configured_paths next_start systemd guard data_entries data_paths
+    staging sources installation packages deb rpm archive plugin_names plugins keystore configuration
+    restore_configuration restore install_job tidy moves spare settle kept kept_release running last_start metadata
+    sandbox_environment rehearsal rehearsal_inputs rollback_rehearsal ask sandbox evidence diagnosis home_files
+    deleted_files trust_store deprecation_log main"""
 _HOST_NAMES_PROTOCOL = 8
 _NAME_ERROR = re.compile(r"UnknownHostException|Failed to resolve (?:publish )?(?:host|address)|name resolution")
 _NOTE_LINE_MAX = 2000  # as in shell/guard.sh

@@ -10,7 +10,17 @@ from shardlift.hosts.compose.docker import LONG_TIMEOUT_S, Docker
 from shardlift.hosts.protocol import CompletedCommand
 from shardlift.model.access import ComposeNode
 
-PARTS = ("files", "plugin_names", "data_entries", "restore_configuration", "kept", "metadata", "ask", "container")
+PARTS = (
+    "files",
+    "durability",
+    "plugin_names",
+    "data_entries",
+    "restore_configuration",
+    "kept",
+    "metadata",
+    "ask",
+    "container",
+)
 PULL_REMEDY = "load that image, or set SHARDLIFT_HELPER_IMAGE to a Debian image in your own registry"
 ISOLATION_OPTIONS = (
     "--network=none",

@@ -16,7 +16,16 @@ from shardlift.hosts.protocol import CompletedCommand
 from shardlift.processes.subprocesses import run_command
 
 T = TypeVar("T")
-PARTS = ("files", "plugin_names", "data_entries", "restore_configuration", "kept", "deprecation_log", "folder")
+PARTS = (
+    "files",
+    "durability",
+    "plugin_names",
+    "data_entries",
+    "restore_configuration",
+    "kept",
+    "deprecation_log",
+    "folder",
+)
 
 
 async def run_in_thread(work: Callable[[], T], subject: str = "this machine") -> T:

@@ -14,7 +14,7 @@ patience_s= # how long a command of the service user may take, if longer than us
 PART_BYTES=16777216 # of a file that Shardlift sends or reads
 
 fail() { # CAUSE REMEDY [CODE]
-    printf 'shardlift-host: %s\nremedy: %s\n' "$1" "$2" >&2
+    { test "${3:-1}" = 1 && name_full_disk "$1" "$2" || printf 'shardlift-host: %s\nremedy: %s\n' "$1" "$2"; } >&2
     exit "${3:-1}"
 }
 

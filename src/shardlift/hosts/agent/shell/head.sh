@@ -78,7 +78,7 @@
 #     index-states UNIT SKIP                the metadata of its indices, after the first SKIP
 #     tidy KEY                              remove all that the verbs above have left on the host, but nothing that is kept
 
-PROTOCOL=8 # see compatibility.py
+PROTOCOL=9 # see compatibility.py
 running_version= # see running.sh
 # Not /var/lib/shardlift: a Shardlift server that runs as root on this host has its database there.
 STATE=/var/lib/shardlift-host PACKAGES=/var/lib/shardlift-host/packages

@@ -39,8 +39,6 @@ each_folder() { # LIST FUNCTION: call it with `data` and its `place` in the list
     done 5<"$1"
 }
 
-durable() { cat >"$1.new" && sync "$1.new" && mv -T "$1.new" "$1" && sync "${1%/*}"; } # FILE: write standard input there
-
 cannot() { # WHAT OUTPUT FOLDER
     case $2 in *'o space left'* | *'uota exceeded'*)
         fail "the disk at $3 is too full to $1" "free up space on it, but do not touch $trees; then try again"
