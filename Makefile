@@ -135,6 +135,7 @@ ifneq ($(origin SUITE),undefined)
 else
 	@$(MAKE) --keep-going $(LONG_SUITES:%=test-%)
 	@$(MAKE) sim SEEDS=2300
+	@$(MAKE) sim SEEDS=500 ARGS="--first 100000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 1000000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 3000000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 4000000"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import logging
 import sys
+import time
 from collections.abc import MutableMapping
 from typing import Any, TextIO
 
@@ -16,6 +17,7 @@ from shardlift.messages.quoting import to_printable
 _SHOWN_BY_COMMANDS = {"sub-step failed", "upgrade path waits", "new_zone", "unknown_name"}
 # These events help to size a server. They resolve themselves, so the user of a command has nothing to do.
 _ONLY_FOR_SERVERS = {"leases renewed late", "last_use_not_noted"}
+_REPEAT_AFTER_S = 300.0
 
 
 def configure_logs(*, as_json: bool = False) -> None:
@@ -66,9 +68,23 @@ class _LibraryLogHandler(logging.Handler):
 def configure_cli_logs() -> None:
     """Log only warnings and errors, as plain sentences, because the command itself reports everything else."""
     structlog.configure(
-        processors=[_escape_event_values, _render_cli_event],
+        processors=[_escape_event_values, _RepetitionFilter(), _render_cli_event],
         wrapper_class=structlog.make_filtering_bound_logger(logging.WARNING),
     )
+
+
+class _RepetitionFilter:
+    """Drops an event that was shown recently. Loops that retry every few seconds would flood the terminal."""
+
+    def __init__(self) -> None:
+        self._shown_s: dict[str, float] = {}
+
+    def __call__(self, _logger: object, _level: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
+        key, now_s = repr(event), time.monotonic()
+        if key in self._shown_s and now_s - self._shown_s[key] < _REPEAT_AFTER_S:
+            raise structlog.DropEvent
+        self._shown_s[key] = now_s
+        return event
 
 
 def _render_cli_event(_logger: object, level: str, event: MutableMapping[str, Any]) -> str:

@@ -39,9 +39,11 @@ from shardlift.execution.steps.safety_check import SharedShardError
 from shardlift.execution.task_claim import renew_claim
 from shardlift.execution.task_completion import TaskFinisher
 from shardlift.execution.task_run import StopRun, TaskRun
+from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.messages.remedy import advise
 from shardlift.model import NodePlan, StepRow, StepStatus, SubStep, Task, TaskKind, TaskStatus, WaitKind
+from shardlift.model.wait import HOST_UNREACHABLE
 from shardlift.store.database import StoreError
 
 _log = structlog.get_logger(__name__)
@@ -178,8 +180,16 @@ class Executor:
         if not was_unreachable:
             await journal.mark_active(self._task.id)
         await self._run_between_steps(self._prepare_cluster_and_hosts)
+        if wait is not None and wait.evidence.get(HOST_UNREACHABLE):
+            await self._run_between_steps(self._contact_interrupted_hosts)
         if was_unreachable:
             await journal.record_wait(self._task.id, None)
+
+    async def _contact_interrupted_hosts(self) -> None:
+        """Raise HostUnreachableError unless the hosts of all interrupted sub-steps respond."""
+        replaces_dead_host = {plan.name for plan in self._task.plan.nodes if plan.host is not None and plan.host.model}
+        interrupted = {row.node for row in self._task.steps if row.status is StepStatus.RUNNING} - replaces_dead_host
+        await map_concurrently(sorted(interrupted), self._run.resume_state.is_node_running)
 
     async def _wait_for_gates(self, batch: tuple[NodePlan, ...]) -> None:
         """Wait until the batch is allowed to start. A batch that has already started does not wait."""

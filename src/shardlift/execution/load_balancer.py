@@ -14,6 +14,7 @@ from typing import TypeVar
 from shardlift.engine.protocol import Engine
 from shardlift.errors import HookError
 from shardlift.load_balancers.protocol import LoadBalancer
+from shardlift.messages.cleanup import describe_cleanup_retry
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Node, TrafficHook
 from shardlift.store.hooks import TRAFFIC
@@ -105,7 +106,8 @@ class ClusterLoadBalancer:
             try:
                 await self.restore_node(node)
             except HookError as error:
-                notes.append(f"{name} is not back in the load balancer yet ({error.message}); Shardlift will retry")
+                retry = describe_cleanup_retry(self.cluster.name)
+                notes.append(f"{name} is not back in the load balancer yet ({error.message}); {retry}")
         return tuple(notes)
 
     async def count_sessions(self, node: Node) -> int | None:

@@ -19,8 +19,12 @@ from shardlift.execution.nodes.spare_nodes import decommission_all_spares, descr
 from shardlift.execution.procedures.procedure import Procedure
 from shardlift.execution.rejection.transition import start_canary_rejection
 from shardlift.execution.task_run import StopRun
+from shardlift.execution.undo_log import VOTING
+from shardlift.messages.cleanup import describe_cleanup_retry
+from shardlift.messages.formatting import format_names
 from shardlift.model import SubStep, TaskKind, TaskStatus, WaitKind, describe_partial_progress, is_window_open
 from shardlift.model.task import describe_failure
+from shardlift.planning.roles import is_master_eligible
 from shardlift.store.rollback_journal import RollbackJournal
 
 
@@ -174,12 +178,14 @@ class TaskFinisher:
             self.last_step.report_wait,
         )
         notes: tuple[str, ...] = ()
+        retry = describe_cleanup_retry(context.cluster.name)
         try:
             notes = await self._run.retry(partial(restore, balancing=self._task.plan.balancing))
             if is_final:
                 await self._run.retry(self._run.undo_log.release_claim)
         except EngineError as error:
-            notes += (f"the settings are not restored yet ({error.message}); Shardlift will retry",)
+            notes += (f"the settings are not restored yet ({error.message}); {retry}",)
+            notes += await self._name_missing_voters()
         notes += tuple(
             f"the cluster neither answered nor applied a request to {change.action}; undo it if it arrives later"
             for change in self._run.undo_log.changes.lost
@@ -190,4 +196,17 @@ class TaskFinisher:
         try:
             return *notes, *await self._run.retry(context.load_balancer.restore_all_nodes)
         except EngineError as error:
-            return *notes, f"nodes are not back in the load balancer yet ({error.message}); Shardlift will retry"
+            return *notes, f"nodes are not back in the load balancer yet ({error.message}); {retry}"
+
+    async def _name_missing_voters(self) -> tuple[str, ...]:
+        """Name the nodes that must return, if a voting exclusion has left the others without a majority."""
+        context = self._context
+        changes = await context.journal.list_unrestored_changes()
+        excluded = sorted({change.ours for change in changes if change.kind == VOTING})
+        candidates = [node.name for node in context.cluster.nodes if excluded and is_master_eligible(node, None)]
+        down = [name for name in candidates if name not in excluded and not await context.engine.is_listening(name)]
+        note = (
+            f"start {format_names(down)} again, with the same data: the master handover has excluded "
+            f"{format_names(excluded)} from voting, so the remaining nodes may be unable to elect a master"
+        )
+        return (note,) if down else ()

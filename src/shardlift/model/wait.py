@@ -61,6 +61,8 @@ CANARY_CHANGED_AT = "canary_changed_at"
 """The evidence key of an approval wait for the time at which the canary joined, or its problem last changed."""
 CANARY_INCIDENTS = "canary_incidents"
 """The evidence key of an approval wait that counts how often the canary has left the cluster or restarted."""
+HOST_UNREACHABLE = "host_unreachable"
+"""The evidence key of a wait that is true if a host has not responded, as opposed to the cluster."""
 DO_NOT_APPROVE = "Do not approve the canary now."
 """The start of a summary's detail while the canary is unavailable."""
 

@@ -23,13 +23,15 @@ from shardlift.execution.rollback_data import delete_obsolete_rollback_data
 from shardlift.execution.task_completion import TaskFinisher
 from shardlift.execution.task_run import TaskRun
 from shardlift.execution.undo_log import UndoLog
+from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.model import Cluster, Task, TaskKind, TaskStatus, Wait, WaitKind
 from shardlift.model.job import JobKind
+from shardlift.model.wait import HOST_UNREACHABLE
 from shardlift.runner.job_processor import JobProcessor
 from shardlift.runner.reachability import UnreachableClusters
 from shardlift.snapshots.canary import CanarySnapshotTaker
 from shardlift.snapshots.starter import SnapshotStarter
-from shardlift.store.database import DatabaseStalledError
+from shardlift.store.database import DatabaseStalledError, StoreError
 from shardlift.store.encryption import Encryption, EncryptionError
 from shardlift.store.hooks import HookStore
 from shardlift.store.journal import Journal
@@ -111,7 +113,7 @@ class Runner:
                     free_in_s = max(next_end_s - self.clock.elapsed_s(), 0)
                     mark = await self.store.database.wait_for_change(mark, min(pause_s, free_in_s))
                 except ShardliftError as error:
-                    _log.warning("the database did not respond", error=error.message)
+                    _log.warning("the database did not respond", error=error.message, remedy=error.remedy)
                     await self.clock.sleep(_POLL_INTERVAL_S)
         finally:
             for worker in self._workers.values():
@@ -198,7 +200,10 @@ class Runner:
                     error=error.message,
                 )
         except ShardliftError as error:
-            _log.warning("work on the cluster stopped, trying again later", cluster=cluster_id, error=error.message)
+            remedy = {"remedy": error.remedy} if isinstance(error, StoreError) else {}
+            _log.warning(
+                "work on the cluster stopped, trying again later", cluster=cluster_id, error=error.message, **remedy
+            )
             if isinstance(
                 error, DatabaseStalledError
             ):  # an overload must not keep increasing the backoff of started work
@@ -320,7 +325,8 @@ class Runner:
             return await Executor(context, task, handle_event, should_retry).run()
         except (EngineError, DriverError, StepFailedError) as error:
             reason = f"a response from the cluster and its hosts: {error.message}"
-            await context.journal.record_wait(task.id, Wait(WaitKind.OTHER, reason))
+            evidence = {HOST_UNREACHABLE: True} if isinstance(error, HostUnreachableError) else {}
+            await context.journal.record_wait(task.id, Wait(WaitKind.OTHER, reason, evidence))
             raise
 
     async def _create_context(self, cluster: Cluster, journal: Journal, engine: Engine, task: Task) -> ClusterContext:

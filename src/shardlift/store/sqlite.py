@@ -64,7 +64,7 @@ class SqliteDatabase(Database):
     @asynccontextmanager
     async def read(self, *, urgent: bool = False, limit_s: float | None = None) -> AsyncIterator[AsyncConnection]:
         del urgent, limit_s  # In SQLite, every read is urgent and has no timeout.
-        with _StoreErrors():
+        with _StoreErrors(self._path):
             async with self._engine.connect() as connection:
                 yield connection
 
@@ -72,7 +72,7 @@ class SqliteDatabase(Database):
     async def write(self, *, exclusive: bool = True, urgent: bool = False) -> AsyncIterator[AsyncConnection]:
         del exclusive, urgent  # In SQLite, every write is exclusive and urgent.
         until_s = asyncio.get_running_loop().time() + STALL_TIMEOUT_S
-        with _StoreErrors():
+        with _StoreErrors(self._path):
             async with self._write_lock, self._engine.connect() as plain:
                 connection = await plain.execution_options(**{_WRITE: True})
                 async with _begin_with_retry(connection, until_s):
@@ -84,13 +84,13 @@ class SqliteDatabase(Database):
 
         Callers poll this counter, because SQLite has no change notifications.
         """
-        with _StoreErrors():
+        with _StoreErrors(self._path):
             # The counter ignores this connection's own commits, but it never writes.
             return int(self._sync_reader.execute("PRAGMA data_version").fetchone()[0])
 
     async def lookup(self, statement: str, values: Mapping[str, Any]) -> list[Any]:
         """Run a query synchronously, blocking the event loop. Fails after 0.1 s if the database is locked."""
-        with _StoreErrors():
+        with _StoreErrors(self._path):
             return self._sync_reader.execute(statement, values).fetchall()
 
     def peek(self, statement: str, values: Mapping[str, Any]) -> list[Any] | None:
@@ -104,7 +104,7 @@ class SqliteDatabase(Database):
 
         Raises StoreError if the database is in use.
         """
-        with _StoreErrors():
+        with _StoreErrors(self._path):
             await asyncio.to_thread(_vacuum_database, self._path)
         await asyncio.to_thread(delete_migration_backups, self._path)
 
@@ -112,7 +112,7 @@ class SqliteDatabase(Database):
         ((free, pages),) = await self.lookup("SELECT * FROM pragma_freelist_count, pragma_page_count", {})
         if free >= _FREE_PAGES_MIN and 2 * free > pages:
             async with self._write_lock:
-                with suppress(StoreError), _StoreErrors():  # In use or disk full: try again next time.
+                with suppress(StoreError), _StoreErrors(self._path):  # In use or disk full: try again next time.
                     await asyncio.to_thread(_vacuum_database, self._path)
 
     async def close(self) -> None:
@@ -155,6 +155,9 @@ class _Connection(sqlite3.Connection):
 class _StoreErrors:
     """A context manager that converts SQLite errors to StoreError with a remedy."""
 
+    def __init__(self, path: Path) -> None:
+        self._path = path
+
     def __enter__(self) -> None:
         return None
 
@@ -167,7 +170,7 @@ class _StoreErrors:
         cause = error.orig if isinstance(error, DatabaseError) else error
         # Callers handle all other errors, such as a violated constraint.
         if type(cause) in (sqlite3.OperationalError, sqlite3.DatabaseError):
-            raise StoreError(f"database error: {cause}", remedy=_suggest_remedy(str(cause))) from error
+            raise StoreError(f"database error in {self._path}: {cause}", remedy=_suggest_remedy(str(cause))) from error
 
 
 def _suggest_remedy(message: str) -> str:
@@ -227,7 +230,7 @@ def copy_if_outdated(path: Path, to: Path) -> bool:
 
     Neither the original nor the copy is migrated.
     """
-    with _StoreErrors():
+    with _StoreErrors(path):
         if not has_outdated_schema(path):
             return False
         copy_database(path, to)
@@ -246,7 +249,7 @@ def open_transaction(path: Path, *, exclusive: bool = False) -> Iterator[Connect
         event.listen(engine, "connect", _enable_exclusive_locking)
     event.listen(engine, "connect", _on_connect)
     event.listen(engine, "begin", _on_begin)
-    with _StoreErrors():
+    with _StoreErrors(path):
         migrate(path)
         with engine.connect().execution_options(**{_WRITE: exclusive}) as connection, connection.begin():
             yield connection
@@ -278,7 +281,7 @@ def export_and_retire(path: Path) -> Iterator[Connection]:
 
     After a successful export, the SQLite file is renamed so that it is no longer used.
     """
-    with _StoreErrors():
+    with _StoreErrors(path):
         migrate_with_backup(path)
     with open_transaction(path, exclusive=True) as connection:
         yield connection
@@ -306,7 +309,7 @@ async def open_database(
     `in_memory`: the file is in memory and no other process uses it, so statements never block. They then run on the
     event loop thread, which is much faster than a worker thread.
     """
-    with _StoreErrors():
+    with _StoreErrors(path):
         await asyncio.to_thread(migrate_with_backup, path, is_server=is_server)
     database = connect(path, (lambda: SynchronousConnection(path, NullConnectionHooks())) if in_memory else None)
     try:

@@ -36,7 +36,7 @@ from shardlift.store.codec import (
 from shardlift.store.database import Database, fetch_column, fetch_rows, fetch_value, write_rows
 from shardlift.store.history import reclaim_space
 from shardlift.store.running_tasks import RUNNING_TASK_COLUMNS, find_running_task, read_running_tasks
-from shardlift.store.scheduling import SPARE, TASK_QUEUE, build_queue_params
+from shardlift.store.scheduling import IS_CANARY_EXCLUSION, SPARE, TASK_QUEUE, build_queue_params
 from shardlift.store.tables import (
     build_project_filter,
     cluster,
@@ -223,6 +223,18 @@ class Store:
         open_rows = (setting_change.c.cluster_id == cluster_id, setting_change.c.restored.is_(False))
         query = select(setting_change.c.ours).where(*open_rows, setting_change.c.kind == SPARE)
         return tuple(map(decode_spare_node, await fetch_column(self.database, query.order_by(setting_change.c.id))))
+
+    async def list_leftover_settings(self, task_id: str) -> tuple[str, ...]:
+        """Return the cluster settings that a task has not restored. Voting exclusions have an empty name."""
+        query = select(setting_change.c.key).join(task, task.c.id == setting_change.c.task_id)
+        query = query.where(
+            setting_change.c.cluster_id == task.c.cluster_id,
+            task.c.id == task_id,
+            setting_change.c.restored.is_(False),
+            setting_change.c.kind.in_(("value", "token", "limit", "voting")),
+            ~IS_CANARY_EXCLUSION,
+        )
+        return tuple(dict.fromkeys(await fetch_column(self.database, query.order_by(setting_change.c.id))))
 
     # Tasks
 

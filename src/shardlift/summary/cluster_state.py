@@ -76,6 +76,7 @@ class ClusterState:
     `undone_upgrade`: the upgrade that the task undoes. Not loaded for cluster lists.
     `unattended`: whether there is an unfinished task or upgrade path that no process is running.
     `snapshots`: the snapshot coverage of the indices. Only loaded while a canary is waiting for approval.
+    `leftover_settings`: the settings that the ended task has not restored. Not loaded for cluster lists.
     """
 
     cluster: Cluster
@@ -93,6 +94,7 @@ class ClusterState:
     undone_upgrade: Task | None = None
     unattended: bool = False
     snapshots: SnapshotCoverage | None = None
+    leftover_settings: tuple[str, ...] = ()
 
     @cached_property
     def phase(self) -> Phase:

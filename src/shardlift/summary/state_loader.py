@@ -124,6 +124,8 @@ async def load_cluster_state(
     if state.phase is Phase.STOPPED and (target := state.target) is not None:
         same = find_target_image(service, cluster, target.reference) == target
         state = replace(state, reference=target.reference if same else "")
+    if task is not None and task.status is not TaskStatus.RUNNING and task.fail_message and not superseded:
+        state = replace(state, leftover_settings=await service.store.list_leftover_settings(task.id))
     if state.problem is not None:
         with suppress(ShardliftError):  # without the key, the summary reports that the cluster cannot be queried
             state = replace(state, units=service.adoption.get_systemd_units(cluster))

@@ -23,6 +23,7 @@ from shardlift.summary.cluster_summary import (
 from shardlift.summary.connection_summary import summarize_connection_problem
 from shardlift.summary.data import AuditRecord, Fact, Summary
 from shardlift.summary.kibana import add_kibana_reminder
+from shardlift.summary.leftovers import add_leftover_settings_step
 from shardlift.summary.logins import format_login_test_reminder
 from shardlift.summary.phase import Phase
 from shardlift.summary.recovery_options import describe_point_of_no_return
@@ -50,6 +51,7 @@ async def summarize_cluster(
         if cluster_state.problem is None
         else summarize_cluster_problem(cluster_state, may_act=may_act)
     )
+    summary = add_leftover_settings_step(summary, cluster_state)
     return replace(
         summary, way_back=list_rollback_options(cluster_state, await _find_unfinalized_upgrade(service, cluster_state))
     )
@@ -69,6 +71,7 @@ async def summarize_task_or_upgrade_path(
     """
     summary = await _select_summary(service, cluster_state, records, may_act=may_act, may_rebuild=may_rebuild)
     summary = describe_canary_problem(add_kibana_reminder(summary, cluster_state), cluster_state)
+    summary = add_leftover_settings_step(summary, cluster_state)
     summary = add_aftermath(summary, cluster_state, await load_whole_upgrade(service, cluster_state))
     if cluster_state.is_interrupted:
         summary = _add_connection_steps(summarize_unattended_task(cluster_state, summary.actions), cluster_state)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sqlite3
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -125,3 +127,14 @@ def test_killed_node_is_reported(books, monkeypatch):
 def test_error_of_command_itself_lists_its_commands(books):
     code, error, _ = books("fault", "clear", "books", "--json")
     assert (code, error["commands"]) == (2, ["shardlift fault list"])
+
+
+def test_printed_command_restores_leftover_settings_without_a_server(books, fast_home):
+    assert books("fault", "add", "books", "step", "--order", "3")[0] == 0
+    assert books("upgrade", "books", "--to", "3.4.0", "--no-canary", "--watch")[0] == 1
+    with closing(sqlite3.connect(fast_home / "shardlift.db")) as database, database:  # as if no master had responded
+        database.execute("UPDATE setting_change SET restored = 0 WHERE key = 'cluster.routing.rebalance.enable'")
+    step = books("status", "books", "--json")[1]["summary"]["steps"][-1]
+    assert "cluster.routing.rebalance.enable" in step["text"]
+    books(*step["commands"][0].split()[1:])
+    assert step not in books("status", "books", "--json")[1]["summary"]["steps"]

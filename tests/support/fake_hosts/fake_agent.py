@@ -26,7 +26,8 @@ class FakeAgent:
             "finish_configuration": [InstallationOutcome()],
             **responses,
         }
-        self.retrying_agent = self
+        self.retrying_agent = self.single_attempt_agent = self
+        self.retry_timeout_s = 60.0
         self.calls: list[tuple[str, ...]] = []
         self.options: list[dict[str, object]] = []  # the keyword arguments of each call in `calls`
 

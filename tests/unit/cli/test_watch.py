@@ -278,6 +278,14 @@ def test_log_warnings_are_printed_as_sentences(capsys) -> None:
     assert capsys.readouterr().err == "warning: node not removed (node a\\x1b[2J): it is busy\nremedy: try again\n"
 
 
+def test_warning_that_repeats_is_printed_once(capsys) -> None:
+    configure_logs()
+    configure_cli_logs()
+    for _ in range(3):
+        structlog.get_logger().warning("leases not renewed", error="the disk is full")
+    assert capsys.readouterr().err == "warning: leases not renewed: the disk is full\n"
+
+
 def test_late_lease_renewal_is_logged_only_by_servers(capsys) -> None:
     configure_logs()
     structlog.get_logger().warning("leases renewed late", clusters=1)

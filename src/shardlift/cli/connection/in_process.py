@@ -23,6 +23,8 @@ from shardlift.cli.connection.runner_detection import LockFileRunnerDetector
 from shardlift.cli.display.output import print_notice
 from shardlift.cli.logging_setup import configure_cli_logs, configure_logs
 from shardlift.config.settings import load_settings
+from shardlift.messages.cleanup import describe_cleanup_retry
+from shardlift.messages.remedy import advise
 from shardlift.model.job import JobKind
 from shardlift.server import native
 from shardlift.server.bare_app import create_bare_app
@@ -204,10 +206,8 @@ class _ClusterRunner:
             self._should_run_cluster_tasks(self._cluster_id)
             and self._cluster_id in await self._service.leases.list_claimable()
         ):
-            print_notice(
-                "some settings that the task changed have not been restored yet: see the warnings above. `shardlift "
-                "serve` will keep trying to restore them"
-            )
+            cluster = await self._service.store.load_cluster(self._cluster_id)
+            print_notice(advise("the task's cleanup is incomplete; {}", describe_cleanup_retry(cluster.name)))
 
     async def stop(self) -> None:
         await self._loops.aclose()

@@ -11,10 +11,11 @@ from datetime import datetime
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.compatibility import OutdatedAgentError
 from shardlift.hosts.agent.deprecation_log import read_unit_deprecations
-from shardlift.hosts.agent.node import EXITED_STATES, NodeAgent, get_loop_time
+from shardlift.hosts.agent.node import NodeAgent, UnitState, get_loop_time
 from shardlift.hosts.configuration.change import ConfigChange
 from shardlift.hosts.configuration.moved_settings import plan_bootstrap_removal
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
+from shardlift.hosts.guards import deliver_stop
 from shardlift.hosts.protocol import Backup, ConfigRestoreResult, Driver, EngineProcess, StopResult
 from shardlift.hosts.ssh.scripts import remove_script_state, run_script
 from shardlift.model import Image, Node, ObservedPlugin
@@ -25,6 +26,7 @@ from shardlift.timing.deadlines import Deadline
 POLL_INTERVAL_S = 0.2
 _KILL_TIMEOUT_S = 10.0
 _READ_SCRIPT_RESULT = 'cat "$HOME/.cache/shardlift/$1/ended"'  # exit code and seconds, written by `run_script`
+_EXITED_STATES = (UnitState.STOPPED, UnitState.FAILED)
 
 
 class AgentDriver(Driver):
@@ -52,12 +54,26 @@ class AgentDriver(Driver):
         return (await self.get_agent(node).fetch_process(self.get_unit(node))).running_process
 
     async def stop(self, node: Node, *, timeout_s: float) -> StopResult:
-        """Stop the engine, and keep it stopped until `start` is called."""
-        agent = self.get_agent(node)
+        """Stop the engine, and keep it stopped until `start` is called.
+
+        The stop request is sent to the host agent even if the engine has already exited, because its unit may be about
+        to start a new process.
+        """
+        agent, unit = self.get_agent(node), self.get_unit(node)
         start_s = get_loop_time()
-        already = await agent.stop(self.get_unit(node))
+        states: list[UnitState] = []
+
+        async def is_running() -> bool:
+            states.append((await agent.single_attempt_agent.fetch_process(unit)).state)
+            return states[-1] not in {UnitState.STOPPING, *_EXITED_STATES}
+
+        async def send(limit_s: float) -> None:
+            await agent.single_attempt_agent.stop(unit, limit_s=limit_s)
+
+        await deliver_stop(is_running, send, retry_s=agent.retry_timeout_s)
+        already = states[0] in _EXITED_STATES
         if killed := not await self._wait_for_exit(node, timeout_s):
-            await agent.kill(self.get_unit(node))
+            await agent.kill(unit)
         if killed and not await self._wait_for_exit(node, _KILL_TIMEOUT_S):
             raise DriverError(
                 f"the engine on {node.name} is still running {_KILL_TIMEOUT_S:.0f} s after SIGKILL",
@@ -74,7 +90,7 @@ class AgentDriver(Driver):
         return True
 
     async def _has_exited(self, node: Node) -> bool:
-        return (await self.get_agent(node).fetch_process(self.get_unit(node))).state in EXITED_STATES
+        return (await self.get_agent(node).fetch_process(self.get_unit(node))).state in _EXITED_STATES
 
     async def back_up_config(self, node: Node, *, task_id: str) -> Backup:
         """Back up the configuration. Raises DriverError if the settings would prevent the engine from restarting."""

@@ -17,7 +17,7 @@ from typing import Self
 
 from shardlift.engine_logs.passwords import mask_passwords
 from shardlift.errors import DriverError
-from shardlift.hosts.guards import deliver_stop, run_retry_check
+from shardlift.hosts.guards import run_retry_check
 from shardlift.hosts.protocol import Backup, CompletedCommand, EngineProcess, Host, HostUnreachableError
 from shardlift.messages.destructive_advice import add_warnings
 from shardlift.model import ObservedPlugin
@@ -42,9 +42,6 @@ class UnitState(StrEnum):
     STOPPING = "stopping"
     STOPPED = "stopped"
     FAILED = "failed"
-
-
-EXITED_STATES = (UnitState.STOPPED, UnitState.FAILED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +87,13 @@ class NodeAgent(ABC):
         other.retry_timeout_s = _RETRY_TIMEOUT_S
         return other
 
+    @property
+    def single_attempt_agent(self) -> Self:
+        """A copy of this agent that never retries a call."""
+        other = copy.copy(self)
+        other.retry_timeout_s = 0.0
+        return other
+
     async def fetch_process(self, unit: str) -> UnitProcess:
         return AgentResponse(await self._call("process", unit)).parse_process()
 
@@ -112,31 +116,19 @@ class NodeAgent(ABC):
     async def list_plugins(self, unit: str) -> tuple[ObservedPlugin, ...]:
         return AgentResponse(await self._call("plugins", unit)).parse_plugins()
 
-    async def stop(self, unit: str) -> bool:
-        """Request an engine shutdown without waiting, and return whether the engine had already exited.
+    async def stop(self, unit: str, *, limit_s: float = _CALL_TIMEOUT_S) -> None:
+        """Request an engine shutdown without waiting. Poll the process state to detect completion.
 
-        The request is sent in that case too, because the unit may be about to start a new process.
+        The request is abandoned after `limit_s` seconds, so that a connection that recovers later cannot deliver it.
         """
-        once = copy.copy(self)
-        once.retry_timeout_s = 0
-        states: list[UnitState] = []
-
-        async def is_running() -> bool:
-            states.append((await once.fetch_process(unit)).state)
-            return states[-1] not in {UnitState.STOPPING, *EXITED_STATES}
-
-        async def send(limit_s: float) -> None:
-            try:
-                async with asyncio.timeout(limit_s):  # a connection that recovers later must not deliver the stop
-                    await once.run_verb("stop", unit)
-            except TimeoutError:
-                raise HostUnreachableError(
-                    f"{self.host.name} did not confirm the stop within {limit_s:.0f} s",
-                    remedy=f"check that {self.host.name} is up, then try again",
-                ) from None
-
-        await deliver_stop(is_running, send, retry_s=self.retry_timeout_s)
-        return states[0] in EXITED_STATES
+        try:
+            async with asyncio.timeout(limit_s):
+                await self._call("stop", unit)
+        except TimeoutError:
+            raise HostUnreachableError(
+                f"{self.host.name} did not confirm the stop within {limit_s:.0f} s",
+                remedy=f"check that {self.host.name} is up, then try again",
+            ) from None
 
     async def kill(self, unit: str) -> None:
         """Send SIGKILL to all processes of the unit."""
