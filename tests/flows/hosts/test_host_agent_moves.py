@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import re
 import shutil
+import tarfile
 import tomllib
 from collections.abc import Iterator
 
@@ -26,6 +29,7 @@ def host() -> Iterator[AgentShell]:
     with open_agent_shell() as shell:
         shell.write("etc/opensearch.yml", f"path.data: {shell.directory}/data\n")
         shell.write("data/nodes/0/a", "old")
+        shell.stub_program("sync", 'printf "%s\\n" "$@" >>"$HOST/flushed"')
         yield shell
 
 
@@ -149,6 +153,210 @@ def test_abort_fails_until_files_of_spare_host_are_restored(settled_host: AgentS
     host.stub_program("tar", f'{shutil.which("tar")} "$@" || exit; case $* in *"-pxf -") exit 2 ;; esac')
     assert host.run(script) == "restored\n"
     assert read_configuration(host) == {"node.key": "this host's"}
+
+
+CLEAN_UP = f"{SPARE_SETUP} unsettle >/dev/null && echo done"
+
+
+def read_saved_key(host: AgentShell) -> bytes:
+    """Return the key in the copy of the previous configuration that outlives the cleanup."""
+    (copy,) = (host.directory / "replaced").rglob("*.tar")
+    with tarfile.open(copy) as archive:
+        return archive.extractfile("./certs/node.key").read()
+
+
+def install_program(host: AgentShell) -> None:
+    """Create the engine's program again, as each installation of its package does."""
+    (host.directory / "engine/bin/opensearch").unlink(missing_ok=True)
+    (host.directory / "purged").unlink(missing_ok=True)
+    host.write("engine/bin/opensearch", "")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("size_bytes", [0, 700, 1024], ids=["empty", "cut in an entry", "cut between entries"])
+def test_abort_deletes_no_key_if_the_archive_is_damaged(settled_host: AgentShell, size_bytes: int) -> None:
+    host = settled_host
+    host.write("etc/certs/node.key", "this host's")
+    os.truncate(host.directory / "task/opensearch.service/before.tar", size_bytes)
+    error = host.run(CLEAN_UP)
+    assert "before.tar of this host's previous configuration is missing or damaged" in error
+    assert read_configuration(host)["node.key"] == "this host's"
+    assert host.run(error.partition("run: ")[2] + CLEAN_UP) == "done\n"
+
+
+@pytest.mark.slow
+def test_resumed_abort_keeps_package_and_key_installed_since(settled_host: AgentShell) -> None:
+    host = settled_host
+    assert host.run(CLEAN_UP) == "done\n"
+    install_program(host)
+    (host.directory / "task/opensearch.service/package").unlink()  # earlier agents did not record it
+    host.write("etc/certs/node.key", "a new one")
+    assert host.run(CLEAN_UP) == "done\n"
+    assert not (host.directory / "purged").exists()
+    assert read_configuration(host) == {"node.key": "a new one"}
+    assert read_saved_key(host) == b"this host's"
+
+
+@pytest.mark.slow
+def test_resumed_abort_keeps_package_that_uses_a_different_directory(settled_host: AgentShell) -> None:
+    host = settled_host
+    host.stub_program("dpkg", 'touch "$HOST/purged" && kill -9 $PPID')
+    host.run(CLEAN_UP)
+    install_program(host)
+    assert host.run(CLEAN_UP) == "done\n"
+    assert not (host.directory / "purged").exists()
+    assert read_saved_key(host) == b"this host's"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_reinstalled", [False, True])
+def test_abort_purges_only_the_installation_of_the_move(settled_host: AgentShell, *, is_reinstalled: bool) -> None:
+    host = settled_host
+    install_program(host)
+    host.run(f"{SPARE_SETUP} record_package")
+    if is_reinstalled:
+        install_program(host)
+    assert host.run(CLEAN_UP) == "done\n"
+    assert (host.directory / "purged").exists() is not is_reinstalled
+    assert ("opensearch.yml" in read_configuration(host)) is is_reinstalled
+
+
+@pytest.mark.slow
+def test_resumed_abort_completes_a_truncated_key(settled_host: AgentShell) -> None:
+    host = settled_host
+    host.run(CLEAN_UP)
+    host.write("etc/certs/node.key", "this h")
+    assert host.run(CLEAN_UP) == "done\n"
+    assert read_configuration(host) == {"node.key": "this host's"}
+    assert not (host.directory / "replaced").exists()
+
+
+@pytest.mark.slow
+def test_abort_keeps_a_copy_of_the_key_if_the_package_was_purged_manually(settled_host: AgentShell) -> None:
+    host = settled_host
+    host.write("purged", "")
+    assert host.run(CLEAN_UP) == "done\n"
+    assert read_saved_key(host) == b"this host's"
+
+
+@pytest.mark.slow
+def test_abort_keeps_a_copy_of_a_certificate_added_after_the_move(settled_host: AgentShell) -> None:
+    host = settled_host
+    host.write("parcel", "")
+    for name in ("ca.pem", "http.p12", "certs/node.key"):
+        host.write(f"from/{name}", "the node's")
+    host.write("etc/certs/node.key", "this host's")
+    host.run(SPARE_SETUP + INSTALL_CONFIG)
+    host.write("etc/http.p12", "added later")
+    assert host.run(CLEAN_UP) == "done\n"
+    copies = (file for file in (host.directory / "replaced").rglob("*") if file.is_file())
+    assert {file.name: file.read_text() for file in copies} == {"http.p12": "added later"}
+
+
+@pytest.mark.slow
+def test_abort_fails_while_the_package_cannot_be_removed(settled_host: AgentShell) -> None:
+    host = settled_host
+    host.stub_program("dpkg-query", 'case $* in *Status*) test -e "$HOST/purged" || echo installed ;; *) false ;; esac')
+    host.stub_program("dpkg", "echo 'dpkg: error: dpkg frontend lock was locked by another process' >&2; exit 2")
+    assert "cannot remove the package opensearch: dpkg: error" in host.run(CLEAN_UP)
+    host.stub_program("dpkg", 'touch "$HOST/purged"')
+    assert host.run(CLEAN_UP) == "done\n"
+    assert read_configuration(host) == {"node.key": "this host's"}
+
+
+@pytest.fixture
+def system_files(host: AgentShell) -> str:
+    """A script that installs the node's `limits.conf` and `ca.pem` on a host that has its own `limits.conf`."""
+    host.stub_program("systemctl", "")
+    for name in ("limits.conf", "ca.pem"):
+        host.write(f"system/{name}", "the node's")
+    host.run(
+        'tar -C / -cf "$HOST/system.tar" "${HOST#/}/system/limits.conf"\n'
+        'tar -C / -cf "$HOST/linked.tar" "${HOST#/}/system/ca.pem" && rm "$HOST/system/ca.pem"'
+    )
+    host.write("system/limits.conf", "this host's")
+    return f"{SPARE_SETUP} settle_files"
+
+
+def fill_disk_during(host: AgentShell, program: str, arguments: str, file: str) -> None:
+    """Make the program fail if its arguments match a pattern, and leave the file empty."""
+    real = shutil.which(program)
+    host.stub_program("df", "echo; echo /dev/loop0 90000 90000 0 100% /var")
+    host.stub_program(
+        program, f'{real} "$@" || exit; for last; do :; done; case $* in {arguments}) : >"{file}"; exit 1 ;; esac'
+    )
+
+
+def free_disk(host: AgentShell, program: str) -> None:
+    for name in ("df", program):
+        (host.directory / "bin" / name).unlink()
+
+
+@pytest.mark.slow
+def test_partial_copy_of_a_system_file_is_never_restored(host: AgentShell, system_files: str) -> None:
+    fill_disk_during(host, "cp", "*", "$last")
+    assert "the disk at /var is full" in host.run(system_files)
+    free_disk(host, "cp")
+    host.run(f"{SPARE_SETUP} restore_files")
+    assert (host.directory / "system/limits.conf").read_text() == "this host's"
+
+
+@pytest.mark.slow
+def test_copy_of_a_system_file_outlives_a_failed_restore(host: AgentShell, system_files: str) -> None:
+    assert host.run(system_files) == ""
+    fill_disk_during(host, "cp", "*", "$last")
+    assert "the disk at /var is full" in host.run(f"{SPARE_SETUP} restore_files")
+    free_disk(host, "cp")
+    assert host.run(f"{SPARE_SETUP} restore_files") == ""
+    assert (host.directory / "system/limits.conf").read_text() == "this host's"
+
+
+@pytest.mark.slow
+def test_retry_completes_a_linked_file(host: AgentShell, system_files: str) -> None:
+    fill_disk_during(host, "tar", "*-pxf*ca.pem", "$2/$last")
+    assert "the disk at /var is full" in host.run(system_files)
+    free_disk(host, "tar")
+    assert host.run(system_files) == ""
+    assert {file.name: file.read_text() for file in (host.directory / "system").iterdir()} == {
+        "ca.pem": "the node's",
+        "limits.conf": "the node's",
+    }
+
+
+@pytest.mark.slow
+def test_retry_reinstalls_a_package_that_was_not_flushed(host: AgentShell) -> None:
+    host.write("state/packages/opensearch-2.19.4.deb", "")
+    host.write("task/opensearch.service/installed", "")
+    script = f"""{SPARE_SETUP} is_installed() {{ :; }}; run_installer() {{ echo installing >&2; }}; settle_package"""
+    assert host.run(script) == "installing\n"
+    assert host.run(script) == ""
+
+
+@pytest.mark.slow
+def test_own_key_and_new_configuration_are_on_disk_before_the_old_one_is_deleted(host: AgentShell) -> None:
+    host.write("parcel", "")
+    host.write("from/node.key", "the node's")
+    host.write("from/opensearch.yml", "the node's")
+    host.write("etc/node.key", "this host's")
+    host.stub_program("mv", f'echo "$2 $3" >>"$HOST/flushed"; exec {shutil.which("mv")} "$@"')
+    host.run(SPARE_SETUP + INSTALL_CONFIG)
+    before_exchange = (host.directory / "flushed").read_text().partition(f"-- {host.directory}/etc\n")[0]
+    assert re.search(r"(?m)^\S+/own-\w+\.new$", before_exchange)
+    assert "/new/opensearch.yml\n" in before_exchange
+
+
+def test_damaged_piece_is_removed_so_that_a_retry_sends_it_again(host: AgentShell) -> None:
+    host.write("parcel", "piece\tconfig\t-\tpiece-1\n")
+    piece = host.write("state/packages/opensearch-2.19.4.piece-1", "")
+    assert "missing or damaged" in host.run(f"{SPARE_SETUP} require_whole_pieces")
+    assert not piece.exists()
+
+
+def test_disabled_unit_stays_disabled_after_a_power_cut(host: AgentShell) -> None:
+    host.stub_program("systemctl", "")
+    link = host.write("units/multi-user.target.wants/opensearch.service", "")
+    assert host.run(f"{SPARE_SETUP} UNITS=$HOST/units; enabled no") == ""
+    assert str(link.parent) in (host.directory / "flushed").read_text().splitlines()
 
 
 @pytest.mark.parametrize("dnf", ["dnf-3", "dnf5"])

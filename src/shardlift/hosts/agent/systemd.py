@@ -51,7 +51,7 @@ PARTS = """head files durability arguments unit configured_paths next_start syst
     staging sources installation packages deb rpm archive plugin_names plugins keystore configuration
     restore_configuration restore install_job tidy moves spare settle kept kept_release running last_start metadata
     sandbox_environment rehearsal rehearsal_inputs rollback_rehearsal ask sandbox evidence diagnosis home_files
-    deleted_files trust_store deprecation_log main"""
+    spare_records deleted_files trust_store deprecation_log main"""
 _HOST_NAMES_PROTOCOL = 8
 _NAME_ERROR = re.compile(r"UnknownHostException|Failed to resolve (?:publish )?(?:host|address)|name resolution")
 _NOTE_LINE_MAX = 2000  # as in shell/guard.sh

@@ -6,37 +6,39 @@ arrived() { staged_file "$(listed "piece$TAB$1" | cut -f 2)"; } # KIND: print th
 
 settle() { # on a spare host, which has no such unit yet
     here=$task/$unit parcel=$task/$unit/parcel.new
-    mkdir -p "$here"
     room "$STATE" 104857600 "the configuration"
+    make_directory "$here" || fail_write "$here"
     cat >"$parcel" && exec </dev/null
     test "$(tail -n 1 "$parcel")" = end || fail "the node's configuration was truncated in transit" "retry"
     ! cmp -s "$parcel" "$here/parcel" || { put settled before && return; }
     choose_format
     product=$package kind="$format $package" conf=$(listed config) user=$(listed account | cut -f 1)
-    test -e "$here/settled" || has_package || : >"$here/installed"
+    test -e "$here/settled" || has_package || write_record "$here/installed"
     has_package && test "$(installed_version)" = "$version" || need_staged
-    test -e "$here/before.tar" ||
-        { people_files "$conf" >"$here/before.new" && sync "$here/before.new" && mv "$here/before.new" "$here/before.tar"; } ||
+    require_whole_pieces
+    test -e "$here/before.tar" || { people_files "$conf" >"$here/before.tar.new" && commit_file "$here/before.tar"; } ||
         fail "the agent cannot read all files in $conf" "change their owner to the owner of that directory, then try again"
+    require_previous_configuration
     keep_own_certificates
-    : >"$here/settled"
+    write_record "$here/settled"
     guard_on
     # shellcheck disable=SC2046 # several words
     add_account $(listed account)
-    is_installed 2>/dev/null || run_installer >/dev/null
+    home=/usr/share/$package && settle_package
     settle_folders
     settle_configuration
     settle_files
     describe
     settle_plugins
     test -z "$(listed held)" || installation is_held || hold_package
-    if test ! -e "$here/was-empty"; then # from now on, engine data in these directories is that of our node
+    if test ! -s "$here/was-empty"; then # from now on, engine data in these directories is that of our node
         for_each_path "$(configured_data_paths)" require_empty
-        configured_data_paths >"$here/was-empty"
+        write_record "$here/was-empty" "$(configured_data_paths)"
     fi
-    installed_version >"$here/version"
-    echo '# complete' >>"$(guard)"
-    mv "$parcel" "$here/parcel"
+    flush_system
+    write_record "$here/version" "$(installed_version)"
+    { guard_text && echo '# complete'; } | replace_guard || fail_write "$(guard)"
+    commit_file "$here/parcel" || fail_write "$here/parcel"
     put settled now
 }
 
@@ -57,16 +59,17 @@ add_account() { # USER UID GROUP GID HOME SHELL: with the node's ids if they are
 
 give() { # MODE USER GROUP FOLDER. A user or group that this host lacks becomes root.
     chown -- "$(id -un -- "$2" 2>/dev/null || echo root):$(getent group -- "$3" | cut -d : -f 1 | grep . || echo root)" "$4" &&
-        chmod -- "0$(printf %04d "$1")" "$4"
+        chmod -- "0$(printf %04d "$1")" "$4" && flush "$4"
 }
 
 settle_folders() { # Root makes all that are missing first, and gives them away from the bottom: so it is never in another's.
-    : >>"$here/created"
+    append_record "$here/created"
     listed folder | while IFS=$TAB read -r mode owner crowd path; do
+        data=$path # for `find_full_disk`
         if is_roots "$(above "$path")"; then
-            test -e "$path" || { echo "$path" >>"$here/created" && mkdir -- "$path"; }
+            test -e "$path" || { append_record "$here/created" "$path" && mkdir -- "$path"; }
         else
-            as_engine sh -c 'test -e "$2" || mkdir -m "$1" -- "$2"' sh "$mode" "$path" </dev/null 2>/dev/null
+            as_engine sh -c 'test -e "$2" || { mkdir -m "$1" -- "$2" && sync "${2%/*}/"; }' sh "$mode" "$path" </dev/null 2>/dev/null
         fi || fail "the user $user cannot create $path" "create it for this user, then try again"
     done || exit
     listed folder | sort -r -t "$TAB" -k 4 | while IFS=$TAB read -r mode owner crowd path; do
@@ -74,7 +77,7 @@ settle_folders() { # Root makes all that are missing first, and gives them away 
         if ! grep -qxF -- "$path" "$here/created"; then # the package's own, or a new disk
             listed place | cut -f 1,2 | grep -qxF -e "data$TAB$path" -e "other$TAB$path" || continue
             test "$owner" = "$user" || continue
-            grep -qs "$TAB$path\$" "$here/adopted" || stat --printf '%a\t%U\t%G\t%n\n' -- "$path" >>"$here/adopted"
+            grep -qs "$TAB$path\$" "$here/adopted" || append_record "$here/adopted" "$(stat --printf '%a\t%U\t%G\t%n' -- "$path")"
         fi
         give "$mode" "$owner" "$crowd" "$path" || fail "the agent cannot change the owner of $path to $owner" "change it manually, then try again"
     done || exit
@@ -95,12 +98,13 @@ keep_own_certificates() { # those that people have made for this host: before th
         "$@" test -e "$file" </dev/null || continue
         rm -f "$own.new"
         if target=$("$@" readlink -- "$file" </dev/null); then
-            ln -s -- "$target" "$own.new"
+            ln -s -- "$target" "$own.new" || fail_write "$own"
         else
             "$@" head -c $PART_BYTES -- "$file" </dev/null >"$own.new" 2>/dev/null ||
                 fail "the owner of $(above "$file") cannot read $file" "make this user the owner of the file, then try again"
         fi
-        grep -qsxF -- "$(content_of "$own.new") $name" "$here/brought" || mv -T "$own.new" "$own"
+        grep -qsxF -- "$(content_of "$own.new") $name" "$here/brought" ||
+            { flush_trees "$own.new" && mv -T "$own.new" "$own" && flush "$here"; } || fail_write "$own"
     done || exit
 }
 
@@ -117,10 +121,10 @@ can_exchange() { root_only "$(above "$1")" && ! mountpoint -q -- "$1" && test ! 
 exchange() { # TARGET: make this folder what `open_piece` has unpacked. Where root may not work, the service user owns it.
     for_each_path "$(real=$(readlink -m -- "$1") && list_mounts "$real" | grep -vxF -- "$real")" require_no_mount
     if can_exchange "$1"; then
-        { test ! -e "$1" || mv -T -- "$1" "$work/old"; } && mv -T -- "$work/new" "$1"
+        flush_trees "$work/new" && { test ! -e "$1" || mv -T -- "$1" "$work/old"; } && mv -T -- "$work/new" "$1" && flush "$1"
     else
         as_writer "$(above "$1")" mkdir -p -- "$1" && as_writer "$1" find -H "$1" -mindepth 1 -delete &&
-            tar -C "$work/new" -cf - . | as_writer "$1" tar -C "$1" -pxf -
+            tar -C "$work/new" -cf - . | as_writer "$1" tar -C "$1" -pxf - && as_writer "$1" sh -c "$FLUSH_TREES" sh "$1/"
     fi || fail "the agent cannot write to $1" "check the permissions and the disk, then try again"
     rm -rf -- "$work"
 }
@@ -130,16 +134,16 @@ settle_configuration() { # exactly that of the node, but with the content of thi
     certificate_names | while read -r name; do
         file=$work/new/$name own=$(own_copy "$name")
         test "$(readlink -f -- "${file%/*}")" = "${file%/*}" && { test -L "$file" || test -f "$file"; } || continue
-        echo "$(content_of "$file") $name"
+        echo "$(content_of "$file") $name" || fail_write "$here/brought"
         if test -L "$own"; then
             cp -PT --remove-destination -- "$own" "$file"
         elif test -e "$own"; then
             test ! -L "$file" || { rm -- "$file" && : >"$file" && chown -- "$user:$group" "$file"; }
             cat -- "$own" >"$file"
         fi || fail "the agent cannot save $conf/$name" "check the disk there, then try again"
-    done >"$here/brought.new" || exit
+    done >"$here/bringing" || exit
     exchange "$conf"
-    cat "$here/brought.new" >>"$here/brought"
+    append_record "$here/brought" "$(cat "$here/bringing")"
 }
 
 settle_files() { # outside the configuration folder. What the node only links to stays as this host has it.
@@ -149,14 +153,14 @@ settle_files() { # outside the configuration folder. What the node only links to
             is_roots "$(above "/$file")" || fail "users other than root can write to $(above "/$file"), so the agent does not install files there" \
                 "correct its permissions, then try again"
             if test ! -e "/$file" && test ! -L "/$file"; then
-                echo "/$file" >>"$here/added-$what"
+                append_record "$here/added-$what" "/$file"
             elif test $what = system; then
-                (cd / && mkdir -p "$here/replaced" && cp -a --parents -- "$file" "$here/replaced") || exit
+                save_system_file "$file"
             else
                 continue
             fi
-            tar -C / --same-owner -pxf "$(arrived $what)" -- "$file" ||
-                fail "the agent cannot write /$file" "check the disk there, then try again"
+            extract_system_file "$(arrived $what)" "$file"
+            test $what = system || append_record "$here/brought" "$(content_of "/$file") /$file"
             case $file in etc/sysctl.d/*) sysctl -q -p "/$file" >/dev/null 2>&1 || : ;; esac # else from the next boot on
         done || exit
     done
@@ -164,15 +168,16 @@ settle_files() { # outside the configuration folder. What the node only links to
 }
 
 remove_listed() { # FILE with paths
-    test ! -e "$1" || while read -r file; do ! is_roots "$(above "$file")" || rm -f -- "$file"; done <"$1"
-    rm -f "$1"
+    test ! -e "$1" || while read -r file; do ! is_roots "$(above "$file")" || remove_record "$file"; done <"$1"
+    remove_record "$1"
 }
 
 restore_files() { # undo what `settle_files` has done with the files of the system
     remove_listed "$here/added-system"
     test ! -d "$here/replaced" || find "$here/replaced" ! -type d -printf '%P\n' | while read -r file; do
-        ! is_roots "$(above "/$file")" || cp -aT --remove-destination -- "$here/replaced/$file" "/$file"
-    done
+        ! is_roots "$(above "/$file")" ||
+            { cp -aT --remove-destination -- "$here/replaced/$file" "/$file" && flush_trees "/$file"; } || fail_write "/$file"
+    done || exit
     rm -rf "$here/replaced"
 }
 
@@ -180,7 +185,7 @@ settle_plugins() {
     for one in $(listed removed) $(cat "$here/added-plugins" 2>/dev/null); do remove_plugin "$home" "$one"; done
     listed piece | while IFS=$TAB read -r part one file; do
         case $part in plugins | bin) ;; *) continue ;; esac
-        as_engine test -e "$home/plugins/$one" </dev/null || echo "$one" >>"$here/added-plugins"
+        as_engine test -e "$home/plugins/$one" </dev/null || append_record "$here/added-plugins" "$one"
         open_piece "$(staged_file "$file")" "$home/$part/$one"
         exchange "$home/$part/$one"
     done || exit
@@ -205,40 +210,47 @@ clear_analyzer_files() { # those that were written since `settle` installed the 
         -newermt "@$(stat -c %Y "$here/installed")" -delete 2>/dev/null
 }
 
-unsettle() { # The node has not stayed on this host: leave it as it was. But a shard copy could be the only one.
+undo_move() { # The node has not stayed on this host: leave it as it was. But a shard copy could be the only one.
     here=$task/$unit
     look
     test "$(show MainPID)" = 0 || return 0
     if test -e "$here/cleared"; then # An earlier attempt may have removed the unit, or the settings that locate its directories.
+        require_undamaged "$here/cleared" "delete that file, then try again"
         IFS=$TAB read -r user group home conf kind <"$here/cleared"
         format=${kind%% *}
+        ! has_other_package || return 0
+        require_previous_configuration
     else
-        test "$(show LoadState)" != not-found || return 0 # the package has never come
+        test "$(show LoadState)" != not-found || return 0 # the package has never come, or someone has removed it
         describe
+        test -e "$here/package" && test ! -e "$task/begun" || record_package # the task may have upgraded it
+        ! has_other_package || return 0
         if test -e "$here/was-empty"; then
             for_each_path "$(cat "$here/was-empty" && configured_data_paths)" has_no_shards || return 0
             for_each_path "$(cat "$here/was-empty")" clear_data_path
             for_each_path "$(paths logs | grep -xFf "$here/created" 2>/dev/null)" clear_logs
         fi
+        require_previous_configuration
         for one in $(cat "$here/added-plugins" 2>/dev/null); do remove_plugin "$home" "$one"; done
-        clear_configuration
-        put "$user" "$group" "$home" "$conf" "$kind" | durable "$here/cleared" ||
-            fail "the agent cannot write to $here" "check the disk there, then try again"
+        set_aside_later_certificates
+        clear_configuration || fail_write "$conf"
+        write_record "$here/cleared" "$(put "$user" "$group" "$home" "$conf" "$kind")"
     fi
     restore_files
     remove_listed "$here/added-linked"
-    # The release 3e474f9c kept only this list.
-    test ! -e "$here/system.tar" || { tar -tf "$here/system.tar" | sed 's,^,/,' >"$here/added" && remove_listed "$here/added"; }
-    test ! -e "$here/hold" || { package=$(installed_package) && installation unhold; }
-    test ! -e "$here/adopted" || while IFS=$TAB read -r mode owner crowd path; do
-        ! is_roots "$(above "$path")" || test -L "$path" || give "$mode" "$owner" "$crowd" "$path"
-    done <"$here/adopted"
-    if test -e "$here/installed"; then
-        clear_analyzer_files
-        installation remove >/dev/null 2>&1
-        as_writer "$(above "$conf")" rmdir -- "$conf" 2>/dev/null
-        if test -n "$(tar -tf "$here/before.tar")"; then # people had created the folder
-            as_writer "$(above "$conf")" mkdir -p -m 755 -- "$conf"
+    if test -z "$(list_present_files)"; then # or these steps are done, and someone may have installed the package again
+        # The release 3e474f9c kept only this list.
+        test ! -e "$here/system.tar" || { tar -tf "$here/system.tar" | sed 's,^,/,' >"$here/added" && remove_listed "$here/added"; }
+        test ! -e "$here/hold" || { package=$(installed_package) && installation unhold; }
+        test ! -e "$here/adopted" || while IFS=$TAB read -r mode owner crowd path; do
+            ! is_roots "$(above "$path")" || test -L "$path" || give "$mode" "$owner" "$crowd" "$path"
+        done <"$here/adopted"
+        if test -e "$here/installed"; then
+            remove_settled_package
+            as_writer "$(above "$conf")" rmdir -- "$conf" 2>/dev/null
+            if test -n "$(tar -tf "$here/before.tar")"; then # people had created the folder
+                as_writer "$(above "$conf")" mkdir -p -m 755 -- "$conf"
+            fi
         fi
     fi
     restore_previous_configuration
@@ -252,24 +264,13 @@ clear_configuration() { # the empty folder keeps owner and mode
     tar -C "$conf" --no-recursion -cf "$here/empty.tar" . && open_piece "$here/empty.tar" "$conf" && exchange "$conf"
 }
 
-# The cleanup deletes the archive next, which holds the only copy of this host's own files. The content decides whether they
-# are restored, because tar also fails if it merely cannot set the mode of a directory that root owns.
-restore_previous_configuration() {
-    local archive="$here/before.tar" names restored
-    names=$(tar -tf "$archive")
-    test -n "$names" || return 0
-    as_writer "$conf" tar -C "$conf" -pxf - <"$archive"
-    restored=$(printf '%s\n' "$names" |
-        as_visitor "$conf" tar -C "$conf" --no-recursion -cf - -T - 2>/dev/null | tar -xOf - 2>/dev/null | sha256sum)
-    test "$restored" = "$(tar -xOf "$archive" | sha256sum)" && as_visitor "$conf" sync -f "$conf" ||
-        fail "the agent cannot restore the previous files of $conf from $archive" "check the permissions and the disk, then try again"
-}
-
 enabled() { # yes|no
     describe
     case $1 in yes) verb=enable ;; *) verb=disable ;; esac
     output=$(systemctl $verb "$unit" 2>&1) || fail "systemd failed to $verb $unit: $output" "run: systemctl $verb $unit"
     ! grep -qsx "analyzer${TAB}yes" "$task/$unit/parcel" || systemctl -q $verb --now --no-block $ANALYZER 2>/dev/null
+    # shellcheck disable=SC2046 # several directories
+    flush "$UNITS" $(find "$UNITS" -maxdepth 1 -type d '(' -name '*.wants' -o -name '*.requires' ')') || fail_write "$UNITS/$unit"
     # If the node returns to its old host, `tidy` leaves this one as it was.
-    if test "$1" = no && test -e "$task/$unit/parcel"; then : >"$task/$unit/settled"; else rm -f "$task/$unit/settled"; fi
+    if test "$1" = no && test -e "$task/$unit/parcel"; then write_record "$task/$unit/settled"; else remove_record "$task/$unit/settled"; fi
 }
