@@ -248,7 +248,7 @@ def test_upgrade_recovers_from_full_disk(
             assert "image:" in project.read(), "the Compose file must be intact"
 
         assert code
-        assert any(phrase in printed.lower() for phrase in ("no space", "too full"))
+        assert any(phrase in printed.lower() for phrase in ("no space", "too full", "is full"))
         project.run(*(("task", "retry", NAME) if "task retry" in printed else UPGRADE), "--watch")
         if project.list_versions() == [FAKE_NEW]:
             project.run(*ROLLBACK, "--watch")

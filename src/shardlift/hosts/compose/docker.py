@@ -27,6 +27,7 @@ _TIMEOUT_S = 120.0
 _RETRY_PAUSE_S = 1.0
 _ERROR_LINES = 3
 _ERROR_LENGTH = 500
+_FULL_DISK = re.compile(r"(?i)no space left on device|disk quota exceeded")
 _DAEMON_DOWN = re.compile(
     r"(?i)(cannot|failed to) connect to the docker|error during connect|docker\.sock.{0,200}(EOF|reset)"
 )
@@ -211,6 +212,9 @@ class Docker:
 def build_command_error(
     problem: str, result: CompletedCommand, remedy: str = "fix the cause, then try again"
 ) -> DriverError:
+    """Return the error for a failed command. If a disk is full, that replaces the expected cause and remedy."""
+    if _FULL_DISK.search(result.stderr):
+        problem, remedy = f"{problem}, because the disk is full", "free up space on that disk, then try again"
     return DriverError(f"{problem}: {summarize_error(result)}", remedy=remedy)
 
 

@@ -8,6 +8,7 @@ from typing import Any
 
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.docker import LONG_TIMEOUT_S, Docker
+from shardlift.hosts.compose.helper import ISOLATION_OPTIONS, PULL_REMEDY
 from shardlift.hosts.compose.image_edits import ImageChange
 from shardlift.hosts.compose.project import Model
 from shardlift.model import Version
@@ -32,8 +33,9 @@ class ImageContents:
 class DockerImages:
     """The Docker images of one project."""
 
-    def __init__(self, docker: Docker) -> None:
+    def __init__(self, docker: Docker, helper_image: str) -> None:
         self._docker = docker
+        self._helper_image = helper_image
         self._contents: dict[str, ImageContents] = {}
         self._outputs: dict[tuple[object, ...], bytes] = {}
 
@@ -60,6 +62,20 @@ class DockerImages:
             await self._docker.run_with_model(
                 "shardlift-staged", build_model, "build", action=f"build the image of {service}"
             )
+        await self.flush()
+
+    async def pull_helper(self) -> None:
+        if await self._docker.find_image(self._helper_image) is None:
+            await self._docker.pull(self._helper_image, PULL_REMEDY)
+            await self.flush()
+
+    async def flush(self) -> None:
+        """Write all images to disk. Docker records a new image before its files are there.
+
+        A container's root directory is on the same file system as the images.
+        """
+        argv = ("docker", "run", "--rm", *ISOLATION_OPTIONS, "--entrypoint=sync", self._helper_image, "-f", "/")
+        await self._docker.run(*argv, action="write the images to disk", timeout_s=LONG_TIMEOUT_S)
 
     async def read_contents(self, image: str, home: str) -> ImageContents:
         image_id = await self._docker.find_image(image)
@@ -106,6 +122,7 @@ class DockerImages:
         """
         if await self._docker.find_image(image_id) is None:
             await self._docker.run_unchecked(("docker", "pull", "--quiet", name), timeout_s=LONG_TIMEOUT_S)
+            await self.flush()
         if await self._docker.find_image(image_id) is None:
             raise DriverError(
                 f"the old image {name} ({image_id[:19]}) was deleted, and the registry does not have it",

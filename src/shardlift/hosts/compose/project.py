@@ -46,18 +46,27 @@ exec sh -c "$script" sh "$@"
 _READ = 'test -e "$1" || exit 3; cat -- "$1"'
 _WRITABLE = 'test -w "$1"'
 # A rename is atomic. A file is overwritten only if a rename would change its owner, or break a link or a mount.
+# Both versions are then on disk beside it, where they remain after a power cut.
 _WRITE = """trap '' HUP PIPE
+export LC_ALL=C
 file=$(readlink -f -- "$1") || exit
 new=$(mktemp "${file%/*}/.shardlift.XXXXXX" 2>/dev/null || mktemp) || exit
 trap 'rm -f "$new" "$new.old"' EXIT
 digest() { sha256sum <"$1" | cut -c 1-64; }
 cp --attributes-only --preserve=all -- "$file" "$new" 2>/dev/null
 cat >"$new" && sync "$new" && test "$(digest "$new")" = "$3" || exit
-case $(digest "$file") in "$3") exit 0 ;; "$2") ;; *) echo "it has just been edited" >&2 && exit 1 ;; esac
+case $(digest "$file") in
+"$3") sync "$file" "${file%/*}/"; exit ;;
+"$2") ;;
+*) echo "it has just been edited" >&2 && exit 1 ;;
+esac
 identity() { stat -c %u:%g:%a:%h:%d -- "$1"; }
 test "$(identity "$new")" != "$(identity "$file")" || ! mv -T -- "$new" "$file" 2>/dev/null || exec sync "${file%/*}/"
 overwrite() { cat "$1" 1<>"$file" && truncate -r "$1" "$file" && sync "$file"; }
-(umask 077 && cat "$file" >"$new.old") && { overwrite "$new" || { overwrite "$new.old"; exit 1; }; }
+(umask 077 && cat "$file" >"$new.old") && sync "$new.old" "${new%/*}/" || exit
+overwrite "$new" && exit
+overwrite "$new.old" || { trap 'rm -f "$new"' EXIT && echo "its previous content is in $new.old" >&2; }
+exit 1
 """
 
 

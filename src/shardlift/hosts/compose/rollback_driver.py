@@ -185,4 +185,5 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
                 )  # reports an archive that was damaged later
             else:
                 await helper.load_image(rollback_key, digest)
+                await services.images.flush()
         await services.images.require_old_image(plan.old_image, plan.old_image_id)

@@ -15,7 +15,7 @@ from shardlift.errors import DriverError
 from shardlift.hosts.compose.container import Container, list_sidecars
 from shardlift.hosts.compose.docker import Docker, build_command_error
 from shardlift.hosts.compose.file_edit import File
-from shardlift.hosts.compose.helper import PULL_REMEDY, HelperContainer
+from shardlift.hosts.compose.helper import HelperContainer
 from shardlift.hosts.compose.images import DockerImages
 from shardlift.hosts.compose.pending_edits import PendingEdits
 from shardlift.hosts.compose.project import ProjectFiles, find_defining_file
@@ -39,7 +39,7 @@ class Services:
         self.docker = docker
         self.helper_image = helper_image
         self.project = ProjectFiles(docker, helper_image)
-        self.images = DockerImages(docker)
+        self.images = DockerImages(docker, helper_image)
         self.state = StateFile(docker, state_directory)
         self.pending_edits = PendingEdits(docker, self.project, self.state)
         self.edit_lock, self.plan_lock, self.attach_lock = asyncio.Lock(), asyncio.Lock(), asyncio.Lock()
@@ -60,7 +60,7 @@ class Services:
         return container
 
     async def pull_helper_image(self) -> None:
-        await self.docker.pull(self.helper_image, PULL_REMEDY)
+        await self.images.pull_helper()
 
     async def open_helper(self, node: ComposeNode) -> HelperContainer:
         """Return a helper container that has the node's mounts.

@@ -15,16 +15,20 @@ from dataclasses import dataclass, field
 from pydantic import TypeAdapter, ValidationError
 
 from shardlift.errors import DriverError
-from shardlift.hosts.compose.docker import Docker, summarize_error
+from shardlift.hosts.compose.docker import Docker, build_command_error
 from shardlift.hosts.compose.file_edit import FileEdit
 from shardlift.hosts.compose.image_edits import FinalEdits, ImageChange
 from shardlift.hosts.compose.settings_edits import SettingsChange
 
 _TIMEOUT_S = 60.0
-_READ = 'test ! -e "$1" || cat "$1"'
-_WRITE = """umask 077 && mkdir -p "${1%/*}" && cat >"$1.new" && test "$(sha256sum <"$1.new" | cut -c 1-64)" = "$2" &&
+# Only a missing file is an empty state. An empty file is damaged.
+_READ = 'if test -e "$1"; then cat "$1"; else echo "{}"; fi'
+_WRITE = """export LC_ALL=C
+make_directory() { test -d "$1" || { make_directory "$(dirname "$1")" && mkdir -p "$1" && sync "$(dirname "$1")"; }; }
+umask 077 && make_directory "${1%/*}" && cat >"$1.new" && test "$(sha256sum <"$1.new" | cut -c 1-64)" = "$2" &&
 sync "$1.new" && mv "$1.new" "$1" && sync "${1%/*}" || { rm -f "$1.new"; exit 1; }"""
-_DELETE = 'rm -f "$1" && { rmdir "${1%/*}" 2>/dev/null || :; }'
+_DELETE = """test -e "$1" || exit 0
+rm -f "$1" && sync "${1%/*}" && { rmdir "${1%/*}" 2>/dev/null || :; }"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,7 +145,7 @@ class StateFile:
     async def read(self) -> ProjectState:
         content = await self._run_script(_READ, "read")
         try:
-            return _ADAPTER.validate_json(content or b"{}")
+            return _ADAPTER.validate_json(content)
         except ValidationError:  # its message would quote the user's files
             raise DriverError(
                 f"{self.path} is corrupt", remedy="restore it, or delete it to give up the rollback"
@@ -165,8 +169,6 @@ class StateFile:
         argv = ("sh", "-c", script, name, self.path, hashlib.sha256(content).hexdigest())
         result = await self._host.run(argv, stdin=content, timeout_s=_TIMEOUT_S)
         if result.code:
-            raise DriverError(
-                f"{self._host.name}: cannot {action} {self.path}: {summarize_error(result)}",
-                remedy="check the permissions and the free space there, then try again",
-            )
+            problem = f"{self._host.name}: cannot {action} {self.path}"
+            raise build_command_error(problem, result, "check the permissions and the disk there, then try again")
         return result.stdout

@@ -46,21 +46,30 @@ keep_down() { :; } # the service is on hold
 
 return_engine() { restore_mounted_configuration; }
 
-restore_mounted_configuration() { test "$conf" != "$CONFIG" || test ! -e "$task/$unit/config.tar" || restore_configuration; }
+restore_mounted_configuration() {
+    local saved="$task/$unit/config.tar"
+    test "$conf" = "$CONFIG" && test -e "$saved" || return 0
+    require_undamaged "$saved" "restore the files in $conf manually, delete that record, then try again"
+    restore_configuration
+}
 
 save_mounted_configuration() {
-    local saved="$task/$unit/config.tar"
+    local saved="$task/$unit/config.tar" names
     test "$conf" = "$CONFIG" || { put digest "$(sha256sum </dev/null | cut -c 1-64)" && return; }
     if test ! -e "$task/frozen"; then
-        mkdir -p "$task/$unit" && within "$conf" find . >"$task/$unit/names" 2>/dev/null
+        make_directory "$task/$unit" || fail_write "$task"
+        write_record "$task/$unit/names" "$(within "$conf" find . 2>/dev/null)"
         save_configuration
+        flush "$saved" || fail_write "$saved"
     fi
-    tar -tf "$saved" | sed -n 's,^\./\(.*[^/]\)$,file	\1,p' | sort
+    { test -s "$saved" && names=$(tar -tf "$saved"); } ||
+        fail "the backup $saved is missing or damaged" "to back up the current files instead, delete $task/frozen; then try again"
+    printf '%s\n' "$names" | sed -n 's,^\./\(.*[^/]\)$,file	\1,p' | sort
     put digest "$(sha256sum <"$saved" | cut -c 1-64)"
 }
 
 print_fingerprint() {
-    test ! -d "$task" || : >"$task/frozen"
+    test ! -d "$task" || test -e "$task/frozen" || write_record "$task/frozen"
     put result "$(for_each_path "$DATA" list_metadata_times | sha256sum | cut -c 1-64)"
 }
 
@@ -84,7 +93,7 @@ discard_old_data() { # DIRECTORY
 }
 
 store_image() {
-    output=$(durable "$keeping/image.tar" 2>&1) || { rm -f "$keeping/image.tar.new" && cannot "save the image" "$output" "$KEPT"; }
+    output=$(durable "$keeping/image.tar" 2>&1) || cannot "save the image" "$output" "$KEPT"
     sha256sum <"$keeping/image.tar" | cut -c 1-64
 }
 
@@ -140,7 +149,8 @@ main() {
     verb=$1 key=$2 user=$(id -u) unit=node first=$(printf '%s\n' "$DATA" | head -n 1)
     shift 2
     KEPT=$first/shardlift-rollback REPLACED=$first/shardlift-replaced task=$first/shardlift-task-$key conf=$CONFIG
-    test -n "$conf" && test -w "$conf" || conf=$(mktemp -d) # nothing to save
+    test -n "$conf" && test -w "$conf" || conf=$(mktemp -d) || # nothing to save
+        fail "the helper container cannot create a temporary directory" "free up space in $STATE, then try again"
     cd / || exit
     case $verb in keep* | verify* | untouched | return | free | *-image) open_kept ;; esac
     case $verb in
