@@ -193,11 +193,23 @@ def write_private_file(path: Path, text: str) -> None:
 def rename_durably(old: Path, new: Path) -> None:
     """Rename a file atomically, replacing any existing target, and sync the directory to disk."""
     old.replace(new)
-    directory = os.open(new.parent, os.O_RDONLY)
+    flush_path(new.parent)
+
+
+def flush_tree(directory: Path) -> None:
+    """Sync a directory and its contents to disk, without following links. No other user may be able to write to it."""
+    for path in (*directory.rglob("*"), directory):
+        if not path.is_symlink():
+            flush_path(path)
+
+
+def flush_path(path: Path) -> None:
+    """Sync a file or directory to disk."""
+    descriptor = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(directory)
+        os.fsync(descriptor)
     finally:
-        os.close(directory)
+        os.close(descriptor)
 
 
 def make_dirs(path: Path, mode: int = TRAVERSABLE_DIR_MODE) -> None:

@@ -15,7 +15,14 @@ from pathlib import Path
 
 from filelock import Timeout
 
-from shardlift.config.state_dir import PRIVATE_DIR_MODE, create_file_lock, make_dirs, validate_path_component
+from shardlift.config.state_dir import (
+    PRIVATE_DIR_MODE,
+    create_file_lock,
+    flush_tree,
+    make_dirs,
+    rename_durably,
+    validate_path_component,
+)
 from shardlift.errors import BusyError, DriverError
 from shardlift.images.archive import compute_file_sha256, measure_unpacked_size, unpack_archive
 from shardlift.images.download import Progress, fetch_archive, find_cached_archive, link_or_copy
@@ -177,7 +184,8 @@ class ImageStore:
             make_dirs(target.parent)
             if target.exists():  # without a marker: not ours, or made by a version of Shardlift that wrote no marker
                 shutil.rmtree(target)
-            fresh.rename(target)
+            flush_tree(fresh)
+            rename_durably(fresh, target)
 
     @contextmanager
     def _lock_image(self, image: Image) -> Iterator[None]:

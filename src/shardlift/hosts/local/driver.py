@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from shardlift.config.settings import Settings
-from shardlift.config.state_dir import make_dirs, validate_path_component
+from shardlift.config.state_dir import flush_path, flush_tree, make_dirs, rename_durably, validate_path_component
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.driver import summarize_changes
 from shardlift.hosts.agent.last_start import explain_local_failure
@@ -106,10 +106,12 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
                     initial_config.render_yml(engine, node, seeds, paths), "utf-8"
                 )
                 write_json(fresh / MARKER, {"image": image.id})
+                flush_tree(fresh)
                 user.take_ownership(fresh)
-                fresh.rename(paths.config)
+                rename_durably(fresh, paths.config)
             if _read_image_id(paths) is None:
                 paths.engine.symlink_to(engine.path.absolute())
+                flush_path(paths.root)
                 paths.log_action("create", image=image.id)
 
         if await self.find_process(node) is None:  # if `cluster create` is repeated, a running node keeps its user

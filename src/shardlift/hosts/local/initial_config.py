@@ -8,7 +8,7 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
-from shardlift.config.state_dir import validate_path_component
+from shardlift.config.state_dir import flush_tree, rename_durably, validate_path_component
 from shardlift.hosts.configuration.translation import has_role_list, translate_roles
 from shardlift.hosts.local import untrusted_dirs
 from shardlift.hosts.local.jvm import VECTOR, Jvm
@@ -44,7 +44,8 @@ def render_defaults(image: UnpackedImage, paths: NodePaths, jvm: Jvm, heap_mib: 
         options.write_text(_render_jvm_options(options.read_text("utf-8"), paths, jvm, heap_mib), "utf-8")
         for path in (fresh, *fresh.rglob("*")):
             path.chmod(0o750 if path.is_dir() else 0o640)
-        fresh.rename(directory)
+        flush_tree(fresh)
+        rename_durably(fresh, directory)
     return directory
 
 

@@ -15,7 +15,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from shardlift.config.settings import Settings
-from shardlift.config.state_dir import create_file_lock, make_dirs, validate_path_component
+from shardlift.config.state_dir import create_file_lock, flush_tree, make_dirs, rename_durably, validate_path_component
 from shardlift.errors import DriverError
 from shardlift.hosts.local.users import NodeUser
 from shardlift.images.store import UnpackedImage
@@ -169,7 +169,8 @@ def _copy_jvm(home: Path, target: Path) -> None:
         shutil.copytree(home, fresh)  # follows links: some distributions keep conf/ elsewhere
         for path in (fresh, *fresh.rglob("*")):
             path.chmod(path.stat().st_mode | (0o555 if path.is_dir() or path.stat().st_mode & 0o100 else 0o444))
-        fresh.rename(target)
+        flush_tree(fresh)
+        rename_durably(fresh, target)
     finally:
         shutil.rmtree(scratch, ignore_errors=True)
 

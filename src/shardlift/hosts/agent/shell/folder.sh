@@ -45,12 +45,14 @@ locate() { folder=$conf/$name folder=${folder%/*} && as_engine mkdir -p "$folder
 
 save_installation() { # only once, because the node may have its new engine by now
     test ! -e "$task/$unit/plugins" || return 0
-    plugins >"$task/$unit/plugins"
+    found=$(plugins) || exit
+    write_record "$task/$unit/plugins" ${found:+"$found"}
     note backup "\"key\": \"$key\""
 }
 
 note() { # EFFECT FACTS: a line of host.log, which proves what Shardlift did here, and how often
-    printf '{"time": "%s", "effect": "%s", %s}\n' "$(date +%FT%T+00:00)" "$1" "$2" >>"$node/host.log"
+    printf '{"time": "%s", "effect": "%s", %s}\n' "$(date +%FT%T+00:00)" "$1" "$2" >>"$node/host.log" ||
+        fail_write "$node/host.log"
 }
 
 # macOS lacks flock and setsid, and has Perl.
@@ -241,12 +243,13 @@ must() { output=$("$@" 2>&1) || fail "$output" "check the free disk space, owner
 
 is_done() { test -e "$task.$1" || grep -qsF "\"$1\": \"$key\"" "$node/node.json"; } # WHAT; earlier releases used node.json
 
-set_done() { must mkdir -p "$node/backups" && must touch "$task.$1" && sync "$task.$1"; }
+set_done() { must flush "$node/data" && must make_directory "$node/backups" && write_record "$task.$1"; }
 
 new_data() { # FOLDER of a node
     become "$1/config"
     must mkdir -p -m 750 "$1/data"
     test -z "$identity" || must chown "$user:$group" "$1/data"
+    must flush "$1/data"
 }
 
 require_no_mount_in_data() { require_no_mount "$1/data"; } # FOLDER of a node: its data directory moves as a whole
@@ -254,7 +257,7 @@ require_no_mount_in_data() { require_no_mount "$1/data"; } # FOLDER of a node: i
 move_back_foreign() { become "$node/data" && move_back_entries "$1" "$node/data" "$DATA_ENTRIES"; } # DIRECTORY put aside
 
 link_engine() { # ENGINE: by one rename, so that there always is one
-    must ln -sfn "$1" "$node/run/engine" && must mv -f "$node/run/engine" "$node/"
+    must ln -sfn "$1" "$node/run/engine" && must mv -f "$node/run/engine" "$node/" && must sync "$node"
 }
 
 switch() { # ENGINE true|false
@@ -285,7 +288,7 @@ take() { # OTHER. After a crash behind the rename, the other node has no data fo
                     fail "the directory $node/data is not empty" "find out whose data this is, and move it elsewhere; then try again"
                 must mv "$node/data" "$node/data.$key.again"
             fi
-            must mv "$1/data" "$node/"
+            must mv "$1/data" "$node/" && must sync "$1"
         fi
         test -e "$node/data" || fail "the node ${1##*/} has no data at $1/data" "restore the data to that directory, then try again"
         move_back_foreign "$node/data.$key.again"
@@ -314,6 +317,7 @@ recall() { become "$node/data"; }
 keep_engine() { need_keepable; }
 
 need_kept_engine() {
+    require_undamaged "$task/mark"
     test -d "$(cat "$task/mark")/bin" ||
         fail "the old engine $(cat "$task/mark") is missing" "unpack it again with: shardlift image pull; then try again"
 }
@@ -359,7 +363,7 @@ main() {
     read) read_file ;;
     saved) saved_file ;;
     write) describe && write_file "$2" ;;
-    remove) describe && need_backup && as_engine rm -f "$conf/$name" ;;
+    remove) describe && need_backup && must as_engine rm -f "$conf/$name" && must flush_engine_trees "$conf/$name" ;;
     *) fail "the command $verb is not supported for a local node" "report this error" 2 ;;
     esac
 }
