@@ -43,8 +43,9 @@ class DataPaths:
     def save_state(self, state: dict[str, Any]) -> None:
         for node in self._nodes:
             pending = node / "_state/pending_segments_1"
-            pending.write_text(json.dumps({"id": self.node_id, "version": self._version, "state": state}))
+            _write_durably(pending, json.dumps({"id": self.node_id, "version": self._version, "state": state}).encode())
             pending.replace(node / _COMMIT)
+            _flush(pending.parent)
 
     def assign_shards(self, index_uuids: set[str]) -> None:
         """Open shard 0 of these indices, and delete all others. Opening a shard starts a new translog generation."""
@@ -58,7 +59,7 @@ class DataPaths:
                 _write_generation(shard / "index", "_*.cfs", secrets.token_bytes(1024))
             _write_generation(shard / "index", "segments_*", self._version.encode())
             _write_generation(shard / "translog", "translog-*.tlog", b"")
-            (shard / "translog/translog.ckp").write_bytes(secrets.token_bytes(88))  # in place, as the engine does
+            _write_durably(shard / "translog/translog.ckp", secrets.token_bytes(88))  # in place, as the engine does
         self._open_shards = index_uuids
 
 
@@ -82,9 +83,23 @@ def _write_generation(directory: Path, pattern: str, content: bytes) -> None:
     prefix, suffix = pattern.split("*")
     older = list(directory.glob(pattern))
     last = max((int(file.name.removeprefix(prefix).removesuffix(suffix)) for file in older), default=-1)
-    (directory / f"{prefix}{last + 1}{suffix}").write_bytes(content)
+    _write_durably(directory / f"{prefix}{last + 1}{suffix}", content)
     for file in older:
         file.unlink()
+
+
+def _write_durably(file: Path, content: bytes) -> None:
+    """Write a file and flush it, so that the node's data survives a power cut as a real engine's does."""
+    file.write_bytes(content)
+    _flush(file)
+
+
+def _flush(path: Path) -> None:
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def _encode_node_metadata(node_id: str, version: str) -> bytes:

@@ -39,12 +39,13 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.real_hosts.base import HOSTS_MAX, NET, get_base_system, get_cache_dir, get_ssh_key, get_tools_dir
+from tests.support.real_hosts.ext4_image import MountedImage, create_image, wait_until_released
 
 PROJECT = Path(__file__).parents[3]
 _COMMAND = "python -m tests.support.real_hosts.rack"
 BACKUPS = "/srv/backups"
 _DATA = "var/lib/opensearch"  # where `disk` mounts the data disk
-_OPTIONS = "volatile,redirect_dir=on"  # redirect_dir allows renaming the directories of a saved disk
+_OPTIONS = "redirect_dir=on"  # allows renaming the directories of a saved disk
 _BOOT_TIMEOUT_S = 300
 _KILL_TIMEOUT_S = 60
 _COMMAND_TIMEOUT_S = 600
@@ -84,6 +85,16 @@ def _kill_cgroup(group: Path) -> None:
             if time.monotonic() > deadline_s:
                 raise
             time.sleep(0.02)
+
+
+def _freeze_cgroup(group: Path) -> None:
+    """Suspend all processes in a control group."""
+    (group / "cgroup.freeze").write_text("1")
+    deadline_s = time.monotonic() + _KILL_TIMEOUT_S
+    while "frozen 1" not in (group / "cgroup.events").read_text():
+        if time.monotonic() > deadline_s:
+            raise RuntimeError(f"the processes of {group} did not freeze within {_KILL_TIMEOUT_S} s")
+        time.sleep(0.005)
 
 
 def _start_in_cgroup(group: Path, *command: object, log: Path) -> None:
@@ -213,8 +224,8 @@ class Rack:
         _kill_cgroup(self._cgroup / name)
         for directory in ("disk", "work"):
             shutil.rmtree(home / directory, ignore_errors=True)
-        (home / "data.img").unlink(missing_ok=True)
-        (home / "start").unlink(missing_ok=True)
+        for file in ("data.img", "root.img", "start"):
+            (home / file).unlink(missing_ok=True)
         (home / "disk/etc/ssh").mkdir(parents=True)
         if start is None:  # a saved disk has this file already, and `record_files` relies on its age
             (home / "disk/etc/hostname").write_text(name + "\n")
@@ -228,6 +239,32 @@ class Rack:
         self.kill(name)
         subprocess.run(["mv", self.home / name / "disk", target], check=True)
 
+    def move_to_ext4(self, name: str) -> None:
+        """Reboot the host with its files on an ext4 image, until `reset_disk`. Only there does a flush have a cost."""
+        self.kill(name)
+        home = self.home / name
+        with tempfile.TemporaryDirectory(dir=home) as contents:
+            (home / "disk").rename(Path(contents) / "disk")
+            create_image(home / "root.img", Path(contents))
+        self.boot(name)
+
+    def get_image(self, name: str) -> MountedImage:
+        """Return the image that `move_to_ext4` has created. It is mounted only in the running host's namespace."""
+        home = (self.home / name).resolve()
+        return MountedImage(home / "root.img", Path(f"/proc/{int((home / 'pid').read_text())}/root{home}/ext4"))
+
+    def cut_power(self, name: str, *, commit_journal: bool) -> None:
+        """Power off a host after `move_to_ext4`, and lose all that it has not flushed.
+
+        With `commit_journal`, new files remain, but are empty. Otherwise, the latest changes of names are lost too.
+        """
+        image = self.get_image(name)
+        _freeze_cgroup(self._cgroup / name)  # no process may see the I/O errors
+        if commit_journal:
+            image.commit_journal()
+        image.shut_down()
+        self.kill(name)
+
     def boot(self, name: str, *, wait: bool = True) -> None:
         """Power on a host. If `wait` is true, wait until it accepts SSH connections."""
         if _list_cgroup_pids(self._cgroup / name):
@@ -236,11 +273,16 @@ class Rack:
         self._set_link_state(name, "up")
         home = self.home / name
         layers = [layer.resolve() for layer in (home / "start", self.home / "system") if layer.exists()]
-        # The mounts disappear with the host. The disk is volatile (it ignores fsync), because no host outlives this
-        # machine. systemd-nspawn exits with code 133 when the host reboots, so restart it in that case.
+        # The usual disk is volatile (it ignores fsync), because no host outlives this machine.
+        prepare, upper = "rm -rf work && mkdir work", "upperdir=disk,workdir=work,volatile"
+        if (home / "root.img").exists():
+            wait_until_released(home / "root.img")
+            prepare = "mkdir -p ext4 && mount -o loop,noinit_itable root.img ext4 && mkdir -p ext4/work || exit"
+            upper = "upperdir=ext4/disk,workdir=ext4/work"
+        # The mounts disappear with the host. systemd-nspawn exits with code 133 when the host reboots.
         run = f"""
-            cd {home} && rm -rf work && mkdir -p work root && mkdir -p -m 1777 ../backups
-            mount -t overlay -o lowerdir={":".join(map(str, layers))},upperdir=disk,workdir=work,{_OPTIONS} {name} root
+            cd {home} && echo $$ >pid && mkdir -p root && mkdir -p -m 1777 ../backups && {prepare}
+            mount -t overlay -o lowerdir={":".join(map(str, layers))},{upper},{_OPTIONS} {name} root
             if test -f data.img; then mkdir -p root/{_DATA} && mount data.img root/{_DATA}; fi
             while {get_tools_dir()}/bin/systemd-nspawn --quiet --directory=root --boot --capability=CAP_NET_ADMIN \\
                 --register=no --keep-unit --hostname={name} --network-namespace-path=/run/netns/{name} \\
