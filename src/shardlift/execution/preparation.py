@@ -8,7 +8,7 @@ day.
 from __future__ import annotations
 
 import time
-from collections.abc import Coroutine, Mapping, Sequence
+from collections.abc import Coroutine, Mapping
 from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import Any, TypeVar
@@ -19,11 +19,13 @@ from shardlift.execution.supervision import run_supervised
 from shardlift.hosts.activity import Activities, RequestProgress, record_stage
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.protocol import Hosts, Provisioner
-from shardlift.messages.formatting import format_duration, format_names, format_release, pluralize
+from shardlift.messages.formatting import format_duration, format_names, format_release
 from shardlift.messages.remedy import advise, join_remedies
-from shardlift.model import Cluster, HostReport, Image, Node, Rehearsal, Severity, Task, TaskKind, Wait, WaitKind
+from shardlift.model import Cluster, HostReport, Image, Node, Severity, Task, TaskKind, Wait, WaitKind
 from shardlift.model.discovery import DiscoveryConfig
+from shardlift.model.rehearsal_results import describe_rehearsals
 from shardlift.model.requests import Intent
+from shardlift.model.stages import REHEARSAL_STAGE
 from shardlift.model.task import Preparation
 from shardlift.model.wait import STAGES
 from shardlift.planning.rules.registry import check_hosts
@@ -43,19 +45,10 @@ async def prepare_hosts(hosts: Hosts, cluster: Cluster, image: Image, intent: In
             record_stage(f"Download: {format_release(image.reference)} is on all hosts, after {took}")
     start_s = time.monotonic()
     reports = await fetch_host_reports(hosts, cluster, image, intent)
-    if rehearsals := [report.rehearsal for report in reports.values() if report.rehearsal]:
-        record_stage(
-            f"Rehearsal: {_describe_rehearsals(rehearsals)}, after {format_duration(time.monotonic() - start_s)}"
-        )
+    if rehearsals := {name: report.rehearsal for name, report in reports.items() if report.rehearsal}:
+        took = format_duration(time.monotonic() - start_s)
+        record_stage(f"{REHEARSAL_STAGE}{describe_rehearsals(rehearsals)}, after {took}")
     return reports
-
-
-def _describe_rehearsals(rehearsals: Sequence[Rehearsal]) -> str:
-    passed = sum(rehearsal.starts is True for rehearsal in rehearsals)
-    nodes = pluralize(len(rehearsals), "node")
-    if passed < len(rehearsals):
-        return f"passed on only {passed} of {nodes}" if passed else "did not pass"
-    return f"passed on {nodes}{' earlier' if all(rehearsal.is_cached for rehearsal in rehearsals) else ''}"
 
 
 async def fetch_host_reports(hosts: Hosts, cluster: Cluster, image: Image, intent: Intent) -> Mapping[str, HostReport]:
@@ -108,7 +101,10 @@ async def add_discovery_configs(hosts: Hosts, rule_input: RuleInput) -> RuleInpu
 
 
 async def prepare_task(context: ClusterContext, task: Task) -> None:
-    """Prepare the hosts of a stored task, and evaluate `HOST_RULES`. Raises StepFailedError if any rule blocks."""
+    """Prepare the hosts of a stored task, and evaluate `HOST_RULES`. Raises StepFailedError if any rule blocks.
+
+    The task keeps the finished stages and the warnings, as if its request had waited for them.
+    """
     hosts = context.hosts
     cluster = context.cluster
     image = context.image
@@ -119,7 +115,8 @@ async def prepare_task(context: ClusterContext, task: Task) -> None:
     intent = Intent(
         task.kind, task.strategy, chosen, hosts=moves, policy=task.policy, rehearse=rehearse, down_nodes=down
     )
-    reports = await run_with_host_progress(context, task, prepare_hosts(hosts, cluster, image, intent))
+    progress = RequestProgress(stages=[*task.plan.stages])
+    reports = await run_with_host_progress(context, task, prepare_hosts(hosts, cluster, image, intent), progress)
     rule_input = RuleInput(
         **asdict(task.plan.rule_options),
         observation=await context.engine.observe(readiness=True),
@@ -135,15 +132,24 @@ async def prepare_task(context: ClusterContext, task: Task) -> None:
         downtime=task.policy.downtime,
     )
     rule_input = await add_discovery_configs(hosts, rule_input)
-    if blocking := tuple(finding for finding in check_hosts(rule_input) if finding.severity is Severity.BLOCK):
+    findings = check_hosts(rule_input)
+    blocking = tuple(finding for finding in findings if finding.severity is Severity.BLOCK)
+    warnings = task.plan.findings if blocking else tuple(dict.fromkeys((*task.plan.findings, *findings)))
+    await context.journal.record_preparation(task.id, replace(task.plan, stages=(*progress.stages,), findings=warnings))
+    if blocking:
         remedies = join_remedies("; ", dict.fromkeys(finding.remedy for finding in blocking))
         raise StepFailedError(
             "the hosts are not ready", findings=blocking, remedy=advise("{}; then try again", remedies)
         )
 
 
-async def run_with_host_progress(context: ClusterContext, task: Task, work: Coroutine[Any, Any, T]) -> T:
-    """Run host preparation work while reporting each host's activity on the task. Raises AbortedError."""
+async def run_with_host_progress(
+    context: ClusterContext, task: Task, work: Coroutine[Any, Any, T], progress: RequestProgress | None = None
+) -> T:
+    """Run host preparation work while reporting each host's activity on the task. Raises AbortedError.
+
+    `progress` receives the stages that the work finishes.
+    """
     journal = context.journal
     activities = Activities()
     reported: Wait | None = None
@@ -156,7 +162,7 @@ async def run_with_host_progress(context: ClusterContext, task: Task, work: Coro
             await journal.record_wait(task.id, wait)
             reported = wait
 
-    with activities.record(task.cluster_id):
+    with activities.record(task.cluster_id, progress):
         result = await run_supervised(work, report_progress)
     if reported is not None:
         await journal.record_wait(task.id, None)

@@ -9,6 +9,8 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 
 from shardlift.model import Finding
+from shardlift.model.host_report import Rehearsal, RehearsalResult
+from shardlift.model.stages import has_stage_problem
 
 
 @dataclass(slots=True)
@@ -19,6 +21,14 @@ class Activity:
     what: str
     started_s: float = field(default_factory=time.monotonic)
     ended_s: float | None = None
+    has_problem: bool = False
+
+    def report_rehearsal(self, rehearsal: Rehearsal) -> Rehearsal:
+        """Add the result to the description unless the rehearsal has passed, and return the rehearsal."""
+        if rehearsal.result is not RehearsalResult.PASSED:
+            self.what += f" ({rehearsal.result})"
+            self.has_problem = True
+        return rehearsal
 
     @property
     def ended(self) -> bool:
@@ -54,12 +64,12 @@ class Activities:
         return self._by_cluster.get(cluster_id) or RequestProgress()
 
     @contextmanager
-    def record(self, cluster_id: str) -> Iterator[RequestProgress]:
+    def record(self, cluster_id: str, progress: RequestProgress | None = None) -> Iterator[RequestProgress]:
         """Collect the activities reported through `track_activity` inside the `with` block.
 
         The activities are discarded when the block exits.
         """
-        progress = RequestProgress()
+        progress = progress or RequestProgress()
         self._by_cluster.setdefault(cluster_id, progress)
         token = _recorded.set(progress)
         try:
@@ -88,8 +98,14 @@ def track_activity(node: str, description: str) -> Iterator[Activity]:
 def record_stage(line: str) -> None:
     """Report that a stage has finished on all hosts, if the current request is recording activities.
 
-    The line starts with the stage's name and a colon. A stage that is repeated after a snapshot keeps its first line.
+    The line starts with the stage's name and a colon. A stage that is repeated after a snapshot or in a retry keeps its
+    first line, but only if it has succeeded both times.
     """
+    if (recorded := _recorded.get()) is None:
+        return
     name = line.partition(":")[0]
-    if (recorded := _recorded.get()) is not None and all(known.partition(":")[0] != name for known in recorded.stages):
+    earlier = next((known for known in recorded.stages if known.partition(":")[0] == name), None)
+    if earlier is None:
         recorded.stages.append(line)
+    elif has_stage_problem(earlier) or has_stage_problem(line):
+        recorded.stages[recorded.stages.index(earlier)] = line

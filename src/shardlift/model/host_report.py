@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import date
+from enum import StrEnum
 
 from shardlift.model.finding import Finding
 from shardlift.model.home_files import HomeChanges
+from shardlift.model.host_jvms import HostJvms
 from shardlift.model.host_programs import MissingPrograms
 from shardlift.model.image import EngineKind, Image, Version
 from shardlift.model.observation import ObservedPlugin
-
-_FIRST_WITHOUT_JAVA_HOME = 8  # Elasticsearch reads only ES_JAVA_HOME since then
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +48,14 @@ def parse_version(text: str) -> Version | None:
         return None
 
 
+class RehearsalResult(StrEnum):
+    """A rehearsal has passed only if the copy started with everything that it should have."""
+
+    PASSED = "passed"
+    FAILED = "failed"
+    INCONCLUSIVE = "inconclusive"
+
+
 @dataclass(frozen=True, slots=True)
 class Rehearsal:
     """The result of a test start of the target version, using a copy of a running node.
@@ -62,6 +70,7 @@ class Rehearsal:
     `served_certificates`: each address where the copy served TLS, with its certificate as base64-encoded DER.
     `has_metadata`: whether the copy included the node's metadata.
     `unchecked_reason`: the reason that the metadata could not be checked against the target version.
+    `incomplete_reason`: the reason that a copy which started may have lacked some of the node's other files.
     `refuses_metadata`: whether the target version starts only without the metadata.
     `start_s`: the startup time, or None if the copy did not start.
     `start_limit_s`: the start timeout of the target version's systemd unit, or None if unlimited.
@@ -80,6 +89,27 @@ class Rehearsal:
     start_s: float | None = None
     start_limit_s: float | None = None
     tls_failed: bool = False
+    incomplete_reason: str = ""
+
+    @property
+    def result(self) -> RehearsalResult:
+        if self.starts is False:
+            return RehearsalResult.FAILED
+        is_complete = not (self.unchecked_reason or self.incomplete_reason)
+        return RehearsalResult.PASSED if self.starts and is_complete else RehearsalResult.INCONCLUSIVE
+
+    @property
+    def problem(self) -> str:
+        """The reason that the rehearsal did not pass, or an empty string."""
+        if not self.starts:
+            return self.cause
+        return "; ".join(filter(None, (self.unchecked_reason, self.incomplete_reason)))
+
+    def with_missing_files(self, reason: str) -> Rehearsal:
+        """Return the result for a copy that lacked files, if there is a reason. Such a copy proves nothing."""
+        if reason and self.starts is False:
+            return replace(self, starts=None, cause=f"{self.cause}; {reason}")
+        return replace(self, incomplete_reason=reason)
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +153,7 @@ class HostReport:
     `build_dates`: the build date of the staged release, if the release list lacks it. Only one host is asked.
     `files_changed_since_start`: files modified since the engine last started.
     `symlinked_files`: settings files that are symbolic links.
-    `java_variable`: JAVA_HOME if only that variable selects the JVM. Otherwise empty, as with an older host agent.
+    `java`, `java_version`: the JVM of the running version. `jvms` has those that other versions could use.
     `config_edits`: one line for each configuration edit that Shardlift will make, by target version.
     `config_files`: the content of the files that Shardlift translates, by name. It can contain secrets.
     `home_changes`: the operator's files in the engine's home. None for a restart, and for a Compose service.
@@ -181,14 +211,19 @@ class HostReport:
     publishes_port: bool = False
     home_changes: HomeChanges | None = None
     setting_files: Mapping[str, str] = field(default_factory=dict)
-    java_variable: str = ""
+    jvms: HostJvms = field(default_factory=HostJvms)
     config_edits: Mapping[Version, tuple[str, ...]] = field(default_factory=dict)
     config_files: Mapping[str, bytes] = field(default_factory=dict, repr=False)
 
     def is_java_ignored_by(self, image: Image) -> bool:
         """Return whether the image uses its bundled JVM instead of the one that the unit selects."""
-        ignores_java_home = image.engine is EngineKind.ELASTICSEARCH and image.version.major >= _FIRST_WITHOUT_JAVA_HOME
-        return ignores_java_home and self.java_variable == "JAVA_HOME"
+        is_selected = bool(self.jvms.engine_variable or self.jvms.java_home)
+        return is_selected and self.jvms.find_custom(image.engine, image.version) is None
+
+    def with_java_of(self, engine: EngineKind, version: Version) -> HostReport:
+        """Return the report with the JVM that this version uses, if the host agent has reported it."""
+        jvm = self.jvms.find_custom(engine, version) or self.jvms.bundled
+        return self if jvm is None else replace(self, java=jvm.path, java_version=jvm.version)
 
     @property
     def installable_versions(self) -> frozenset[str]:

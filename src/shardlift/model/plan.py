@@ -14,6 +14,7 @@ from itertools import chain
 from shardlift.model.cluster import Strategy
 from shardlift.model.finding import Finding
 from shardlift.model.rule_options import RuleOptions
+from shardlift.model.stages import has_stage_problem
 
 AZ_MIGRATE = "az_migrate"
 MULTI_AZ_CHANGE = "multi_az_change"
@@ -283,6 +284,11 @@ class Plan:
     @property
     def nodes(self) -> tuple[NodePlan, ...]:
         return tuple(chain.from_iterable(self.batches))
+
+    @property
+    def stage_problems(self) -> tuple[str, ...]:
+        """The lines of the stages that did not succeed on every node."""
+        return tuple(filter(has_stage_problem, self.stages))
 
     @property
     def canary(self) -> NodePlan | None:

@@ -25,12 +25,19 @@ from sqlalchemy import (
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import FencedError
-from shardlift.model import Node, Policy, StepStatus, SubStep, TaskStatus, Wait
+from shardlift.model import Node, Plan, Policy, StepStatus, SubStep, TaskStatus, Wait
 from shardlift.model.claim import CLAIM_PREFIX
 from shardlift.model.task import get_failure_cause
 from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.store.access import load_access
-from shardlift.store.codec import decode_policy, decode_upgrade_periods, encode_upgrade_periods, encode_wait, from_row
+from shardlift.store.codec import (
+    decode_policy,
+    decode_upgrade_periods,
+    encode_plan,
+    encode_upgrade_periods,
+    encode_wait,
+    from_row,
+)
 from shardlift.store.database import Database, fetch_column, fetch_rows, fetch_value
 from shardlift.store.interruptions import add_failure, record_wait_interruption
 from shardlift.store.leases import Lease
@@ -279,6 +286,11 @@ class Journal:
     async def mark_active(self, task_id: str) -> None:
         """Record that the task is working on a node again. Call this before making any change."""
         await self._update_wait_state(task_id, None, at_rest=False, hold_until=None)
+
+    async def record_preparation(self, task_id: str, plan: Plan) -> None:
+        """Store the plan of a task that is not prepared yet, with the stages and warnings of its preparation."""
+        unprepared = update(task).where(task.c.id == task_id, task.c.to_prepare.is_not(None))
+        await self._write_rows(unprepared.values(plan=encode_plan(plan), revision=task.c.revision + 1))
 
     async def mark_prepared(self, task_id: str) -> None:
         """Record that all hosts are prepared and have passed their checks."""

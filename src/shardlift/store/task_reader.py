@@ -25,7 +25,7 @@ _CHANGED = select(step).where(step.c.task_id == bindparam("of_task"), step.c.rev
 class TaskReader:
     """A cache of recently read tasks that reloads only the sub-steps that have changed.
 
-    Every write stamps the sub-step with its task's new revision. Plans never change.
+    Every write stamps the sub-step with its task's new revision. A plan never changes once the hosts are prepared.
     """
 
     def __init__(self) -> None:
@@ -64,4 +64,4 @@ async def _refresh_task(connection: AsyncConnection, row: Row[Any], cached: Task
     steps = list(cached.steps)
     for step_row in await connection.execute(_CHANGED, {"of_task": row.id, "after": cached.revision}):
         steps[step_row.position] = from_row(StepRow, step_row)
-    return decode_task(row, tuple(steps), cached.plan)
+    return decode_task(row, tuple(steps), cached.plan if cached.to_prepare is None else None)

@@ -96,8 +96,9 @@ def test_metadata_copy_is_retried_after_concurrent_write(
 def test_failed_metadata_copy_is_discarded_and_reported(host: AgentShell, wording) -> None:
     assert host.run(FILL).splitlines()[0].split("\t") == ["unchecked", wording(name="no metadata")]
     create_files(host, f"{STATE}/segments_2")
-    host.write("b/_state/segments_2", "real", 0)
-    assert host.run(f"COPY_TRIES=1; {FILL}").splitlines()[0].split("\t") == ["unchecked", wording(name="unreadable")]
+    host.write("b/_state/segments_2", "real")
+    host.stub_program("tar", '/bin/tar "$@" && echo more >>"$HOST/b/_state/segments_2"')
+    assert host.run(f"COPY_TRIES=1; {FILL}").splitlines()[0].split("\t") == ["unchecked", wording(name="changing")]
     assert (read_copied_files(host), read_copied_files(host, 2)) == ({}, {})
     host.stub_program("df", "echo; echo disk 9 9 0 100% /")
     assert host.run(FILL).splitlines()[0].split("\t") == ["unchecked", wording(name="full disk")]

@@ -147,14 +147,26 @@ async def test_certificates_after_pkcs12_file_are_still_inspected(certified: Age
     assert ends == {"http.p12": False, "transport.crt": True}
 
 
-@pytest.mark.parametrize(
-    ("variables", "reported"),
-    [("JAVA_HOME=/a\n", "JAVA_HOME"), ("JAVA_HOME=/a\nOPENSEARCH_JAVA_HOME=/b\n", ""), ("", "")],
-)
-async def test_java_home_is_reported_only_if_it_selects_the_jvm(
-    host: AgentShell, variables: str, reported: str
-) -> None:
+_BOTH_VARIABLES = "JAVA_HOME=/a\nOPENSEARCH_JAVA_HOME=/b\n"
+
+
+def inspect_with_variables(host: AgentShell, variables: str) -> str:
     host.write("default", variables)
-    output = host.run("unit=opensearch.service UNITS=$HOST/systemd/system CRON=$HOST/none CONFIGURED=$CRON; inspect")
-    report = await HostAgent(make_host_with_agent(startable=output)).inspect_startup("opensearch.service")
-    assert report.java_variable == reported
+    return host.run("unit=opensearch.service UNITS=$HOST/systemd/system CRON=$HOST/none CONFIGURED=$CRON; inspect")
+
+
+async def test_jvm_of_each_variable_is_reported(host: AgentShell) -> None:
+    output = inspect_with_variables(host, _BOTH_VARIABLES)
+    jvms = (await HostAgent(make_host_with_agent(startable=output)).inspect_startup("opensearch.service")).jvms
+    assert (jvms.java_home.path, jvms.engine_variable.path) == ("/a/bin/java", "/b/bin/java")
+
+
+@pytest.mark.parametrize(
+    ("variables", "rows"),
+    [
+        ("JAVA_HOME=/a\n", ["java\t/a/bin/java\t", "java_variable\tJAVA_HOME"]),
+        (_BOTH_VARIABLES, ["java\t/b/bin/java\t"]),
+    ],
+)
+def test_earlier_releases_still_get_the_preferred_jvm(host: AgentShell, variables: str, rows: list[str]) -> None:
+    assert [row for row in inspect_with_variables(host, variables).splitlines() if row.startswith("java")] == rows

@@ -18,8 +18,9 @@ RELEASES = {
 class RestrictedHost:
     name = "h1"
 
-    def __init__(self, version):
+    def __init__(self, version, response=""):
         self.version = version
+        self.response = response
         self.calls = []
 
     async def run(self, _argv, **_options):
@@ -31,7 +32,7 @@ class RestrictedHost:
         if argv[1] == "version":
             return CompletedCommand(0, self.version.encode(), "")
         self.calls.append(argv[1:])
-        return CompletedCommand(0, b"", "")
+        return CompletedCommand(0, self.response.encode(), "")
 
 
 @pytest.mark.parametrize("release", RELEASES)
@@ -55,6 +56,14 @@ async def test_oldest_agent_rehearses_without_metadata():
     host = RestrictedHost(RELEASES["3e474f9c"])
     await HostAgent(host).rehearse_start(UNIT, "opensearch", "3.4.0", {})
     assert host.calls == [["rehearse", UNIT, "opensearch", "3.4.0"]]
+
+
+@pytest.mark.parametrize(
+    ("protocol", "starts", "result"), [(8, "yes", "inconclusive"), (8, "no", "failed"), (PROTOCOL, "yes", "passed")]
+)
+async def test_rehearsal_cannot_pass_if_the_agent_omits_unreadable_files(protocol, starts, result):
+    host = RestrictedHost(f"digest\tof another build\nprotocol\t{protocol}\n", f"starts\t{starts}\n")
+    assert (await HostAgent(host).rehearse_start(UNIT, "opensearch", "3.4.0", {})).result == result
 
 
 async def test_protocol_3_agent_can_move_data_and_back_up_config_but_not_verify_restore():

@@ -14,6 +14,7 @@ from shardlift.admission.checks.reports import CheckReport
 from shardlift.errors import DriverError
 from shardlift.model import EngineKind, Finding, HostReport, Image, InstalledPackage, Version
 from shardlift.model.configuration_edits import list_configuration_edits
+from shardlift.model.host_jvms import HostJvm, HostJvms
 from shardlift.planning.reindex.forecast import RebuildInput
 from shardlift.planning.rules.registry import check_plan
 from shardlift.releases.engine_release import EngineRelease
@@ -30,8 +31,7 @@ OLD_HOST = replace(
     installed=InstalledPackage("deb", "elasticsearch", "7.10.2", "installed"),
     config="/etc/elasticsearch",
     edited=("/etc/elasticsearch/jvm.options", "/etc/elasticsearch/log4j2.properties"),
-    java="/usr/lib/jvm/java-11/bin/java",
-    java_version="11.0.24",
+    jvms=HostJvms(engine_variable=HostJvm("/usr/lib/jvm/java-11/bin/java", "11.0.24")),
     config_files={
         "elasticsearch.yml": b"node.master: true\nnode.data: false\ngateway.expected_nodes: 3\n"
         b"gateway.recover_after_nodes: 2\ndiscovery.zen.ping.unicast.hosts: [h1]\n",

@@ -104,30 +104,37 @@ async def test_current_version_is_rehearsed_if_target_fails_to_start(tmp_path: P
 GOOD, EMPTY = Rehearsal(starts=True, has_metadata=True), Rehearsal(starts=True)
 BAD, BROKEN = Rehearsal(False, "bad mapping", has_metadata=True), Rehearsal(False, "expired")
 NO_MEMORY = Rehearsal(None, "out of memory", has_metadata=True)
-BOTH = "bad mapping; 2.19.4 does not start with a copy of the metadata either: bad mapping"
+TORN = Rehearsal(False, "checksum failed", has_metadata=True)
+UNCONFIRMED = replace(EMPTY, unchecked_reason="bad mapping; a second copy did not confirm this failure")
+REFUSED = replace(BAD, refuses_metadata=True)
+TWICE_BAD = [("new", BAD), ("new, empty", EMPTY), ("new", BAD)]
 
 
 @pytest.mark.parametrize(
     ("starts", "expected"),
     [
-        ({"new": GOOD}, GOOD),
-        ({"new": BAD, "new, empty": EMPTY, "old": GOOD}, replace(BAD, restarts=True, refuses_metadata=True)),
-        ({"new": BAD, "new, empty": EMPTY, "old": NO_MEMORY}, replace(BAD, refuses_metadata=True)),
-        ({"new": BAD, "new, empty": EMPTY, "old": BAD}, replace(EMPTY, unchecked_reason=BOTH)),
-        ({"new": BAD, "new, empty": BROKEN, "old, empty": BROKEN}, replace(BROKEN, restarts=False)),
-        ({"new": NO_MEMORY, "new, empty": EMPTY}, replace(EMPTY, unchecked_reason="out of memory")),
-        ({"new": NO_MEMORY, "new, empty": BROKEN, "old, empty": EMPTY}, replace(BROKEN, restarts=True)),
+        ([("new", GOOD)], GOOD),
+        ([*TWICE_BAD, ("old", GOOD)], replace(REFUSED, restarts=True)),
+        ([*TWICE_BAD, ("old", NO_MEMORY)], REFUSED),
+        ([*TWICE_BAD, ("old", BAD)], replace(REFUSED, restarts=False)),
+        ([("new", TORN), ("new, empty", EMPTY), ("new", GOOD)], GOOD),
+        ([("new", BAD), ("new, empty", EMPTY), ("new", TORN)], UNCONFIRMED),
+        ([("new", BAD), ("new, empty", EMPTY), ("new", replace(EMPTY, unchecked_reason="no room"))], UNCONFIRMED),
+        ([("new", BAD), ("new, empty", BROKEN), ("old, empty", BROKEN)], replace(BROKEN, restarts=False)),
+        ([("new", NO_MEMORY), ("new, empty", EMPTY)], replace(EMPTY, unchecked_reason="out of memory")),
+        ([("new", NO_MEMORY), ("new, empty", BROKEN), ("old, empty", EMPTY)], replace(BROKEN, restarts=True)),
     ],
 )
 async def test_additional_rehearsals_isolate_failure_cause(
-    tmp_path: Path, starts: dict[str, Rehearsal], expected: Rehearsal
+    tmp_path: Path, starts: list[tuple[str, Rehearsal]], expected: Rehearsal
 ) -> None:
-    """Copied metadata that neither version can read causes only a warning, and never hides a host problem."""
+    """A failure that needs the metadata counts if it repeats, and never hides a host problem."""
+    results = [result for _, result in starts]
     agent, nodes = make_remote_hosts(
-        tmp_path, inspect_host=[HOST], read_config_file=[b"node.name: h1\n"], rehearse_start=list(starts.values())
+        tmp_path, inspect_host=[HOST], read_config_file=[b"node.name: h1\n"], rehearse_start=results
     )
     assert (await nodes.inspect_hosts([NODE], NEW))[NODE.name].rehearsal == expected
-    assert list(starts) == [
+    assert [copy for copy, _ in starts] == [
         ("new" if str(NEW.version) in args else "old") + ("" if options.get("metadata", True) else ", empty")
         for args, options in zip(agent.calls, agent.options, strict=True)
         if args[0] == "rehearse_start"
@@ -158,10 +165,10 @@ async def test_both_versions_are_rehearsed_if_target_is_preinstalled(
         tmp_path,
         inspect_host=[TARGET_INSTALLED],
         read_config_file=[b"node.name: h1\n"],
-        rehearse_start=[old, BAD, EMPTY],
+        rehearse_start=[old, BAD, EMPTY, BAD],
     )
     report = (await nodes.inspect_hosts([NODE], NEW))[NODE.name]
-    assert [args[3] for args in agent.calls if args[0] == "rehearse_start"] == ["2.19.4", *[str(NEW.version)] * 2]
+    assert [args[3] for args in agent.calls if args[0] == "rehearse_start"] == ["2.19.4", *[str(NEW.version)] * 3]
     assert (report.rehearsal, report.cannot_restore is None) == (replace(BAD, refuses_metadata=True), restorable)
 
 

@@ -152,6 +152,13 @@ def test_rehearsal_finding_reports_if_current_version_also_fails_to_start(wordin
         pytest.param(
             Rehearsal(False, "bad format", refuses_metadata=True), Severity.BLOCK, "bad format", id="metadata"
         ),
+        pytest.param(
+            Rehearsal(False, "bad format", restarts=False, refuses_metadata=True),
+            Severity.BLOCK,
+            "bad format",
+            id="both",
+        ),
+        pytest.param(Rehearsal(True, incomplete_reason="no certs"), Severity.WARN, "no certs", id="incomplete"),
         pytest.param(Rehearsal(True, unchecked_reason="no room"), Severity.WARN, "no room", id="unchecked"),
         pytest.param(Rehearsal(False, "expired", unchecked_reason="no room"), Severity.BLOCK, "expired", id="failed"),
         pytest.param(Rehearsal(True, start_s=80, start_limit_s=75), Severity.WARN, "80 s", id="slow"),

@@ -24,6 +24,7 @@ from shardlift.model import (
     TaskKind,
     Version,
 )
+from shardlift.model.host_jvms import HostJvm, HostJvms
 from shardlift.planning.estimates.new_indices import warn_about_new_indices
 from shardlift.planning.paths.later_hops import predict_rule_input
 from shardlift.planning.rules.registry import check_plan
@@ -493,11 +494,13 @@ def test_renamed_cluster_setting_is_reported_with_new_name(wording) -> None:
     assert finding.evidence == wording
 
 
-@pytest.mark.parametrize(("variable", "count"), [("JAVA_HOME", 0), ("", 1)])
+@pytest.mark.parametrize(("variable", "count"), [("java_home", 0), ("engine_variable", 1)])
 def test_old_java_is_not_reported_if_elasticsearch_ignores_its_variable(variable: str, count: int) -> None:
     rule_input = make_elasticsearch_9_input(
         has_operator_installation=True,
-        hosts={NAMES[0]: replace(HOST, java_variable=variable, rehearsal=None)},
+        hosts={
+            NAMES[0]: replace(HOST, jvms=HostJvms(**{variable: HostJvm("/opt/java/bin/java", "1.8.0")}), rehearsal=None)
+        },
         readiness=Readiness(hosts=(ObservedHost(NAMES[0], {}, java=8, has_custom_java=True),)),
     )
     assert [finding.rule for finding in check_plan(rule_input)].count("own_java_fits") == count

@@ -5,16 +5,18 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, NoReturn
 
 import typer
 
+from shardlift.cli.commands.restart_start import preview_restart_and_hold, start_restart
 from shardlift.cli.commands.tasks import show_or_watch_task
 from shardlift.cli.connection.client import NativeApiClient
 from shardlift.cli.connection.session import get_api_client, get_cli_session
 from shardlift.cli.display.activities import post_and_show_progress
 from shardlift.cli.display.announcements import announce_stages
 from shardlift.cli.display.check import render_check_report
+from shardlift.cli.display.hold import can_hold
 from shardlift.cli.display.output import AsJson, print_json, print_notice
 from shardlift.cli.options.common import (
     ByHand,
@@ -142,6 +144,7 @@ def restart(
     by_hand: ByHand = False,
     host_command: HostCommand = None,
     check: DryRun = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Start without holding for warnings.")] = False,
     watch: Watch = False,
     _until: Until = None,
     _timeout: Timeout = None,
@@ -151,6 +154,8 @@ def restart(
     """Restart nodes one at a time, by default all of them. Shards without a replica are relocated first.
 
     The next node starts when the cluster is stable again. If a script fails, its node is restarted, and the task ends.
+
+    In a terminal, this waits 60 seconds if a warning needs your action first. Enter continues, and q cancels.
     """
     given = {"node": ",".join(node or ()), "az": zone or "", "role": inst_type or ""}
     selectors = [(by, value) for by, value in given.items() if value]
@@ -171,9 +176,14 @@ def restart(
         body["ignore_rules"] = ignore_rule
     if not check if rehearse is None else rehearse:
         body |= _request_rehearsal(get_api_client(context), cluster, is_explicit=bool(rehearse))
-    if by != "role" and "," in value and not check:  # --check reports these as findings
+    if check:
+        _check_task(get_api_client(context), cluster, "restart", body, as_json=as_json)
+    session = get_cli_session(context)
+    if can_hold(yes=yes, as_json=as_json):
+        preview_restart_and_hold(session, cluster, body)
+    elif by != "role" and "," in value:  # a check reports these as findings
         _warn_about_unknown_names(get_api_client(context), cluster, by, value)
-    _check_or_start_task(context, cluster, "restart", body, check=check, watch=watch, as_json=as_json)
+    raise typer.Exit(show_or_watch_task(session, start_restart(session, cluster, body), watch=watch, as_json=as_json))
 
 
 def _request_rehearsal(client: NativeApiClient, ref: str, *, is_explicit: bool) -> dict[str, bool]:
@@ -202,17 +212,21 @@ def _warn_about_unknown_names(client: NativeApiClient, ref: str, by: str, value:
                     print_notice(f"warning: {finding['reason']}; {finding['remedy']}")
 
 
+def _check_task(client: NativeApiClient, ref: str, move: str, body: Mapping[str, object], *, as_json: bool) -> NoReturn:
+    report: api.CheckAnswer = post_and_show_progress(client, ref, move, "checks", body=body)
+    if as_json:
+        print_json(report)
+    else:
+        render_check_report(report, client.get("clusters", ref, states=False)["name"], is_upgrade=False).print()
+    raise typer.Exit(RefusedError.exit_code if report["plan"] is None else 0)
+
+
 def _check_or_start_task(
     context: typer.Context, ref: str, move: str, body: Mapping[str, object], *, check: bool, watch: bool, as_json: bool
 ) -> None:
     client = get_api_client(context)
     if check:
-        report: api.CheckAnswer = post_and_show_progress(client, ref, move, "checks", body=body)
-        if as_json:
-            print_json(report)
-        else:
-            render_check_report(report, client.get("clusters", ref, states=False)["name"], is_upgrade=False).print()
-        raise typer.Exit(RefusedError.exit_code if report["plan"] is None else 0)
+        _check_task(client, ref, move, body, as_json=as_json)
     session = get_cli_session(context)
 
     def announce(progress: api.ActivityList | api.TaskDocument) -> None:

@@ -12,6 +12,7 @@ from shardlift.cli.display.output import make_stderr_console, print_notice
 from shardlift.cli.display.screen import can_redraw, print_log_line
 from shardlift.messages.formatting import collapse_findings, merge_repeated_findings, pluralize
 from shardlift.model.finding import Severity
+from shardlift.model.stages import has_stage_failed, has_stage_problem
 from shardlift.model.task import SCRIPT_MUST_REJECT
 
 if TYPE_CHECKING:
@@ -40,13 +41,15 @@ def _get_key(finding: FindingDocument) -> tuple[str, ...]:
     return finding["rule"], finding["subject"], finding["reason"], finding.get("timing", "")
 
 
-def announce_warnings(session: Session, findings: Iterable[FindingDocument], cluster: str) -> list[FindingDocument]:
-    """Print and return the new warnings of an upgrade."""
+def announce_warnings(
+    session: Session, findings: Iterable[FindingDocument], cluster: str, *, is_upgrade: bool = True
+) -> list[FindingDocument]:
+    """Print and return the new warnings of a task. Those of an upgrade are sorted by when they are due."""
     more = "more " if session.shown_warnings else ""
     if new := select_new_warnings(session, findings):
         count = pluralize(len(merge_repeated_findings(new)), f"{more}warning")
         output = OutputBuffer(make_stderr_console()).text(f"{count}:", style="bold")
-        add_findings(output, new, cluster=cluster, by_timing=True).print()
+        add_findings(output, new, cluster=cluster, by_timing=is_upgrade).print()
     return new
 
 
@@ -83,9 +86,15 @@ def announce_stages(session: Session, stages: Iterable[str]) -> None:
             session.shown_stages.add(line)
             if can_redraw():
                 output = OutputBuffer(make_stderr_console())
-                output.text(line, lead=output.get_status_symbol("ok") + " ").print()
+                output.text(line, lead=output.get_status_symbol(_get_stage_state(line)) + " ").print()
             else:
                 print_log_line(line)
+
+
+def _get_stage_state(line: str) -> str:
+    if has_stage_failed(line):
+        return "trouble"
+    return "warn" if has_stage_problem(line) else "ok"
 
 
 def announce_task(session: Session, task: api.TaskDocument, cluster: str) -> None:

@@ -1,4 +1,4 @@
-"""The countdown that gives an operator time to act on the warnings of an upgrade."""
+"""The countdown that gives an operator time to act on the warnings of an upgrade or a restart."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from shardlift.model.finding import Timing
 
 _HOLD_S = 60
 _KEY_POLL_S = 0.1
-_CANCELED = "the upgrade was canceled, and nothing was changed"
+_CANCELED = "the {} was canceled, and nothing was changed"
 
 
 def can_hold(*, yes: bool, as_json: bool) -> bool:
@@ -27,21 +27,23 @@ def can_hold(*, yes: bool, as_json: bool) -> bool:
     return not (yes or as_json) and is_interactive() and sys.stdout.isatty() and can_redraw()
 
 
-def hold_for_warnings(session: Session, warnings: Iterable[Mapping[str, Any]], *, lacks_recovery: bool) -> None:
+def hold_for_warnings(
+    session: Session, warnings: Iterable[Mapping[str, Any]], *, lacks_recovery: bool = False, noun: str = "upgrade"
+) -> None:
     """Count down if a warning is due first, or if the upgrade may lack a way back. Raises RefusedError after `q`.
 
     An older server sends no timing, so nothing is due.
     """
     if lacks_recovery or any(warning.get("timing") == Timing.BEFORE for warning in warnings):
         try:
-            _count_down(session)
+            _count_down(session, noun)
         except KeyboardInterrupt:
             if not session.deadline.has_expired:
-                print_notice(_CANCELED)
+                print_notice(_CANCELED.format(noun))
             raise
 
 
-def _count_down(session: Session) -> None:
+def _count_down(session: Session, noun: str) -> None:
     """Wait for Enter, or until the time is up. The countdown starts over when the operator returns after Ctrl-Z."""
     end_s = 0.0
 
@@ -51,11 +53,11 @@ def _count_down(session: Session) -> None:
 
     def draw(output: OutputBuffer) -> None:
         left_s = math.ceil(max(end_s - time.monotonic(), 0))
-        output.text(f"The upgrade starts in {left_s} s. Press Enter to start now, or q to cancel.", style="bold")
+        output.text(f"The {noun} starts in {left_s} s. Press Enter to start now, or q to cancel.", style="bold")
 
     restart()
     with restore_terminal_on_signal(lambda: None, restart), open_key_reader(sys.stdin) as keys, LiveDisplay(draw):
         while (key := keys.poll_key()) not in {"\n", "\r"} and time.monotonic() < end_s:
             if key == "q":
-                raise RefusedError(_CANCELED, remedy="run it again when ready")
+                raise RefusedError(_CANCELED.format(noun), remedy="run it again when ready")
             session.get_client().sleep(_KEY_POLL_S)

@@ -13,7 +13,7 @@ from shardlift.cli.connection.client import NativeApiClient
 from shardlift.cli.connection.fallbacks import NO_STATUS, NO_TASK
 from shardlift.cli.connection.lookups import find_upgrade_path
 from shardlift.cli.connection.session import Session, describe_runner, format_watch_hint
-from shardlift.cli.display.announcements import announce_notices
+from shardlift.cli.display.announcements import announce_notices, announce_stages
 from shardlift.cli.display.interruption import report_interruption, run_with_graceful_shutdown
 from shardlift.cli.display.key_input import KeyReader, open_key_reader
 from shardlift.cli.display.layout import OutputBuffer
@@ -160,6 +160,7 @@ class _Watcher:
         self._until_approval = session.until_approval
         self._has_explained_approval = False
         self._session = session
+        self._earlier_stages = frozenset(tracker.task.get("stages", ()))
         self._view = TaskView(tracker, hop)
         self._screen = LiveDisplay(self._view.draw) if can_redraw() and tracker.is_running else None
         logs = (session.verbose or not can_redraw()) and (tracker.is_running or since is not None)
@@ -202,7 +203,10 @@ class _Watcher:
         self._show_warnings()
 
     def _show_warnings(self) -> None:
-        announce_notices(self._session, self._tracker.task.get("warnings", ()))
+        task = self._tracker.task
+        # A task that prepares its own hosts finishes these stages while it is being watched.
+        announce_stages(self._session, (line for line in task.get("stages", ()) if line not in self._earlier_stages))
+        announce_notices(self._session, task.get("warnings", ()))
 
     def _prompt_for_approval(self) -> None:
         """Prompt for the canary's approval until the user presses a key or the wait is resolved elsewhere."""

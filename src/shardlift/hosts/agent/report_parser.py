@@ -10,6 +10,7 @@ from shardlift.hosts.agent.node import (
     parse_decimal,
 )
 from shardlift.model import HostReport, InstalledPackage
+from shardlift.model.host_jvms import HostJvm, HostJvms
 from shardlift.model.host_report import PasswordSource
 
 _SECONDS_PER_UNIT = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
@@ -33,7 +34,7 @@ def parse_report(response: AgentResponse, unit: str) -> HostReport:
         certificates=tuple((file, parse_decimal(end)) for file, end in response.get_rows("certificate")),
         java=java,
         java_version=java_version,
-        java_variable=response.get_value("java_variable"),
+        jvms=_parse_jvms(response),
         free=tuple((path, int(size)) for path, size in response.get_rows("free")),
         interferes=response.get_values("interferes"),
         plugins=response.parse_plugins(),
@@ -51,6 +52,18 @@ def parse_report(response: AgentResponse, unit: str) -> HostReport:
         package_lock=response.get_value("locked"),
         cannot_empty=next(((cause, remedy) for cause, remedy in response.get_rows("unmovable")), None),
     )
+
+
+def _parse_jvms(response: AgentResponse) -> HostJvms:
+    """Return the host's JVMs. An older agent reports only one, and the oldest do not say which variable selects it."""
+    if jvms := {source: HostJvm(path, version) for source, path, version in response.get_rows("jvm")}:
+        return HostJvms(jvms.get("engine_variable"), jvms.get("java_home"), jvms.get("bundled"))
+    jvm = HostJvm(*response.get_row("java", 2))
+    if not jvm.path:
+        return HostJvms()
+    if jvm.path.startswith(f"{response.get_value('home')}/jdk/"):
+        return HostJvms(bundled=jvm)
+    return HostJvms(None if response.get_value("java_variable") == "JAVA_HOME" else jvm, jvm)
 
 
 def parse_installed_package(response: AgentResponse) -> InstalledPackage:

@@ -51,8 +51,10 @@ PARTS = """head files durability arguments unit configured_paths next_start syst
     staging sources installation packages deb rpm archive plugin_names plugins keystore configuration
     restore_configuration restore install_job tidy moves spare settle kept kept_release running last_start metadata
     sandbox_environment rehearsal rehearsal_inputs rollback_rehearsal ask sandbox evidence diagnosis home_files
-    spare_records deleted_files trust_store deprecation_log main"""
+    spare_records deleted_files trust_store sandbox_files jvms deprecation_log main"""
 _HOST_NAMES_PROTOCOL = 8
+_UNREADABLE_FILES_PROTOCOL = 9
+_OMITS_UNREADABLE_FILES = "the installed host agent is too old to rehearse with files that the engine cannot read"
 _NAME_ERROR = re.compile(r"UnknownHostException|Failed to resolve (?:publish )?(?:host|address)|name resolution")
 _NOTE_LINE_MAX = 2000  # as in shell/guard.sh
 
@@ -274,7 +276,7 @@ class HostAgent(MoveAgent):
         cause = explain_sandbox_failure(response)
         if starts is False and self._selected.protocol < _HOST_NAMES_PROTOCOL and _NAME_ERROR.search(cause):
             starts, cause = None, f"the host agent is too old to resolve host names for the sandbox: {cause}"
-        return Rehearsal(
+        rehearsal = Rehearsal(
             starts=starts,
             cause=cause,
             is_cached=response.get_value("earlier") == "yes",
@@ -285,6 +287,9 @@ class HostAgent(MoveAgent):
             start_s=parse_decimal(response.get_value("seconds")),
             start_limit_s=parse_time_span(response.get_value("start_limit")),
         )
+        if starts and self._selected.protocol < _UNREADABLE_FILES_PROTOCOL:
+            return rehearsal.with_missing_files(_OMITS_UNREADABLE_FILES)
+        return rehearsal.with_missing_files(response.get_value("incomplete"))
 
     async def run_sandbox_verb(self, *arguments: str, stdin: bytes, timeout_s: float) -> bytes:
         """Run one of the agent's sandbox subcommands and return its raw output."""

@@ -18,6 +18,7 @@ PARTS = (
     "restore_configuration",
     "kept",
     "metadata",
+    "sandbox_files",
     "ask",
     "container",
 )

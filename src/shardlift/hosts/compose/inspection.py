@@ -109,8 +109,8 @@ class ComposeInspection(Hosts):
             if (plan := upgrade.nodes.get(spec.service)) is not None:
                 container, current = await self._services.require_container(spec.service), self._get_release(node)
                 rehearsal = ComposeRehearsal(self._services, spec, container, str(current.engine), plan)
-                with track_activity(node.name, f"rehearsing the start with {rehearse.reference}"):
-                    result = await rehearsal.rehearse_upgrade(str(current.version), rehearse)
+                with track_activity(node.name, f"rehearsing the start with {rehearse.reference}") as activity:
+                    result = activity.report_rehearsal(await rehearsal.rehearse_upgrade(str(current.version), rehearse))
                 reports[node.name] = replace(reports[node.name], rehearsal=result)
         return reports
 
@@ -162,8 +162,9 @@ class ComposeInspection(Hosts):
         spec = self._get_compose_node(node)
         try:
             container = await self._services.require_container(spec.service)
-            with track_activity(node.name, "rehearsing the restart"):
-                return await NodeRehearsal(self._services, spec, container, report.installed.package).rehearse_restart()
+            rehearsal = NodeRehearsal(self._services, spec, container, report.installed.package)
+            with track_activity(node.name, "rehearsing the restart") as activity:
+                return activity.report_rehearsal(await rehearsal.rehearse_restart())
         except DriverError as error:
             return Rehearsal(starts=None, cause=error.message)
 

@@ -106,8 +106,10 @@ class NodeRehearsal:
             unchecked_reason=filled.get_value("unchecked"),
         )
         if cause is None:
-            return replace(result, start_s=get_loop_time() - started_s)
-        return replace(result, starts=None if "Read-only file system" in cause else False, cause=cause)
+            result = replace(result, start_s=get_loop_time() - started_s)
+        else:
+            result = replace(result, starts=None if "Read-only file system" in cause else False, cause=cause)
+        return result.with_missing_files(filled.get_value("incomplete"))
 
 
 @dataclass(frozen=True)

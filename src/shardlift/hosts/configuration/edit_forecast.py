@@ -68,7 +68,8 @@ def predict_java_version(report: HostReport, image: Image) -> int:
     bundled JDK, the newest version that the image supports is assumed, so that the result is the same before and after
     the installation.
     """
-    release = report.java_version.removeprefix("1.").partition(".")[0]
-    if report.java.startswith(f"{report.home}/jdk/") or report.is_java_ignored_by(image) or not release.isdecimal():
+    jvm = report.jvms.find_custom(image.engine, image.version)
+    if jvm is None or jvm.path.startswith(f"{report.home}/jdk/"):
         return image.java_max
-    return int(release) if int(release) >= image.java_min else image.java_max
+    release = jvm.version.removeprefix("1.").partition(".")[0]
+    return int(release) if release.isdecimal() and int(release) >= image.java_min else image.java_max

@@ -42,12 +42,13 @@ class UnitInspector:
         host_locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
 
         async def inspect_node(node: Node) -> HostReport:
+            release = self._driver.get_release(node)
             with track_activity(node.name, "reading its installation and package repositories"):
                 host_report = await self._driver.get_host_agent(node.address).inspect_host(self._driver.get_unit(node))
                 host_report = replace(
                     await self._classify_certificates(node, host_report),
-                    uploadable_files=self._images.extras.list_files(str(self._driver.get_release(node).engine)),
-                )
+                    uploadable_files=self._images.extras.list_files(str(release.engine)),
+                ).with_java_of(release.engine, release.version)
                 changes = await self._originals.find_changes(self._driver.get_host_agent(node.address), host_report)
             report = replace(host_report, home_changes=changes)
             if self._driver.is_version_replaced(node, report.installed):
@@ -67,6 +68,7 @@ class UnitInspector:
                         activity.what = f"reusing the earlier rehearsal of {rehearse.reference}: nothing has changed"
                     elif rehearsal.start_s is not None:
                         activity.what += f" (the copy started in {rehearsal.start_s:.0f} s)"
+                    activity.report_rehearsal(rehearsal)
             return replace(report, rehearsal=rehearsal)
 
         reports = {
@@ -166,8 +168,9 @@ class UnitInspector:
                 {},
             )
             async with host_locks[node.address]:
-                with track_activity(node.name, "rehearsing the restart"):
-                    return await run_restart_rehearsal(lambda metadata: rehearse(metadata=metadata))
+                with track_activity(node.name, "rehearsing the restart") as activity:
+                    rehearsal = await run_restart_rehearsal(lambda metadata: rehearse(metadata=metadata))
+                    return activity.report_rehearsal(rehearsal)
 
         startable = [node for node in nodes if self._can_rehearse_restart(node, reports[node.name])]
         results = await map_concurrently(startable, rehearse_node)

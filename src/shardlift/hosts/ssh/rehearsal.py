@@ -1,12 +1,13 @@
 """Rehearsals, which test-start a copy of a node in a sandbox.
 
-If the copy fails to start, up to two more attempts determine whether the cause is the target version, the node's
+If the copy fails to start, up to three more attempts determine whether the cause is the target version, the node's
 metadata or the host.
 """
 
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Protocol
@@ -20,6 +21,10 @@ from shardlift.model import Image, Rehearsal
 from shardlift.releases.node_storage import build_sandbox_cache_overrides
 
 _HOST_SETTINGS = ("network.host", "http.host", "transport.host", "remote_cluster.host", ".bind_host", ".publish_host")
+_NAME_OR_NUMBER = re.compile(r"\[[^\[\]]*\]|\d+")
+
+StartCopy = Callable[[bool], Awaitable[Rehearsal]]
+"""Starts a fresh copy of a node. Its argument is whether the copy gets the node's metadata."""
 
 
 class Rehearser(Protocol):
@@ -68,51 +73,52 @@ async def run_upgrade_rehearsal(
 ) -> Rehearsal:
     """Test-start a copy of the node with the target image, the given files and the node's metadata.
 
-    If the copy does not start, it is tried again without metadata. A failure of that attempt blocks the upgrade,
-    regardless of the first result. Attempts that use metadata each get a fresh copy of it.
-
     `current_release` is the node's current version, which is started for comparison after a failure. It is None if that
-    version is no longer installed, in which case any failure is attributed to the target version.
+    version is no longer installed. It never decides the result: an upgrade can be the repair of a node that would not
+    survive a restart.
     """
     package = str(image.engine)
     target = str(image.version)
-    result = await agent.rehearse_start(unit, package, target, files)
-    if result.has_metadata and not result.starts:
-        empty = await agent.rehearse_start(unit, package, target, files, metadata=False)
-        if empty.starts is False:
-            result = empty
-        elif result.starts is None:
-            return replace(empty, unchecked_reason=result.cause) if empty.starts else result
-        elif current_release is None:
-            return replace(result, refuses_metadata=bool(empty.starts))
-        else:
-            control = await agent.rehearse_start(unit, package, current_release, {})
-            if control.starts is False:
-                both = (
-                    f"{result.cause}; {current_release} does not start with a copy of the metadata either: "
-                    f"{control.cause}"
-                )
-                return replace(empty, unchecked_reason=both)
-            return replace(result, restarts=control.starts, refuses_metadata=bool(empty.starts))
-    if result.starts is False and current_release is not None:
-        control = await agent.rehearse_start(unit, package, current_release, {}, metadata=False)
-        return replace(result, restarts=control.starts)
-    return result
+    result = await _rehearse(lambda metadata: agent.rehearse_start(unit, package, target, files, metadata=metadata))
+    if result.starts is not False or current_release is None:
+        return result
+    control = await agent.rehearse_start(unit, package, current_release, {}, metadata=result.has_metadata)
+    return replace(result, restarts=control.starts)
 
 
-async def run_restart_rehearsal(start_copy: Callable[[bool], Awaitable[Rehearsal]]) -> Rehearsal:
-    """Test-start a copy of the node as it is now. `start_copy` receives whether the copy gets the node's metadata.
-
-    A failure counts only if it also occurs without the metadata, because the copy of that could be the cause.
-    """
+async def run_restart_rehearsal(start_copy: StartCopy) -> Rehearsal:
+    """Test-start a copy of the node as it is now."""
     try:
-        result = await start_copy(True)
-        if result.starts or not result.has_metadata:
-            return result
-        empty = await start_copy(False)
+        return await _rehearse(start_copy)
     except DriverError as error:
         return Rehearsal(starts=None, cause=error.message)
-    return replace(empty, unchecked_reason=result.cause) if empty.starts else empty
+
+
+async def _rehearse(start_copy: StartCopy) -> Rehearsal:
+    """Start a copy with the node's metadata. If it does not start, find out whether the real node would fail too.
+
+    A failure counts if it also occurs without the metadata. Otherwise, the metadata may have been copied at a bad
+    moment, so the failure counts only if a second, fresh copy fails in the same way.
+    """
+    first = await start_copy(True)
+    if first.starts or not first.has_metadata:
+        return first
+    empty = await start_copy(False)
+    if empty.starts is False:
+        return empty
+    if first.starts is False:
+        second = await start_copy(True)
+        if second.starts and second.has_metadata:
+            return second
+        if second.starts is False and _normalize_cause(second.cause) == _normalize_cause(first.cause):
+            return replace(second, refuses_metadata=bool(empty.starts))
+        first = replace(first, starts=None, cause=f"{first.cause}; a second copy did not confirm this failure")
+    return replace(empty, unchecked_reason=first.cause) if empty.starts else first
+
+
+def _normalize_cause(cause: str) -> str:
+    """Remove names and numbers. Of several invalid indices, an engine can report a different one at each start."""
+    return _NAME_OR_NUMBER.sub("", cause)
 
 
 async def rehearse_from_rollback_data(rehearser: UnitRehearser, unit: str, rollback_key: str) -> Rehearsal:

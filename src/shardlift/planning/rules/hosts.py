@@ -38,6 +38,11 @@ _REHEARSAL_FINDINGS: dict[str, tuple[Callable[..., Finding], str, str]] = {
             "documents into a new index that {image} accepts, and then delete the old one"
         ),
     ),
+    "both_refuse": (
+        predicts_failed_start,
+        "neither {image} nor the current version starts with the node's metadata",
+        "keep the node running. Fix the problem that the engine reports, or choose a target that accepts the metadata",
+    ),
     "unchecked": (
         warns,
         "the rehearsal could not verify that {image} accepts the node's metadata",
@@ -239,14 +244,14 @@ def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
     RuleStage.PLAN | RuleStage.HOSTS,
     kinds=UPGRADES,
     verified_if=has_rehearsal,
-    ignorable="a failed rehearsal, unless the target rejects the metadata",
+    ignorable="a failed rehearsal, unless only the target rejects the metadata",
 )
 def target_starts(rule_input: RuleInput) -> Iterator[Finding]:
     """With host access: a sandboxed copy of each node starts with the target version and the node's metadata.
 
-    This finds an incompatible mapping or index while all nodes are still running. The rule warns if a host cannot run
-    the rehearsal, or only without the metadata, and if the start takes longer than the unit allows. Even without a
-    rehearsal, one warning lists the configuration edits that Shardlift will make. See `shardlift docs rehearsal`.
+    This finds an incompatible mapping or index while all nodes are still running. The rule warns if the rehearsal is
+    inconclusive, and if the start takes longer than the unit allows. Even without a rehearsal, one warning lists the
+    configuration edits that Shardlift will make. See `shardlift docs rehearsal`.
     """
     yield from report_configuration_edits(rule_input)
     waiting = {node.name for node in rule_input.nodes_to_stop}
@@ -272,7 +277,10 @@ def _iter_rehearsal_results(rehearsal: Rehearsal, current: str) -> Iterator[tupl
         yield "unknown", rehearsal.cause
     elif not rehearsal.starts:
         now = "" if rehearsal.restarts is not False else f"; a restart with {current} would also fail"
-        yield "refuses" if rehearsal.refuses_metadata else "fails", f"{rehearsal.cause}{now}"
+        refuses = "both_refuse" if rehearsal.restarts is False else "refuses"
+        yield refuses if rehearsal.refuses_metadata else "fails", f"{rehearsal.cause}{now}"
+    elif rehearsal.incomplete_reason:
+        yield "unknown", rehearsal.incomplete_reason
     if rehearsal.unchecked_reason and rehearsal.starts is not False:
         yield "unchecked", rehearsal.unchecked_reason
     took_s = rehearsal.start_s

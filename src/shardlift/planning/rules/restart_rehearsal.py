@@ -9,6 +9,7 @@ from dataclasses import replace
 from shardlift.messages.formatting import format_names
 from shardlift.model import Finding, HostReport, Rehearsal, TaskKind
 from shardlift.model.finding import Prediction
+from shardlift.model.host_report import RehearsalResult
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RuleStage, has_rehearsal, rule
 
@@ -24,9 +25,9 @@ _CHECK_AGAIN = "fix the cause and check again, or monitor the first start closel
 def node_restarts(rule_input: RuleInput) -> Iterator[Finding]:
     """With host access: before a restart, a sandboxed copy of each node starts with its current files and metadata.
 
-    This finds a misspelled setting while all nodes are still running. The rule only warns if the rehearsal cannot run,
-    or if the real start may end differently. A node that is down is not rehearsed. See `shardlift docs
-    rehearsal#restart-rehearsal`.
+    This finds a misspelled setting, an unreadable keystore or an invalid index setting while all nodes are still
+    running. The rule only warns if the rehearsal is inconclusive, or if the real start may end differently. A node that
+    is down is not rehearsed. See `shardlift docs rehearsal#restart-rehearsal`.
     """
     nodes = defaultdict[Finding, list[str]](list)
     for node in rule_input.nodes_to_stop:
@@ -40,16 +41,22 @@ def node_restarts(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _check_rehearsal(host: HostReport, rehearsal: Rehearsal, rule_input: RuleInput) -> Finding | None:
-    if rehearsal.starts is None:
-        reason = "the rehearsal could not verify that the node will start again"
-        return warns(reason=reason, evidence=rehearsal.cause, remedy=_CHECK_AGAIN)
-    if rehearsal.starts:
-        if not rehearsal.unchecked_reason:
-            return None
-        reason = "the rehearsal could not verify that the node will start with its metadata"
-        return warns(reason=reason, evidence=rehearsal.unchecked_reason, remedy=_CHECK_AGAIN)
+    if rehearsal.result is RehearsalResult.PASSED:
+        return None
+    if rehearsal.result is RehearsalResult.INCONCLUSIVE:
+        how = "with its metadata" if rehearsal.starts and rehearsal.unchecked_reason else "again"
+        reason = f"the rehearsal could not verify that the node will start {how}"
+        return warns(reason=reason, evidence=rehearsal.problem, remedy=_CHECK_AGAIN)
     if doubt := _find_doubt(host, rehearsal, rule_input):
         return warns(reason=f"the rehearsal failed, but {doubt}", evidence=rehearsal.cause, remedy=_CHECK_AGAIN)
+    if rehearsal.refuses_metadata:
+        return blocks(
+            reason="the node would not start again: it cannot load its metadata",
+            evidence=rehearsal.cause,
+            remedy="keep the node running. Fix the problem that the engine reports, or upgrade to a release that "
+            "accepts the metadata",
+            prediction=Prediction.FAILED_START,
+        )
     changed = format_names(host.files_changed_since_start)
     return blocks(
         reason="the node would not start again: its rehearsal failed",
@@ -67,6 +74,8 @@ def _find_doubt(host: HostReport, rehearsal: Rehearsal, rule_input: RuleInput) -
         return "the reboot may fix the cause"
     if rehearsal.tls_failed:  # `node_can_start` blocks for an expired transport certificate
         return "only because of a certificate, which the node may not need to rejoin"
+    if rehearsal.refuses_metadata:  # an empty copy has started, so the sandbox is not the cause
+        return ""
     if not (host.files_changed_since_start or host.password.has_vendor_command or host.installed.kind == "compose"):
         return "no file has changed since the last start, and the sandbox omits the unit's own commands"
     return ""

@@ -5,12 +5,11 @@ from __future__ import annotations
 from shardlift.errors import DriverError, RefusedError
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.protocol import RollbackDriver
-from shardlift.messages.formatting import format_names
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Node, Rehearsal, RollbackData
+from shardlift.model.host_report import RehearsalResult
+from shardlift.model.rehearsal_results import format_causes
 from shardlift.timing.deadlines import Stopwatch, active_timeout
-
-_CAUSES_MAX = 3
 
 
 async def rehearse_rollback(
@@ -40,29 +39,15 @@ async def rehearse_rollback(
     with stopwatch:
         if not any(await map_concurrently(cluster.nodes, is_possibly_running)):
             return ()
-        results = await map_concurrently(cluster.nodes, rehearse_node)
-    if failed := {name: result.cause for name, result in results if result.starts is False}:
+        results = dict(await map_concurrently(cluster.nodes, rehearse_node))
+    if failed := format_causes(results, RehearsalResult.FAILED):
         raise RefusedError(
-            f"cluster {cluster.name} cannot be rolled back: "
-            f"{rollback_data.release} failed its rehearsal on {_format_causes(failed)}",
+            f"cluster {cluster.name} cannot be rolled back: {rollback_data.release} failed its rehearsal on {failed}",
             remedy=advise(
                 "no node was stopped; fix the cause and try again, or skip the rehearsal with "
                 "`shardlift task rollback {} --no-rehearse`",
                 cluster.name,
             ),
         )
-    unknown = {name: result.cause for name, result in results if result.starts is None}
-    return (
-        (f"Shardlift could not verify that {rollback_data.release} starts on {_format_causes(unknown)}.",)
-        if unknown
-        else ()
-    )
-
-
-def _format_causes(causes: dict[str, str]) -> str:
-    """Format the failure causes, grouping nodes that have the same cause."""
-    nodes: dict[str, list[str]] = {}
-    for name, cause in causes.items():
-        nodes.setdefault(cause, []).append(name)
-    parts = [f"{format_names(names)} ({cause})" for cause, names in nodes.items()]
-    return "; ".join(parts[:_CAUSES_MAX]) + ("; and other nodes" if parts[_CAUSES_MAX:] else "")
+    unknown = format_causes(results, RehearsalResult.INCONCLUSIVE)
+    return (f"Shardlift could not verify that {rollback_data.release} starts on {unknown}.",) if unknown else ()

@@ -124,9 +124,11 @@ fill_sandbox() { # yes|no BELOW
     folders=$DATA metadata_below=$2 metadata_bytes=0
     test "$1" = no || problem=$(check_free_memory) || fail "$problem" "free some memory, then try again"
     if test -n "$CONFIG"; then
+        chmod -R u+rwX "$REHEARSAL/config" 2>/dev/null
         find "$REHEARSAL/config" -mindepth 1 -delete
         tar -C "$CONFIG" --ignore-failed-read -cf - . 2>/dev/null | tar -C "$REHEARSAL/config" --no-overwrite-dir -xf - ||
             fail "cannot copy $CONFIG" "make it readable by the engine's user"
+        (cd "$REHEARSAL/config" && mirror_unreadable_files "$CONFIG") || fail "cannot copy $CONFIG" "try again"
         # The new version may have converted the keystore.
         test -z "$2" || tar -C "$REHEARSAL/config" -xf "$saved" --wildcards './*.keystore' 2>/dev/null
     fi

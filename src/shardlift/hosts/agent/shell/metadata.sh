@@ -29,6 +29,7 @@ copy_metadata() { # FOLDER: to the working folder. The node writes meanwhile, so
         as_engine rm -rf _state nodes
         listed=$(metadata_files "$1")
         printf '%s\n' "$listed" | cut -f 1 | as_engine tar -C "$1" -h --hard-dereference -cf - -T - | as_engine tar -xf - &&
+            printf '%s\n' "$listed" | mirror_unreadable_metadata "$1" &&
             test "$listed" = "$(metadata_files "$1")" && test "$listed" = "$(metadata_files .)" &&
             as_engine sh -c "$EMPTY_ENTRIES" sh "$1" && return
         sleep 0.1

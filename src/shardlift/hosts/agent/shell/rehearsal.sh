@@ -141,6 +141,7 @@ rehearsal_inputs() { # print what decides whether the copy starts; a file's time
 copy_configuration() { # as the service user, like dpkg: files that nobody has edited come from the new package
     chown "$user:$group" "$REHEARSAL/config" && cd "$REHEARSAL/config" || return
     as_engine tar -C "$conf" --ignore-failed-read -cf - . 2>/dev/null | as_engine tar -xf - || return
+    list_changed_directories | detach_directories "$conf" || return
     if test -d "$REHEARSAL/new$conf" && installation list_configuration | grep -q .; then
         installation list_configuration | while read -r file digest; do
             is_edited "$file" "$digest" || as_engine rm -f "./${file#"$conf"/}"
@@ -150,6 +151,7 @@ copy_configuration() { # as the service user, like dpkg: files that nobody has e
     test ! -d "$REHEARSAL/plugin-config" || tar -C "$REHEARSAL/plugin-config" -cf - . | as_engine tar --skip-old-files -xf - || return
     test ! -s "$REHEARSAL/replacements.tar" || as_engine tar -xf - <"$REHEARSAL/replacements.tar" || return
     redirect_jvm_logs
+    mirror_unreadable_files "$conf" || return
     as_engine chmod 00700 .
     cd /
 }

@@ -1,5 +1,18 @@
-# --- what a rehearsal takes from the host, besides the configuration: the operator's files in the engine's home, and the
+# --- what a rehearsal takes from the host: the configuration, the operator's files in the engine's home, and the
 # addresses of the node's own host names
+
+# --- the configuration
+
+list_changed_directories() { # print those in which `copy_configuration` adds, replaces or deletes a file
+    {
+        echo jvm.options.d
+        find "$REHEARSAL/new$conf" "$REHEARSAL/plugin-config" -mindepth 1 -type d -printf '%P\n'
+        test ! -d "$REHEARSAL/new$conf" || installation list_configuration | while read -r file _; do
+            dirname -- "./${file#"$conf"/}"
+        done
+        tar -tf "$REHEARSAL/replacements.tar" | sed -n 's,/[^/]*$,,p'
+    } 2>/dev/null | sort -u
+}
 
 # --- added files
 

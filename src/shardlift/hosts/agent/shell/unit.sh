@@ -249,13 +249,7 @@ inspect() {
     next_start
     put start_timeout "$(show TimeoutStartUSec)"
     for file in $(show DropInPaths); do put drop_in "$file"; done
-    java=$(setting ${prefix}_JAVA_HOME)
-    if test -z "$java"; then
-        java=$(setting JAVA_HOME)
-        test -z "$java" || put java_variable JAVA_HOME
-    fi
-    java=${java:-$home/jdk}/bin/java
-    put java "$java" "$(as_engine "$java" -version 2>&1 | sed -n 's/.* version "\(.*\)".*/\1/p' | head -n 1)"
+    report_jvms
     for_each_path "$(printf '%s\n' / "$home" /var/lib /var/cache && likely_data_paths)" free |
         sort -u | while read -r bytes path; do put free "$path" "$bytes"; done
     plugins

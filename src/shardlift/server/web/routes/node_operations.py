@@ -76,6 +76,11 @@ def _sign_form_values(visit: Visitor, form: Form) -> str:
     return hmac.digest(visit.csrf.encode(), _serialize_form_values(form).encode(), "sha256")[:16].hex()
 
 
+def _build_plan_url(visit: Visitor, cluster: Cluster, kind: NodeOperation, form: Form) -> str:
+    chosen = {**{name: form[name] for name in _FIELDS if form[name]}, "seal": _sign_form_values(visit, form)}
+    return f"/clusters/{cluster.id}/nodes/{kind}?{urlencode(chosen)}"
+
+
 async def _render_form(
     visit: Visitor, cluster: Cluster, kind: NodeOperation, form: Form, *, check: bool
 ) -> PageContent:
@@ -134,8 +139,7 @@ async def ask_for_work(visit: VisitorDep, name: str, kind: NodeOperation, seal: 
 async def check_work(visit: VisitorDep, name: str, kind: NodeOperation) -> Response:
     cluster = await visit.load_cluster(name)
     form = Form(visit.form)
-    chosen = {**{name: form[name] for name in _FIELDS if form[name]}, "seal": _sign_form_values(visit, form)}
-    url = f"/clusters/{cluster.id}/nodes/{kind}?{urlencode(chosen)}"
+    url = _build_plan_url(visit, cluster, kind, form)
     try:
         authorize_request_values(visit.service.spare_hosts, cluster, _build_request(visit, cluster, kind, form))
     except ShardliftError as error:
@@ -159,7 +163,7 @@ async def begin_work(visit: VisitorDep, name: str, kind: NodeOperation) -> Respo
             raise UsageError("your choices no longer match the plan", remedy="review the new plan, then start")
         if isinstance(request, RestartRequest):  # only now, because a plan changes nothing on the hosts
             request = replace(request, rehearse=form["unrehearsed"] != "yes")
-        back_url = f"/clusters/{cluster.id}/nodes/{kind}"
+        back_url = _build_plan_url(visit, cluster, kind, form)
         return await start_task(
             visit, cluster, back_url, lambda: visit.service.start_move(request, visit.user.project_id)
         )
