@@ -436,12 +436,12 @@ class MachineDriver(Driver):
         return MovePreview()
 
     @abstractmethod
-    async def prepare_new_host(self, node: Node, host: NewHost, *, task_id: str, zone: str | None) -> None:
+    async def prepare_new_host(self, node: Node, host: NewHost, *, task_id: str, zone: str | None) -> str:
         """Install the node's release, plugins, configuration, keystore and certificates on the new host.
 
         The node does not move yet. A copy of it is test-started on the new host in a sandbox without a network. This
         test is skipped if it has already passed with the same files. Raises DriverError if the copy fails to start, or
-        if Shardlift or the other nodes would reject its certificates.
+        if Shardlift or the other nodes would reject its certificates. Returns the reason if the test is inconclusive.
         """
 
     @abstractmethod

@@ -103,6 +103,8 @@ _BEGIN = attrgetter("begin")
 
 WORK_DONE_AT = "work_done_at"
 """The progress and evidence key for the ISO time since which the last sub-step only waits for the task to end."""
+INCONCLUSIVE_REHEARSAL = "inconclusive_rehearsal"
+"""The evidence key of a moving node's backup, which holds why its rehearsal on the new host was inconclusive."""
 UNVERIFIED = "unverified"
 """The evidence key of a rejoin in which the node did not report its version."""
 WITHOUT_DATA = "without_data"  # an evidence key of a sub-step or a wait
@@ -280,6 +282,8 @@ class Task:
                 yield f"{row.node} did not exit in time after SIGTERM, and was killed. Check its log."
             elif row.order == SubStep.CLUSTER_REJOIN and UNVERIFIED in row.evidence:
                 yield f"{row.node} rejoined, but did not respond. Check its version and its log."
+            elif cause := row.evidence.get(INCONCLUSIVE_REHEARSAL):
+                yield f"The rehearsal of {row.node} on its new host was inconclusive: {cause}"
 
     @property
     def _recovery_risks(self) -> tuple[str, ...]:

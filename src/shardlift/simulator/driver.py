@@ -261,8 +261,9 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
             host, node.address, f"127.77.1.{1 + sum(host.encode()) % 250}", self._get_sim_node(node).disk_bytes
         )
 
-    async def prepare_new_host(self, node: Node, host: NewHost, *, task_id: str, zone: str | None) -> None:
+    async def prepare_new_host(self, node: Node, host: NewHost, *, task_id: str, zone: str | None) -> str:
         await self._record_action_once(f"move in {task_id}", node, "move in")
+        return ""
 
     async def update_seed_hosts(self, node: Node, host: NewHost, *, task_id: str) -> tuple[str, ...]:
         await self._record_action_once(f"follow {task_id}", node, "follow")

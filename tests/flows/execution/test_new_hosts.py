@@ -12,6 +12,7 @@ from shardlift.errors import DriverError, RefusedError
 from shardlift.execution.nodes.revert import revert_failed_node
 from shardlift.model import (
     NewHost,
+    Node,
     ObservedNode,
     Policy,
     ShardCopy,
@@ -23,6 +24,7 @@ from shardlift.model import (
     TaskStatus,
 )
 from shardlift.model.requests import Intent, ReplaceRequest
+from shardlift.simulator.driver import SimDriver
 from tests.support.clusters.worlds import OLD, Crash, SimulationLab, trigger_once
 from tests.support.tasks.manual_upgrades import wait_for_stop_prompt
 
@@ -53,6 +55,19 @@ async def test_node_moves_to_new_host_without_failed_writes(lab: SimulationLab, 
     assert await load_node_addresses(lab) == (host.address, host.address)
     assert (host.name, host.source) == ("spare", lab.cluster.nodes[1].address)
     assert (lab.world.failed_writes, lab.world.persistent) == (0, {})
+
+
+class InconclusiveRehearsalDriver(SimDriver):
+    async def prepare_new_host(self, node: Node, host: NewHost, *, task_id: str, zone: str | None) -> str:
+        await super().prepare_new_host(node, host, task_id=task_id, zone=zone)
+        return "too little memory"
+
+
+async def test_inconclusive_rehearsal_on_new_host_stays_in_the_task(lab: SimulationLab) -> None:
+    lab.service.backend._driver = InconclusiveRehearsalDriver(lab.world)
+    await lab.service.start_move(make_replace_request(lab))
+    (warning,) = (await lab.run_tasks()).warnings
+    assert "too little memory" in warning
 
 
 async def test_host_move_repeats_no_work_after_crash(lab: SimulationLab) -> None:

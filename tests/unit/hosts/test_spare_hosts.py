@@ -247,6 +247,12 @@ async def test_unreadable_certificate_is_verified_during_rehearsal(tmp_path: Pat
     await hosts.prepare_new_host(NODES[0], HOSTS["n1"], task_id="k", zone=None)
 
 
+async def test_inconclusive_rehearsal_on_the_new_host_returns_its_cause(tmp_path: Path) -> None:
+    rehearsal = Rehearsal(None, "too little memory")
+    _, hosts = make_remote_hosts(tmp_path, PLAIN, rehearse_start=rehearsal, **make_archive_responses(b""))
+    assert await hosts.prepare_new_host(NODES[0], HOSTS["n1"], task_id="k", zone=None) == rehearsal.cause
+
+
 @pytest.mark.slow
 async def test_large_plugin_is_transferred_once_in_chunks(tmp_path: Path) -> None:
     content = bytes(range(256)) * (20 * 4096)

@@ -17,6 +17,7 @@ from shardlift.messages.formatting import pluralize
 from shardlift.messages.quoting import quote_name
 from shardlift.model import Health, SubStep
 from shardlift.model.sub_step import STOPPING
+from shardlift.model.task import INCONCLUSIVE_REHEARSAL
 from shardlift.processes.subprocesses import format_output_suffix
 
 _PROCESS_POLL_INTERVAL_S = 2.0  # each check takes CPU time from the booting engine
@@ -31,14 +32,16 @@ class DriverOperations:
     async def backup(self, ctx: StepContext) -> StepResult:
         ctx.check_lease()
         backup = await ctx.driver.back_up_config(ctx.node, task_id=ctx.task_id)
+        plugins = [f"{plugin.name} {plugin.version}" for plugin in backup.plugins]
+        evidence: dict[str, object] = {"digest": backup.digest, "plugins": plugins}
         host = ctx.plan.host
         if host is not None and host.address != ctx.node.address:  # copy any edits made since the task started
-            await ctx.machine_driver.prepare_new_host(ctx.node, host, task_id=ctx.task_id, zone=ctx.plan.to_zone)
-        plugins = [f"{plugin.name} {plugin.version}" for plugin in backup.plugins]
+            doubt = await ctx.machine_driver.prepare_new_host(
+                ctx.node, host, task_id=ctx.task_id, zone=ctx.plan.to_zone
+            )
+            evidence |= {INCONCLUSIVE_REHEARSAL: doubt} if doubt else {}
         content = f"{pluralize(len(backup.files), 'file')} and {pluralize(len(plugins), 'plugin name')}"
-        return StepResult(
-            f"Backed up {content}, sha256 {backup.digest[:12]}.", {"digest": backup.digest, "plugins": plugins}
-        )
+        return StepResult(f"Backed up {content}, sha256 {backup.digest[:12]}.", evidence)
 
     async def stop(self, ctx: StepContext) -> StepResult:
         await confirm_data_paths(ctx)

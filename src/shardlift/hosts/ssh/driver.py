@@ -132,7 +132,7 @@ class SystemdMachineDriver(SystemdDriver, MachineDriver):
             {move.node.name: _diff_files(move.files, now[move.node.name]) for move, _ in previews},
         )
 
-    async def prepare_new_host(self, node: Node, host: NewHost, *, task_id: str, zone: str | None) -> None:
+    async def prepare_new_host(self, node: Node, host: NewHost, *, task_id: str, zone: str | None) -> str:
         move = await self._plan_move(node, host, zone)
         release = self.get_release(node)
         with track_activity(node.name, f"installing {release.version} on {host.name}"):
@@ -158,6 +158,7 @@ class SystemdMachineDriver(SystemdDriver, MachineDriver):
                 f"a copy of {node.name} failed to start on {host.name}: {rehearsal.cause}",
                 remedy=f"fix the cause on {host.name}, then try again",
             )
+        return rehearsal.problem
 
     async def update_seed_hosts(self, node: Node, host: NewHost, *, task_id: str) -> tuple[str, ...]:
         return await self._rewrite_files(
