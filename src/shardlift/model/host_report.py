@@ -159,6 +159,7 @@ class HostReport:
     `home_changes`: the operator's files in the engine's home. None for a restart, and for a Compose service.
     `package_lock`: the process that holds the package database lock.
     `cannot_empty`: the cause and remedy if the host agent would refuse to clear the node's data.
+    `cannot_flush`: the cause and remedy if the host agent does not protect its work against a power cut.
     `cannot_restore`: the cause and remedy if the running version is no longer installed, and a revert, rejection or
     rollback could not restore it.
     `transport_certificates`: the files that authenticate the node to other nodes.
@@ -203,6 +204,7 @@ class HostReport:
     symlinked_files: tuple[str, ...] = ()
     package_lock: str = ""
     cannot_empty: tuple[str, str] | None = None
+    cannot_flush: tuple[str, str] | None = None
     cannot_restore: tuple[str, str] | None = None
     missing_programs: MissingPrograms = field(default_factory=MissingPrograms)
     findings: tuple[Finding, ...] = ()

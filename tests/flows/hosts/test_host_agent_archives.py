@@ -18,10 +18,11 @@ mkdir -p $task/$unit; test -e $task/$unit/plugins || : >$task/$unit/plugins
 as_engine() { "$@"; }
 """
 SHOW_STATE = "cd $home && cat bin/elasticsearch && ls lib && cat config/elasticsearch.yml data/books; package_state"
-# A fake `mv` that fails from its nth call onward, to simulate a power failure.
-FAILING_MV = (
-    'left=$(cat "$HOST/moves"); test "$left" -gt 0 || exit 1; echo $((left - 1)) >"$HOST/moves"; exec /bin/mv "$@"'
-)
+# A fake `mv` that fails from the nth move of a program onward, to simulate a power failure.
+FAILING_MV = """
+case $2 in "$HOST"/state/*) exec /bin/mv "$@" ;; esac
+left=$(cat "$HOST/moves"); test "$left" -gt 0 || exit 1; echo $((left - 1)) >"$HOST/moves"; exec /bin/mv "$@"
+"""
 
 
 def build_expected_state(version: str) -> list[str]:
@@ -87,7 +88,7 @@ def test_revert_requires_backup_and_old_binaries(host: AgentShell, wording) -> N
     script = f"{SETUP} describe() {{ :; }}; version={OLD}; revertible; preflight"
     assert switch_version(host, NEW) == ""
     assert host.run(script) == wording(name="no backup")
-    assert host.run(f"{SETUP} : >$task/$unit/config.tar; {script}") == ""
+    assert host.run(f"{SETUP} tar -cf $task/$unit/config.tar -T /dev/null; {script}") == ""
     assert host.run(f"{SETUP} rm -r $home/$PREVIOUS; {script}") == wording(name="no old binaries")
 
 

@@ -15,7 +15,7 @@ Environment=A=1 \\"DATA_DIR=$HOST/data\\""; }
 describe() { describe_folders; kind='deb opensearch' format=deb; }
 need_stopped() { :; }
 key=k1 task=$STATE/tasks/k1 unit=opensearch.service MOUNT_TABLE=$HOST/mounts
-mkdir -p "$task/$unit" && touch "$task/$unit/config.tar"
+mkdir -p "$task/$unit" && tar -cf "$task/$unit/config.tar" -T /dev/null
 """
 
 

@@ -12,7 +12,7 @@ SETUP = """
 kind='deb opensearch' format=deb product=opensearch package=opensearch version=3.4.0 prefix=OPENSEARCH
 unit=opensearch.service
 home=$HOST/engine conf=$HOST/config key=task-1 task=$STATE/tasks/task-1 REHEARSAL=$HOST/rehearsal
-mkdir -p $task/$unit; : >$task/$unit/config.tar
+mkdir -p $task/$unit; tar -cf $task/$unit/config.tar -T /dev/null
 """
 # The security plugin's installer skips a file that already has a security setting. Comments do not count.
 INSTALLER = """
@@ -25,8 +25,9 @@ PLUGIN = "engine/plugins/{}/plugin-descriptor.properties"
 @pytest.fixture
 def host() -> Iterator[AgentShell]:
     with open_agent_shell() as shell:
-        for name in ("sync", "systemctl", "dpkg-query"):
+        for name in ("sync", "systemctl"):
             shell.stub_program(name, "true")
+        shell.stub_program("dpkg-query", """case $* in *Version*) echo 2.19.4 ;; esac""")
         shell.write("engine/bin/opensearch", "")
         shell.stub_program("install-package", INSTALLER)
         yield shell

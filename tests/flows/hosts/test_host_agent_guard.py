@@ -58,7 +58,7 @@ def test_other_programs_cannot_start_stopped_engine(host: AgentShell) -> None:
 
 @pytest.mark.slow
 def test_old_version_can_start_if_installation_never_started(host: AgentShell, wording) -> None:
-    saved = "mkdir -p $task/$unit; echo 2.19.4 >$task/$unit/version; : >$task/$unit/config.tar"
+    saved = "mkdir -p $task/$unit; echo 2.19.4 >$task/$unit/version; tar -cf $task/$unit/config.tar -T /dev/null"
     output = host.run(f"{SETUP} stop; {saved}; (start_installation); {PUPPET}")
     assert output == wording
     assert read_unit_state(host) == "active"

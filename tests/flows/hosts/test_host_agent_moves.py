@@ -20,7 +20,7 @@ describe_folders() { describe; }
 need_stopped() { :; }
 as_engine() { "$@"; }
 key=k1 task=$HOST/task unit=opensearch.service
-mkdir -p "$task/$unit" && touch "$task/$unit/config.tar" && echo "$HOST/data" >"$task/$unit/data-paths"
+mkdir -p "$task/$unit" && tar -cf "$task/$unit/config.tar" -T /dev/null && echo "$HOST/data" >"$task/$unit/data-paths"
 """
 
 

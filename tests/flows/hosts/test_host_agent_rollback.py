@@ -166,8 +166,8 @@ def test_rollback_resumes_after_host_crash_at_any_point(host: AgentShell, wordin
     simulate_upgrade(host)
     host.stub_program("mv", CRASH_AT_EACH_MOVE)
     upgraded, guard = read_node_files(host), host.directory / "units/es.service.d/shardlift-installs.conf"
-    for moves in range(40):
-        if "changed" in run_agent(host, "return", FIRST):
+    for moves in range(60):
+        if "changed\tyes" in run_agent(host, "return", FIRST):
             break
         if read_node_files(host) != upgraded:
             assert guard.exists()
@@ -233,8 +233,8 @@ def test_saving_and_restoring_rollback_data_require_stopped_node(host: AgentShel
 
 def test_cleanup_preserves_rollback_data(host: AgentShell) -> None:
     save_rollback_data(host)
-    setup = "key=other task=$STATE/tasks/other unit=es.service; mkdir -p $task/$unit; : >$task/$unit/config.tar"
-    setup += "; echo $HOST/one >$task/$unit/data-paths"
+    setup = "key=other task=$STATE/tasks/other unit=es.service; mkdir -p $task/$unit"
+    setup += "; tar -cf $task/$unit/config.tar -T /dev/null; echo $HOST/one >$task/$unit/data-paths"
     assert host.run(f"{setup}; empty; discard; has_shards $HOST/one && rm -r $task && echo stays") == "stays\n"
     assert not read_node_files(host).keys() & {f"one/{name}" for name in DATA}
     assert (run_agent(host, "tidy"), run_agent(host, "verify")) == ("", VERIFIED)

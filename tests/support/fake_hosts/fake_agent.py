@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from shardlift.hosts.agent.systemd import InstallationOutcome
+from shardlift.hosts.agent.systemd import Installation, InstallationOutcome, JobState
 from shardlift.hosts.ssh.driver import SystemdMachineDriver
 from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
@@ -24,6 +24,7 @@ class FakeAgent:
         self.responses = {
             "find_home_changes": [HomeChanges()],
             "finish_configuration": [InstallationOutcome()],
+            "poll_installation": [Installation(JobState.NONE, "", "", "", ())],
             **responses,
         }
         self.retrying_agent = self.single_attempt_agent = self

@@ -99,5 +99,11 @@ async def test_protocol_8_agent_can_stage_default_configuration():
     assert host.calls == [["stage-default", UNIT, "log4j2.properties"]]
 
 
+@pytest.mark.parametrize(("protocol", "is_reported"), [(8, True), (9, False)])
+async def test_agent_that_does_not_flush_is_reported(protocol, is_reported):
+    report = await HostAgent(RestrictedHost(f"protocol\t{protocol}\n")).inspect_host(UNIT)
+    assert bool(report.cannot_flush) is is_reported
+
+
 def test_agent_reports_current_protocol_version():
     assert f"\nPROTOCOL={PROTOCOL} ".encode() in build_agent_script()

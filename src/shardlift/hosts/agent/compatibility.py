@@ -15,6 +15,8 @@ AGENT = "/usr/local/sbin/shardlift-host"
 PROTOCOL = 9
 SAFE_PROTOCOL = 3
 """The oldest protocol that supports every task on a host whose installed version is the running one."""
+DURABLE_PROTOCOL = 9
+"""The first protocol whose work is on disk before its record is."""
 # These agents report only their digest.
 _PROTOCOL_BY_DIGEST = {
     "c34546ce4e4525dbfaa7321cd168f71ecb77971d026d6ccb5d0061ad8751487b": 1,  # 3e474f9c

@@ -17,6 +17,7 @@ from typing import Self
 
 from shardlift.engine_logs.passwords import mask_passwords
 from shardlift.errors import DriverError
+from shardlift.hosts.agent.full_disk import name_full_disk
 from shardlift.hosts.guards import run_retry_check
 from shardlift.hosts.protocol import Backup, CompletedCommand, EngineProcess, Host, HostUnreachableError
 from shardlift.messages.destructive_advice import add_warnings
@@ -206,7 +207,8 @@ def require_success(host: str, result: CompletedCommand) -> bytes:
         remedy = "try again; if it happens again, report this message"
     else:
         cause = append_tool_error(cause, lines)
-    raise DriverError(f"{host}: {cause}", remedy=remedy)
+    cause, remedy = name_full_disk(cause, remedy or "", lines)
+    raise DriverError(f"{host}: {cause}", remedy=remedy or None)
 
 
 def append_tool_error(cause: str, output: Sequence[str]) -> str:

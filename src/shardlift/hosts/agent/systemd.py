@@ -14,6 +14,7 @@ from shardlift.errors import DriverError
 from shardlift.hosts.agent.archives import SandboxSettings, pack_rehearsal_files
 from shardlift.hosts.agent.compatibility import (
     AGENT,
+    DURABLE_PROTOCOL,
     OPTIONAL_VERBS,
     PROTOCOL,
     REQUIREMENTS,
@@ -21,6 +22,7 @@ from shardlift.hosts.agent.compatibility import (
     OutdatedAgentError,
     read_protocol_version,
 )
+from shardlift.hosts.agent.full_disk import name_full_disk
 from shardlift.hosts.agent.home_files import describe_carried_files, parse_home_changes
 from shardlift.hosts.agent.last_start import TAIL_LINES, explain_log_tail, explain_sandbox_failure, explain_unit_failure
 from shardlift.hosts.agent.moves import MoveAgent
@@ -51,7 +53,7 @@ PARTS = """head files durability arguments unit configured_paths next_start syst
     staging sources installation packages deb rpm archive plugin_names plugins keystore configuration
     restore_configuration restore install_job tidy moves spare settle kept kept_release running last_start metadata
     sandbox_environment rehearsal rehearsal_inputs rollback_rehearsal ask sandbox evidence diagnosis home_files
-    spare_records deleted_files trust_store sandbox_files jvms deprecation_log main"""
+    repair spare_records deleted_files trust_store sandbox_files jvms deprecation_log main"""
 _HOST_NAMES_PROTOCOL = 8
 _UNREADABLE_FILES_PROTOCOL = 9
 _OMITS_UNREADABLE_FILES = "the installed host agent is too old to rehearse with files that the engine cannot read"
@@ -94,7 +96,8 @@ class Installation:
     """The progress of a package installation.
 
     `version` is set on completion. `failure` and `remedy` are empty unless it failed. `incomplete`: it left a mix of
-    two releases behind.
+    two releases behind. `unfinished`: the units that cannot start until an installation is completed, each with the
+    version of its backup.
     """
 
     state: JobState
@@ -103,6 +106,7 @@ class Installation:
     remedy: str
     output: tuple[str, ...]
     incomplete: bool = False
+    unfinished: tuple[tuple[str, str], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,6 +179,9 @@ class HostAgent(MoveAgent):
             raise MissingProgramsError(self.host.name, missing, purposes)
 
     def _add_agent_limitations(self, report: HostReport) -> HostReport:
+        if self._selected.protocol < DURABLE_PROTOCOL:
+            error = OutdatedAgentError(self.host.name, "flush its backups and installations to disk")
+            report = replace(report, cannot_flush=(error.message, str(error.remedy)))
         protocol, purpose = REQUIREMENTS["empty"]
         if self._selected.protocol >= protocol:
             return report
@@ -359,14 +366,21 @@ class HostAgent(MoveAgent):
     async def poll_installation(self, task_id: str) -> Installation:
         response = AgentResponse(await self._call("installing", task_id))
         state, version = response.get_row("state", 2)
+        output = response.get_values("output")
+        failure, remedy = response.get_value("failure"), response.get_value("remedy")
+        if state not in tuple(JobState):  # an agent before protocol 9 prints a damaged record as it is
+            state = JobState.FAILED
+            failure = failure or "the record of its result is damaged, probably by a full disk or a power cut"
+        if state == JobState.FAILED:
+            failure, remedy = name_full_disk(append_tool_error(failure or state, output), remedy, output)
         return Installation(
             JobState(state),
             version,
-            response.get_value("failure")
-            and append_tool_error(response.get_value("failure"), response.get_values("output")),
-            response.get_value("remedy"),
-            response.get_values("output"),
+            failure,
+            remedy,
+            output,
             incomplete=bool(response.get_value("incomplete")),
+            unfinished=tuple((unit, saved) for unit, saved in response.get_rows("unfinished")),
         )
 
     async def finish_configuration(self, task_id: str, unit: str) -> InstallationOutcome:

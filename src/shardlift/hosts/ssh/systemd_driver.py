@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from datetime import date
 from functools import partial
 
-from shardlift.errors import DriverError, NotFoundError
+from shardlift.errors import DriverError, NotFoundError, ShardliftError
 from shardlift.hosts.activity import track_activity
 from shardlift.hosts.agent.compatibility import OutdatedAgentError
 from shardlift.hosts.agent.driver import POLL_INTERVAL_S, summarize_changes
@@ -257,10 +257,15 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         Installing the package has already replaced the unmodified files. The engine cannot be started until this method
         finishes.
         """
-        try:
+        agent, unit = self.get_agent(node), self.get_unit(node)
+        if self.has_release(node, image):
+            try:
+                changes = await self.remove_bootstrap_setting(node, image, task_id=task_id)
+            finally:
+                outcome = await agent.finish_configuration(task_id, unit)
+        else:
             changes = await self._write_config_changes(node, image, task_id)
-        finally:  # also if a file needs the operator's decision, because they must be able to start the engine
-            outcome = await self.get_agent(node).finish_configuration(task_id, self.get_unit(node))
+            outcome = await agent.finish_configuration(task_id, unit)
         preserved_files = tuple(
             name.removesuffix(end)
             for name in outcome.packaged_config_files
@@ -270,10 +275,8 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         return replace(summarize_changes(changes, preserved_files), notes=outcome.notes)
 
     async def _write_config_changes(self, node: Node, image: Image, task_id: str) -> list[ConfigChange]:
-        """Write all files that need a change, and return the changes."""
+        """Write all files that need a change, and return the changes. After a failed write, the engine stays down."""
         unit = self.get_unit(node)
-        if self.has_release(node, image):
-            return await self.remove_bootstrap_setting(node, image, task_id=task_id)
         kind = (
             self.stager.package_kinds.get(node.name) or (await self.get_agent(node).fetch_installed_package(unit)).kind
         )
@@ -282,7 +285,11 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
             for name in self._config_planner.list_mergeable_files(node, image, kind)
             if kind == "archive" or await self._is_file_kept(node, name, task_id)
         ]
-        changes = await self._config_planner.plan_config_changes(node, image, keeps)
+        try:
+            changes = await self._config_planner.plan_config_changes(node, image, keeps)
+        except ShardliftError:  # a file needs the operator's decision, so they must be able to start the engine
+            await self.get_agent(node).finish_configuration(task_id, unit)
+            raise
         for name, change in changes.items():
             await self.get_agent(node).write_config_file(task_id, unit, name, change.content)
         return list(changes.values())
@@ -419,12 +426,29 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         await self.get_agent(node).discard_old_data(task_id, self.get_unit(node))
 
     async def clean_up(self, *, task_id: str, hosts: Collection[str] = ()) -> None:
-        await map_concurrently(self._hosts.values(), lambda node: self.get_agent(node).clean_up(task_id))
+        await map_concurrently(self._hosts.values(), lambda node: self._clean_up_host(node, task_id))
         for address in {*hosts} - {*self._hosts}:
             # The host may be gone for good. No engine starts there until it has been cleaned up.
             with suppress(HostUnreachableError, OutdatedAgentError):
                 await self.get_host_agent(address).require_safe_protocol("clean up a spare host safely")
                 await self.get_host_agent(address).clean_up(task_id)
+
+    async def _clean_up_host(self, node: Node, task_id: str) -> None:
+        """Remove a task's files from a host. First, restore the backup of each node that the task left unfinished."""
+        agent = self.get_agent(node)
+        job = await agent.poll_installation(task_id)
+        backups = dict(job.unfinished)
+        for other in self._nodes:
+            if other.address == node.address and (version := backups.get(self._units.get(other.name, ""))):
+                package = str(self.get_release(other).engine)
+                try:
+                    await self._prepare_restore(other, package, version, task_id)
+                except DriverError as error:  # without the old package, a completely installed new one stays
+                    if job.incomplete or isinstance(error, HostUnreachableError):
+                        raise
+                else:
+                    await self._install_package(other, package, version, task_id)
+        await agent.clean_up(task_id)
 
     def get_agent(self, node: Node) -> HostAgent:
         return self.get_host_agent(node.address).retrying_agent

@@ -13,6 +13,8 @@ archive_version() { find "$home/lib/" -maxdepth 1 -name "$product-[0-9]*.jar" -p
 
 find_task_markers() { find "$STATE/tasks" "$KEPT" -maxdepth 4 -path "*/$unit/$1" 2>/dev/null | grep .; } # NAME
 
+remove_task_markers() { find_task_markers "$1" | remove_records || exit; } # NAME
+
 archive_state() { find_task_markers exchanging >/dev/null && echo half-installed || echo installed; }
 
 archive_default_data_path() { echo "$(readlink -f -- "$home")/data"; }
@@ -24,6 +26,7 @@ archive_is_held() { :; } # no package manager upgrades it
 archive_keeps_other_files() { ! is_side_by_side; }
 archive_inspect() { :; }
 archive_find_release() { :; }
+archive_flush() { test ! -L "$home" || as_writer "$(above "$home")" sync "$(above "$home")"; }
 archive_is_intact() { is_installed; }
 
 archive_read_default() {
@@ -153,7 +156,7 @@ delete_release() { # DIRECTORY that no node runs from: delete the programs. Anyt
 }
 
 exchange_programs() { # DIRECTORY FROM TO: it can be repeated after a crash at any point, also in the other direction
-    : >"$task/$unit/exchanging"
+    set_marker "$task/$unit/exchanging"
     as_writer "$1" sh -c 'cd "$1" || exit
         test -d "$2" || exit 0
         umask 022 && mkdir -p "$3" || exit
@@ -161,23 +164,23 @@ exchange_programs() { # DIRECTORY FROM TO: it can be repeated after a crash at a
             case $entry in config | data | logs) continue ;; esac
             test -e "$3/$entry" || ! test -e "$entry" || mv -T "$entry" "$3/$entry" || exit
             mv -T "$2/$entry" "$entry" || exit
-        done' sh "$@" || fail "cannot replace the programs in $1" "check the permissions and the disk there, then try again"
-    sync -f "$1"
+        done
+        sync . "$2" "$3"' sh "$@" || fail "cannot replace the programs in $1" "check the permissions and the disk there, then try again"
 }
 
 switch_link() { # TARGET
-    { root_only "${home%/*}" && ln -sfn -- "$1" "$home.shardlift-new" && mv -T -- "$home.shardlift-new" "$home"; } ||
+    { root_only "${home%/*}" && ln -sfn -- "$1" "$home.shardlift-new" && mv -T -- "$home.shardlift-new" "$home" && archive_flush; } ||
         fail "cannot link $home to $1" "make ${home%/*} writable only by root, then try again"
 }
 
 unpack_next_release() { # DIRECTORY
-    : >"$task/$unit/unpacking"
+    set_marker "$task/$unit/unpacking"
     delete_release "$1"
     extract_archive "$(staged_file tar)" "$1" --strip-components=1
     create_log_directory "$1"
     complete_release "$1" "$conf"
     copy_labels "$1"
-    sync -f "$1"
+    flush_engine_trees "$1" "$conf" || fail "cannot flush $1 to disk" "check that disk, then try again"
 }
 
 archive_install() {
@@ -185,11 +188,11 @@ archive_install() {
     ! is_installed || return 0
     real=$(readlink -f -- "$home")
     if is_side_by_side; then
-        : >"$(saved_state)/apart"
+        set_marker "$(saved_state)/apart"
         if test ! -e "$target"; then
             unpack_next_release "$target.shardlift-new"
-            echo "$target" >"$task/$unit/unpacked"
-            mv -T -- "$target.shardlift-new" "$target" || fail "cannot create $target" "check that disk, then try again"
+            write_record "$task/$unit/unpacked" "$target"
+            { mv -T -- "$target.shardlift-new" "$target" && flush "$target"; } || fail "cannot create $target" "check that disk, then try again"
         fi
         switch_link "$target"
         return
@@ -197,10 +200,10 @@ archive_install() {
     if test ! -e "$task/$unit/unpacked"; then
         delete_release "$real/$PREVIOUS"
         unpack_next_release "$real/$NEXT"
-        : >"$task/$unit/unpacked"
+        set_marker "$task/$unit/unpacked"
     fi
     exchange_programs "$real" "$NEXT" "$PREVIOUS"
-    find_task_markers exchanging | xargs rm -f
+    remove_task_markers exchanging
 }
 
 archive_save() {
@@ -209,7 +212,7 @@ archive_save() {
     # shellcheck disable=SC2046,SC2086 # several names
     output=$(within "$programs" tar -cf - $(within "$programs" ls -d $PROGRAMS 2>/dev/null) 2>&1 >"$task/programs.tar") ||
         cannot "keep the programs of $programs" "$output" "$KEPT"
-    ! is_side_by_side || : >"$task/apart"
+    ! is_side_by_side || set_marker "$task/apart"
 }
 
 archive_restore() {
@@ -217,19 +220,20 @@ archive_restore() {
     real=$(cat "$task/$unit/engine")
     is_installed || (set_aside_plugin_files) # those of the newer release. A recovery does not depend on it.
     if was_side_by_side; then restore_side_by_side "$real"; else restore_in_place "$real"; fi
-    find_task_markers 'unpack*' | xargs -r rm -f
+    remove_task_markers 'unpack*'
 }
 
 repair_programs() { # DIRECTORY: a rollback does not rely on the programs that the upgrade has left there
     test ! -e "$task/programs.tar" || as_engine tar -C "$1" -df - <"$task/programs.tar" >/dev/null 2>&1 ||
         { extract_archive "$task/programs.tar" "$1" && copy_labels "$1"; }
+    test ! -e "$task/programs.tar" || flush_programs "$1" || fail "cannot flush $1 to disk" "check that disk, then try again"
 }
 
 restore_side_by_side() { # DIRECTORY of the saved version. That of the newer one is deleted, or a retry would find it taken.
     local newer link
     repair_programs "$1"
     test -e "$1/logs" || create_log_directory "$1"
-    { readlink -f -- "$home" && find_task_markers unpacked | xargs -r cat; } >>"$task/$unit/newer"
+    append_record "$task/$unit/newer" "$(readlink -f -- "$home" && find_task_markers unpacked | xargs -r cat)"
     link=$(cat "$(saved_state)/link" 2>/dev/null)
     test "$(cd "${home%/*}" && readlink -f -- "$link")" = "$1" || link=$1
     switch_link "$link"
@@ -248,19 +252,20 @@ restore_in_place() { # DIRECTORY
             has_programs "$1/$PREVIOUS" || delete_release "$1/$PREVIOUS"
             repair_programs "$1/$PREVIOUS"
         fi
-        find_task_markers unpacked | grep -q . || : >"$task/$unit/unpacked"
+        find_task_markers unpacked | grep -q . || set_marker "$task/$unit/unpacked"
         exchange_programs "$1" "$PREVIOUS" "$NEXT"
         entries=$(cat "$(saved_state)/entries" 2>/dev/null)
         test -z "$entries" || for entry in $PROGRAMS; do # those that only the newer release has
             is_listed "$entry" "$entries" || as_engine test ! -e "$1/$entry" || as_writer "$1" mv -T -- "$1/$entry" "$1/$NEXT/$entry" ||
                 fail "cannot move $1/$entry" "check the permissions there, then try again"
         done
-        find_task_markers exchanging | xargs rm -f
+        as_writer "$1" sync "$1" || fail "cannot flush $1 to disk" "check that disk, then try again"
+        remove_task_markers exchanging
     fi
     as_writer "$1" rmdir -- "$1/$PREVIOUS" 2>/dev/null
     find_task_markers 'unpack*' >/dev/null || return 0
-    : >"$task/$unit/unpacking" # from here on, NEXT is incomplete
-    find_task_markers unpacked | xargs -r rm -f
+    set_marker "$task/$unit/unpacking" # from here on, NEXT is incomplete
+    remove_task_markers unpacked
     delete_release "$1/$NEXT"
 }
 

@@ -78,7 +78,7 @@ move_back_entries() { # FROM TO EXCEPT: move all other entries. If a name is tak
                 find "$target" -xdev -depth -type d -exec rmdir {} \; 2>/dev/null
             fi
             while test -e "$target" || test -L "$target"; do target=$target.recovered; done
-            mv -- "$entry" "$target" || exit
+            mv -- "$entry" "$target" && sync . "$2" || exit
         done' sh "$@" ||
         fail "cannot move the files in $1 back to $2" "move everything except $DATA_ENTRIES back manually, then try again"
 }

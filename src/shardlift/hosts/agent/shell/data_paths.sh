@@ -31,7 +31,7 @@ proven_data_paths() { open_data_paths || stored_data_paths; }
 likely_data_paths() { proven_data_paths | grep . || configured_data_paths; } # only for reading
 
 store_data_paths() { # LIST
-    { mkdir -p "$task/$unit" && printf '%s\n' "$1" | sed '/^$/d' | durable "$task/$unit/data-paths"; } ||
+    { make_directory "$task/$unit" && printf '%s\n' "$1" | sed '/^$/d' | durable "$task/$unit/data-paths"; } ||
         fail "cannot write to $task" "check that disk, then try again"
 }
 
@@ -69,7 +69,7 @@ confirm_data_paths() { # standard input has the node id, if Shardlift knows it
     check_data_paths "$found"
     store_data_paths "$found"
     # The node was started after it had been emptied, perhaps with the version that it is leaving.
-    test ! -e "$task/$unit/emptied" || ! open_data_paths >/dev/null || : >"$task/$unit/restarted"
+    test ! -e "$task/$unit/emptied" || ! open_data_paths >/dev/null || set_marker "$task/$unit/restarted"
 }
 
 # Agents before protocol 3 moved everything in a directory to .old-KEY, and could take a parent directory, a path cut
@@ -105,8 +105,8 @@ empty() {
     found=$(stored_data_paths) || fail "the data paths of $unit are unknown" "start the node, then try again"
     for_each_path "$found" require_movable
     for_each_path "$found" empty_data_path
-    : >"$task/$unit/emptied"
-    rm -f "$task/$unit/restarted"
+    set_marker "$task/$unit/emptied"
+    remove_record "$task/$unit/restarted"
 }
 
 discard_old_data() { # DIRECTORY PROVEN

@@ -40,6 +40,7 @@ deb_default_data_path() { echo "/var/lib/$product"; }
 deb_unpack() { unpack_package "$1"; }
 deb_preflight() { preflight_package; }
 deb_install() { install_package; }
+deb_flush() { :; } # dpkg flushes its database
 deb_find_release() { find_package; }
 deb_save() { save_package; }
 deb_is_intact() { is_package_intact; }

@@ -11,14 +11,15 @@ flush() { # PATH ...: these files or directories, and their directory entries. U
 }
 
 # Parallel calls share journal commits. The user has not written what it cannot read, and links are part of their directory.
-FLUSH_TREES='for tree; do
-    find "$tree" \( -type f -o -type d \) -print0 2>/dev/null
-    printf "%s\0" "${tree%/*}/"
-done | xargs -0 -n 32 -P 8 sh -c '\''for path; do
+FLUSH_LISTED='xargs -0 -n 32 -P 8 sh -c '\''for path; do
     shift
     test ! -r "$path" || set -- "$@" "$path"
 done
-test $# = 0 || sync "$@"'\'' sh'
+test $# = 0 || sync "$@"'\'' sh' # the paths on standard input, each followed by NUL
+FLUSH_TREES='for tree; do
+    find "$tree" \( -type f -o -type d \) -print0 2>/dev/null
+    printf "%s\0" "${tree%/*}/"
+done | '$FLUSH_LISTED
 
 flush_trees() { sh -c "$FLUSH_TREES" sh "$@"; } # PATH ...: everything below them, and their entries. Skips missing paths.
 
@@ -46,9 +47,23 @@ write_record() { # FILE [LINE ...]: without lines, it is a marker or an empty li
     { test $# = 0 || printf '%s\n' "$@"; } | durable "$file" || fail_write "$file"
 }
 
+write_list() { write_record "$1" ${2:+"$2"}; } # FILE LINES, which may be empty: exits on failure
+
+set_marker() { test -e "$1" || write_record "$1"; } # FILE: exits on failure
+
+# shellcheck disable=SC2317 # reported for a program that has no caller
+append_record() { # FILE LINE: exits on failure
+    { printf '%s\n' "$2" >>"$1" && flush "$1"; } || fail_write "$1"
+}
+
 remove_record() { # FILE: exits on failure
     test -e "$1" || return 0
     { rm -f "$1" && sync "${1%/*}/"; } || fail_write "$1"
+}
+
+remove_records() { # those on standard input: exits on failure, unless it ends a pipeline
+    local record
+    while IFS= read -r record; do remove_record "$record"; done
 }
 
 is_damaged() { test -e "$1" && test ! -s "$1"; } # FILE that must have content
@@ -62,6 +77,15 @@ require_undamaged() { # FILE that must have content if it exists, [REMEDY]
 read_record() { # FILE [REMEDY]: print its content, or nothing if it is absent. Use as: value=$(read_record FILE) || exit
     require_undamaged "$@"
     test ! -e "$1" || cat "$1"
+}
+
+require_intact_backup() { # `saving` exists while a backup is written. An agent before protocol 9 did not flush the others.
+    local record
+    test ! -e "$task/$unit/saving" || fail "the backup of $unit is incomplete" "run this first: backup $key $unit"
+    for record in config.tar version engine; do
+        require_undamaged "$task/$unit/$record" "Shardlift cannot install or restore with this backup. Install the engine and \
+its plugins manually, start the node as 'systemctl cat $unit' describes, then abort the task"
+    done
 }
 
 # --- a full disk. `fail` calls name_full_disk, so no caller has to check for one.

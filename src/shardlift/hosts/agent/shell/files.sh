@@ -60,31 +60,31 @@ plugins() { # one line each: plugin NAME VERSION extra|packaged. `descriptor NAM
 }
 
 is_backup_due() { # Until Shardlift changes something, a person's last edit belongs to the backup, but no lost settings.
-    test -e "$saved" && test -e "$task/$unit/plugins" || return 0
+    test -e "$saved" && test -e "$task/$unit/plugins" && test ! -e "$task/$unit/saving" || return 0
     { ! test -e "$task/$unit/changed" || is_unchanged; } &&
         as_engine test -e "$conf/opensearch.yml" -o -e "$conf/elasticsearch.yml"
 }
 
 save_configuration() { # as the file `saved`
     case $(tar --version 2>&1) in *'(GNU tar)'*) set -- --ignore-failed-read ;; esac
-    output=$(as_engine tar -C "$conf" "$@" -cf - . 2>&1 >"$saved.new") && sync "$saved.new" || {
+    output=$(as_engine tar -C "$conf" "$@" -cf - . 2>&1 >"$saved.new") && commit_file "$saved" || {
         printf '%s\n' "$output" >&2
         rm -f "$saved.new"
         room "$task" 104857600 "the backup"
         fail "the user $user cannot read $conf, or it is too large for a backup" \
             "make the configuration readable by this user, and move all other files out of it"
     }
-    mv "$saved.new" "$saved"
 }
 
 backup() {
     describe
-    mkdir -p "$task/$unit"
+    make_directory "$task/$unit" || fail_write "$task/$unit"
     saved=$task/$unit/config.tar
     if is_backup_due; then
         save_configuration
         save_installation
     fi
+    require_intact_backup
     names=$(tar -tf "$saved") || fail "the backup $saved is corrupt" "delete it, then try again"
     put digest "$({ printf %s "$names" && tar -xOf "$saved"; } | sha256sum | cut -c 1-64)"
     printf '%s\n' "$names" | sed -n 's,^\./\(.*[^/]\)$,file	\1,p' | sort
@@ -95,6 +95,7 @@ backup() {
 need_backup() {
     test -e "$task/$unit/config.tar" ||
         fail "the configuration of $unit has no backup for $key" "run this first: backup $key $unit"
+    require_intact_backup
 }
 
 read_file() {
@@ -113,20 +114,21 @@ saved_file() {
 
 # The file appears as a whole or not at all. The digest shows whether the connection was lost before the end.
 # A link is replaced, and its target stays as it is: other nodes or programs may use that file.
-REPLACE='cd "$1" && { test ! -L "$2" || test -f "$2" -a -r "$2"; } && rm -f ".$2.new" && cat >".$2.new" || exit
+REPLACE='cd "$1" && { test ! -L "$2" || test -f "$2" -a -r "$2"; } && rm -f ".$2.new" || exit
+cat >".$2.new" || { rm -f ".$2.new"; exit 1; }
 if test "$(sha256sum <".$2.new" | cut -c 1-64)" != "$3"; then
     rm -f ".$2.new" && echo "the content is incomplete" && exit 1
 fi
-eval "$4" && sync ".$2.new" && mv -f ".$2.new" "./$2"'
+eval "$4" && sync ".$2.new" && mv -f ".$2.new" "./$2" && sync .'
 
 write_file() { # SHA256
     need_backup
-    : >"$task/$unit/changed"
+    set_marker "$task/$unit/changed"
     locate
     output=$(as_writer "$folder" sh -c "$SHA256; $REPLACE" sh "$folder" "${name##*/}" "$1" "$ALIKE" 2>&1) || {
         room "$conf" 65536 "the file $name"
         fail "the agent cannot replace $conf/$name${output:+: $output}" \
             "check that it is a regular file, and that $user can write there"
     }
-    echo "$1 $name" >>"$task/$unit/written"
+    append_record "$task/$unit/written" "$1 $name"
 }

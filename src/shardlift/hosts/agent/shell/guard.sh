@@ -2,14 +2,18 @@
 
 guard() { printf '%s/%s.d/shardlift-installs.conf' "$UNITS" "$unit"; }
 
-guard_on() { # From now on, nothing starts the engine: no package script, no Puppet, no reboot.
+guard_on() { # [LAST LINE] From now on, nothing starts the engine: no package script, no Puppet, no reboot.
     # A mask would not work for a unit in /etc, it would be gone after a reboot, and `systemctl start` would fail.
     file=$(guard)
-    mkdir -p -m 755 "${file%/*}" && guard_text | replace_guard && { is_guarded || systemctl daemon-reload; } ||
+    mkdir -p -m 755 "${file%/*}" && flush "${file%/*}" && replace_guard "$@" && { is_guarded || systemctl daemon-reload; } ||
         fail "the agent cannot write $file" "check the disk at /etc"
 }
 
-replace_guard() { cat >"$(guard).new" && chmod 644 "$(guard).new" && sync "$(guard).new" && mv "$(guard).new" "$(guard)"; }
+replace_guard() { # [LAST LINE]
+    printf '%s\n' "$(guard_text)" "$@" >"$(guard).new" && chmod 644 "$(guard).new" && commit_file "$(guard)" && return
+    rm -f "$(guard).new"
+    return 1
+}
 
 guard_text() {
     cat <<END
@@ -34,15 +38,15 @@ END
 
 note() { # SHA256
     new=$task/$unit/note.new
-    mkdir -p "$task/$unit" && head -c 65536 >"$new" || fail "the agent cannot write to $task" "check that disk"
+    make_directory "$task/$unit" && head -c 65536 >"$new" || fail "the agent cannot write to $task" "check that disk"
     test "$(sha256sum <"$new" | cut -c 1-64)" = "$1" || fail "the note is incomplete, or larger than 64 KiB" "retry"
     # An old systemd reads the rest of a long line as a new one, and continues a comment after a backslash.
     test "$(tr -d '\n -~' <"$new" | wc -c)" = 0 && ! grep -qE '\\ *$|^.{2001}' "$new" &&
         test -z "$(tail -c 1 "$new")" ||
         fail "the note is not plain text" "send whole lines of up to 2000 printable ASCII characters, without a last backslash" 2
-    mv "$new" "$task/$unit/note"
+    commit_file "$task/$unit/note" || fail_write "$task/$unit/note"
     # An installation may add the mark at any moment. So only a file that has the mark changes now.
-    ! is_complete || { guard_text && echo '# complete'; } | replace_guard ||
+    ! is_complete || replace_guard '# complete' ||
         fail "the agent cannot write $(guard)" "check the disk at /etc"
 }
 
@@ -61,6 +65,7 @@ guard_off() {
     file=$(guard)
     test -e "$file" && ! has_marker down || return 0
     rm -f "$file" "$file.new"
+    sync "${file%/*}" # or the engine would stay down after a power cut
     rmdir "${file%/*}" 2>/dev/null
     systemctl daemon-reload
 }

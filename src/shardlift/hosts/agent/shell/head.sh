@@ -42,6 +42,7 @@
 #     preflight KEY UNIT PACKAGE VERSION    fail if `install` could not begin: package lock, disk space, directories
 #     install KEY UNIT PACKAGE VERSION      begin to install a staged package; ask `installing KEY`, which waits 3 s for the end.
 #                                           With the version of the backup, it restores programs, plugins and configuration
+#                                           After a power cut or a full disk, it repairs the installation
 #     finish KEY UNIT                       the configuration is complete: from now on, anything may start the engine
 #     read UNIT NAME, saved KEY UNIT NAME   a configuration file as it is, and from the backup
 #     write KEY UNIT NAME SHA256            replace a configuration file by standard input, which has this digest

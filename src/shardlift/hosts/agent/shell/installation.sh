@@ -13,6 +13,7 @@
 #     unpack ROOT             extract the staged `version` below this directory, as it would be installed below /
 #     preflight               fail if `install` or `restore` could not begin now. The node may be running
 #     install                 replace the programs and plugins with the staged `version`
+#     flush                   flush what only this type writes: the package database, or the link to the release
 #     find_release            report `lacks` if `save` would need a download
 #     save                    add the installed programs to the rollback data
 #     is_intact               whether the programs are those of `version`, complete and unmodified
@@ -69,7 +70,10 @@ installed_package() { test -n "${kind#* }" && echo "${kind#* }" || echo "$produc
 
 is_installed() { test "$(installed_version) $(package_state)" = "$version installed"; }
 
-is_saved_version() { test "$version" = "$(cat "$task/$unit/version" 2>/dev/null)"; }
+is_saved_version() {
+    ! is_damaged "$task/$unit/version" || require_intact_backup
+    test "$version" = "$(cat "$task/$unit/version" 2>/dev/null)"
+}
 
 preflight() {
     describe

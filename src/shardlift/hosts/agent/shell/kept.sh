@@ -75,7 +75,8 @@ next_tree() { # FOLDER LISTING: make `next` of the present data folder from this
         named "$2" "\$2 == \"f\" && $LINKED" | within "$1" xargs -r -d '\n' cp -l --parents -t "$next" -- &&
         named "$2" "\$2 == \"f\" && !($LINKED)" |
         within "$1" xargs -r -d '\n' cp --preserve=mode,timestamps --parents -t "$next" -- || return
-    listing "$next" | cmp -s - "$2" || { echo "its files changed during the operation" && false; }
+    listing "$next" | cmp -s - "$2" || { echo "its files changed during the operation" && return 1; }
+    flush_engine_trees "$next" && within "$data" sync .
 }
 
 UNFIT='test -d _state || test -d nodes/0/_state || { echo empty && exit; }
@@ -133,7 +134,7 @@ need_old_engine() { # or the files of the new version would replace the only one
 keep_release() {
     describe
     need_old_engine
-    mkdir -p "$keeping" || cannot "save the release" "" "$KEPT"
+    make_directory "$keeping" || cannot "save the release" "" "$KEPT"
     lock_kept
     task=$keeping/release.new
     rm -rf "$task" && mkdir -p "$task/$unit" || cannot "save the release" "" "$KEPT"
@@ -143,7 +144,7 @@ keep_release() {
     output=$({
         engine_mark >"$task/mark" && within "$conf" find . >"$task/names" 2>/dev/null
         cd "$task" && test -s mark && test -s names && find . -type f -exec sha256sum {} + >../digests && mv ../digests . &&
-            sync -f . && rm -rf ../release && cd .. && mv -T release.new release && sync .
+            flush_trees "$task" && rm -rf ../release && cd .. && mv -T release.new release && sync .
     } 2>&1) || cannot "save the release" "$output" "$KEPT"
 }
 
@@ -184,7 +185,7 @@ keep_tree() {
     fi
     output=$({
         next_tree "$data" "$list" && digests "$next" "$list" >"$new/$place.digests" &&
-            within "$data/$trees" sh -c 'sync -f . && mv -T next tree && sync .'
+            within "$data/$trees" sh -c 'mv -T next tree && sync .'
     } 2>&1) || cannot "save the data of $data" "$output" "$data"
 }
 
@@ -248,6 +249,7 @@ has_marker() { test -n "$(find "$KEPT" -maxdepth 2 -name "$unit.$1" 2>/dev/null)
 return_to_kept() { # ATTEMPT
     need_release
     lock_kept
+    require_undamaged "$keeping/returned" "delete it, then try again: the rollback moves the node's current data aside"
     test -e "$keeping/$unit.returning" || test "$(cat "$keeping/returned" 2>/dev/null)" != "$1" || return 0
     need_stopped
     verify
@@ -277,7 +279,7 @@ prepare_tree() {
 SWAP='newer=$(mktemp -d "$1/newer.XXXXXX") || exit
 '$FOR_DATA' ! test -e $name && ! test -L $name || mv -T $name "$newer/$name" || exit; done
 '$FOR_DATA' ! test -e "$1/next/$name" || mv -T "$1/next/$name" $name || exit; done
-rm -f "$newer/'$CACHE'" "$newer/nodes/0/'$CACHE'" && sync -f .'
+rm -f "$newer/'$CACHE'" "$newer/nodes/0/'$CACHE'" && sync . "$1" "$1/next" "$newer"'
 
 place_tree() {
     output=$(within "$data" sh -c "$SWAP" sh "$trees" 2>&1) && listing "$data" | cmp -s - "$keeping/data/$place.listing" ||
@@ -290,7 +292,7 @@ free_kept() {
     test -d "$keeping" || return 0
     lock_kept
     test ! -e "$keeping/$unit.returning" || need_whole
-    rm -rf "$keeping/data"
+    rm -rf "$keeping/data" && sync "$keeping"
     if test -e "$keeping/folders"; then
         recall
         output=$(remove_trees 2>&1) || cannot "delete the rollback data" "$output" "the node's data folders"

@@ -59,7 +59,6 @@ keep_down() { # until `start`, whatever else would remove the guard
     done
     output=$(durable "$keeping/$unit.down" </dev/null 2>&1) || cannot "start the rollback" "$output" "$KEPT"
     guard_on
-    sync "$(dirname "$(guard)")" "$UNITS"
 }
 
 verify_unit() { # A running node must not stop for a rollback that cannot begin. A stopped one has nothing to lose.
@@ -71,13 +70,13 @@ verify_unit() { # A running node must not stop for a rollback that cannot begin.
 
 return_engine() {
     restore_installation
-    find_task_markers incomplete | xargs -r rm -f
+    remove_task_markers incomplete
     test ! -e "$task/analyzer" || systemctl start --no-block $ANALYZER 2>/dev/null
 }
 
 return_unit() { # ATTEMPT
     return_to_kept "$1"
-    ! test -e "$(guard)" || is_complete || ! test -e "$keeping/$unit.down" || echo '# complete' >>"$(guard)"
+    ! test -e "$(guard)" || is_complete || ! test -e "$keeping/$unit.down" || mark_complete
 }
 
 free_unit() {

@@ -7,16 +7,18 @@ can_package_convert_keystore() {
         test "$(as_engine stat -L -c %u:%g -- "$conf/$product.keystore")" = "0:$(as_engine stat -c %g -- "$conf")"
 }
 
+rename_keystore() { as_writer "$conf" mv -fT -- "$1" "$2" && as_writer "$conf" sync "$conf"; } # FROM TO
+
 hide_keystore() { # from the package, which then creates an empty one. `unhide_keystore` replaces that.
     local file="$conf/$product.keystore"
     test "$product" = elasticsearch && test "$(keystore)" = plain && ! can_package_convert_keystore || return 0
-    as_engine test -e "$file.shardlift-original" || as_writer "$conf" mv -T -- "$file" "$file.shardlift-original" ||
+    as_engine test -e "$file.shardlift-original" || rename_keystore "$file" "$file.shardlift-original" ||
         fail "cannot rename $file" "make $conf writable by the user $user or only by root, then try again"
 }
 
 unhide_keystore() {
     local file="$conf/$product.keystore"
-    as_engine test ! -e "$file.shardlift-original" || as_writer "$conf" mv -fT -- "$file.shardlift-original" "$file" ||
+    as_engine test ! -e "$file.shardlift-original" || rename_keystore "$file.shardlift-original" "$file" ||
         fail "cannot rename $file.shardlift-original" "rename it to $file, then try again"
 }
 

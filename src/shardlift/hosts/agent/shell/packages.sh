@@ -63,11 +63,13 @@ find_installer_java() { # Elasticsearch 6 bundles no JDK, and its scripts do not
 run_installer() { # dpkg or rpm, not apt or dnf: they repair a half-installed package, and run no hooks of other programs
     local installer java map_count cause status=0
     installer=$(installation installer) java=$(find_installer_java) map_count=$(cat "$MAP_COUNT")
+    # Each file must be on disk before it replaces the old one. rpm supports that from 4.14.1 on, and dpkg can be configured not to.
+    if test "$format" = rpm; then set -- --define '_flush_io 1'; else set -- --refuse-unsafe-io; fi
     # Some packages fail without an admin password, which only the demo configuration uses.
     # shellcheck disable=SC2086 # a command with options
     patient env DEBIAN_FRONTEND=noninteractive DISABLE_INSTALL_DEMO_CONFIG=true ${java:+"JAVA_HOME=$java"} \
         OPENSEARCH_INITIAL_ADMIN_PASSWORD="$(cat /proc/sys/kernel/random/uuid)-Aa1" \
-        sh -c 'umask 022 && exec "$@"' sh $installer "$(staged_file "$format")" || status=$?
+        sh -c 'umask 022 && exec "$@"' sh $installer "$@" "$(staged_file "$format")" || status=$?
     # The scripts apply the package's sysctl file, which overrides the operator's numbered ones.
     test "$(cat "$MAP_COUNT")" -ge "$map_count" || echo "$map_count" >"$MAP_COUNT"
     test "$status" != 0 || { printf '%s\n' "$output" && return; }
@@ -86,7 +88,7 @@ set_aside_security_configuration() { # OpenSearch 1 has it among its programs, s
 }
 
 replace_package() {
-    test -e "$task/held" || ! installation is_held || installed_version | durable "$task/held"
+    test -e "$task/held" || ! installation is_held || write_record "$task/held" "$(installed_version)"
     set_aside_security_configuration
     unlink_jdk
     guard_settings
@@ -100,24 +102,27 @@ finish_package() { # undo what `replace_package` needed, also after an interrupt
     restore_settings
     unhide_keystore
     test -e "$task/held" || return 0
-    local version
+    local version previous
     version=$(installed_version)
-    installation move_hold "$(cat "$task/held")" && rm "$task/held"
-    return 0
+    previous=$(read_record "$task/held" "delete it and try again, then check the hold of the package $package") || exit
+    if installation move_hold "$previous"; then
+        remove_record "$task/held"
+    elif find_full_disk >/dev/null; then
+        fail "cannot hold the package $package again" "hold it manually"
+    fi
 }
 
 hold_package() {
-    : >"$task/$unit/hold"
+    write_record "$task/$unit/hold"
     installation hold || fail "cannot hold the package $package" "hold it manually, then try again"
 }
 
 install_package() {
-    is_installed || replace_package
+    { test -z "${is_repair-}" && is_installed; } || replace_package # the database can be ahead of the files
     finish_package
     replace_plugins "$home"
-    as_engine find "$conf" '(' -name '*.dpkg-dist' -o -name '*.rpmnew' ')' -newerct "@$(stat -c %Y "$task/begun")" \
-        -printf '%P\n' >"$task/$unit/proposed"
-    return 0
+    write_list "$task/$unit/proposed" "$(as_engine find "$conf" '(' -name '*.dpkg-dist' -o -name '*.rpmnew' ')' \
+        -newerct "@$(stat -c %Y "$task/begun")" -printf '%P\n')"
 }
 
 find_local_package() { # print a file on this host with the installed package

@@ -56,6 +56,7 @@ add_plugin() { # HOME CONFIGURATION NAME: unpack a staged plugin into these dire
     local target part
     ! is_built_in "$3" || return 0
     require_plugin "$3"
+    test -z "${is_repair-}" || remove_plugin_configuration "$3"
     target=$(readlink -f -- "$1")
     for part in $(tar -tf "$(staged_file "$3")" | cut -d / -f 1 | sort -u); do
         case $part in
@@ -117,7 +118,7 @@ save_plugin() { # NAME. The same user reads and writes each directory, so nobody
     local part
     for part in plugins bin; do
         ! as_engine test -e "$home/$part/$1" ||
-            as_writer "$home/$part" tar -C "$home" -cf - "$part/$1" >"$task/$unit/$part.$1" ||
+            { as_writer "$home/$part" tar -C "$home" -cf - "$part/$1" >"$task/$unit/$part.$1" && flush "$task/$unit/$part.$1"; } ||
             fail "cannot save the plugin $1" "check the disk at $STATE"
     done
 }
@@ -125,6 +126,7 @@ save_plugin() { # NAME. The same user reads and writes each directory, so nobody
 restore_plugin() { # HOME NAME
     local part
     for part in plugins bin; do
+        require_undamaged "$task/$unit/$part.$2" "delete it and try again, then install the plugin $2 manually"
         test ! -e "$task/$unit/$part.$2" ||
             (umask 022 && as_writer "$1/$part" tar -C "$1" --no-same-owner -xf - "$part/$2") <"$task/$unit/$part.$2" ||
             fail "cannot unpack the plugin $2 to $1" "check the disk there"

@@ -8,33 +8,39 @@
 REPLACED=/var/lib/shardlift-replaced # only the operator deletes it
 
 save_installation() { # everything but config.tar and the programs, which only rollback data includes
-    local state plugin file package
+    local state plugin file package found
     state=$(saved_state) package=$(installed_package)
+    set_marker "$task/$unit/saving"
     (cd "$task/$unit" && rm -rf reverted refused installed-files before-installation "$state/files" "$state/was-held" "$state/preinstalled")
-    readlink -f -- "$home" >"$task/$unit/engine"
-    installed_version >"$task/$unit/version"
-    plugins >"$task/$unit/plugins"
-    removed_plugins >"$task/$unit/removed"
-    ! systemctl -q is-active "$ANALYZER" || : >"$task/analyzer"
-    ! installation is_held || : >"$state/was-held"
-    readlink -- "$home" >"$state/link"
-    as_engine ls -A "$home/" >"$state/entries"
-    within "$conf" find . >"$state/names" 2>/dev/null
+    write_record "$task/$unit/engine" "$(readlink -f -- "$home")"
+    found=$(installed_version | grep .) || fail "cannot tell which version is installed in $home" "repair the installation, then try again"
+    write_record "$task/$unit/version" "$found"
+    found=$(plugins) || exit
+    write_list "$task/$unit/plugins" "$found"
+    write_list "$task/$unit/removed" "$(removed_plugins)"
+    ! systemctl -q is-active "$ANALYZER" || set_marker "$task/analyzer"
+    ! installation is_held || set_marker "$state/was-held"
+    write_list "$state/link" "$(readlink -- "$home")"
+    write_list "$state/entries" "$(as_engine ls -A "$home/")"
+    write_list "$state/names" "$(within "$conf" find . 2>/dev/null)"
     for plugin in $(extra_plugins); do save_plugin "$plugin"; done
     save_home_files
-    mkdir "$state/files"
+    mkdir "$state/files" || fail_write "$state/files"
     unit_files | grep -v "^$conf/" | roots_files | while read -r file; do
         mkdir -p "$state/files${file%/*}" && cp -pLT -- "$file" "$state/files$file" || exit
     done || fail "cannot save the files of $unit" "check the disk at $state, then try again"
     save_running_release
+    flush_trees "$state/files" || fail_write "$state/files"
+    remove_record "$task/$unit/saving"
 }
 
 restore_installation() { # the node is stopped, and `version` is the saved one
     installation preflight
     systemctl stop "$ANALYZER" 2>/dev/null
     record_installed_files
-    rm -f "$task/$unit/settings" # of an interrupted installation; the saved file replaces it
-    restore_configuration        # the scripts of the old package must find the old keystore
+    unhide_keystore                      # of an interrupted installation, or it would later replace the saved one
+    restore_configuration                # the scripts of the old package must find the old keystore
+    remove_record "$task/$unit/settings" # of an interrupted installation; the saved file has replaced it
     restore_unit_files
     watch_configuration
     installation restore
@@ -43,8 +49,8 @@ restore_installation() { # the node is stopped, and `version` is the saved one
     restore_unit_files
     rm -f "$task/$unit/proposed"
     systemctl daemon-reload
-    { sync -f /etc /var/lib && as_engine sync -f "$home" "$conf"; } || # rpm does not sync
-        fail "cannot flush the restored files to disk" "check the disks, then try again"
+    flush_installation
+    remove_task_markers unconfigured
 }
 
 restore_unit_files() {
@@ -60,28 +66,30 @@ restore_unit_files() {
 restore_unit_file() { # SAVED PATH
     local real
     real=$(readlink -m -- "$2")
-    test -e "${real%/*}" || { is_roots "$(above "${real%/*}")" && mkdir -m 755 -- "${real%/*}"; }
+    test -e "${real%/*}" || { is_roots "$(above "${real%/*}")" && mkdir -m 755 -- "${real%/*}" && flush "${real%/*}"; }
     is_roots "$(above "$2")" && is_roots "$(above "$real")" || return
     if test -e "$real"; then
         test -f "$real" || return 0 # the operator has masked it with a link to /dev/null
         set_aside "$2" cat -- "$real" || return
     fi
-    cp -pT -- "$1" "$real.shardlift-new" && sync "$real.shardlift-new" && mv -T -- "$real.shardlift-new" "$real"
+    cp -pT -- "$1" "$real.shardlift-new" && sync "$real.shardlift-new" && mv -T -- "$real.shardlift-new" "$real" &&
+        flush "$real"
 }
 
 # --- what an installation does to the configuration directory. No package lists the files that its scripts write.
 
 digest_configuration() { within "$conf" find . -type f -readable -exec sha256sum {} + 2>/dev/null | sed 's,  \./, ,' | sort; }
 
-watch_configuration() { test -e "$task/$unit/before-installation" || digest_configuration | durable "$task/$unit/before-installation"; }
+watch_configuration() { test -e "$task/$unit/before-installation" || write_list "$task/$unit/before-installation" "$(digest_configuration)"; }
 
 record_installed_files() { # since `watch_configuration`; also in the rollback data, which outlives the task
     local before="$task/$unit/before-installation" release
     test -e "$before" || return 0
-    digest_configuration | comm -13 "$before" - >>"$task/$unit/installed-files" && rm "$before"
+    write_list "$task/$unit/installed-files" "$(list_installed_files; digest_configuration | comm -13 "$before" -)"
     for release in $(set +f && echo "$KEPT/$key"-*/release/"$unit"); do
-        test ! -d "$release" || cp "$task/$unit/installed-files" "$release/"
+        test ! -d "$release" || write_list "$release/installed-files" "$(list_installed_files)"
     done
+    remove_record "$before"
 }
 
 list_installed_files() { cat "$task/$unit/installed-files" 2>/dev/null; }
@@ -119,6 +127,7 @@ revert() {
 revertible() {
     test -e "$task/$unit/config.tar" ||
         fail "the pre-upgrade backup of $unit is missing" "restore $task, if you have a copy"
+    require_intact_backup
     describe
     check_data_paths "$(proven_data_paths)"
 }

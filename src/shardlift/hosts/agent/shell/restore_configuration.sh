@@ -77,12 +77,12 @@ set_aside() { # PATH COMMAND ...: store what the command prints as a copy of thi
     local target="$REPLACED/$key$1" number=0 name
     shift
     name=$target
-    if ! { mkdir -p "${target%/*}" && "$@" >"$REPLACED/$key.new"; }; then
+    if ! { make_directory "${target%/*}" && "$@" >"$REPLACED/$key.new"; }; then
         rm -f "$REPLACED/$key.new"
         return 1
     fi
     while test -e "$name" && ! cmp -s "$name" "$REPLACED/$key.new"; do name=$target.$((number += 1)); done
-    sync "$REPLACED/$key.new" && mv -f "$REPLACED/$key.new" "$name"
+    sync "$REPLACED/$key.new" && mv -f "$REPLACED/$key.new" "$name" && flush "$name"
 }
 
 in_configuration() { locate && as_writer "$folder" "$@"; } # COMMAND ...: as the user who may write the file `name`
@@ -139,4 +139,5 @@ restore_configuration() {
             fail "cannot ${step%% *} $conf/${step#* }" "check the permissions there and the disk at $REPLACED, then try again"
     done || exit
     rm -rf "$copy"
+    flush_engine_trees "$conf" || fail "cannot flush $conf to disk" "check that disk, then try again"
 }

@@ -39,6 +39,7 @@ rpm_inspect() { inspect_package; }
 rpm_default_data_path() { echo "/var/lib/$product"; }
 rpm_unpack() { unpack_package "$1"; }
 rpm_preflight() { preflight_package; }
+rpm_flush() { flush_trees "$(readlink -f -- "$(rpm --eval '%{_dbpath}')")"; }
 rpm_find_release() { find_package; }
 rpm_save() { save_package; }
 rpm_is_intact() { is_package_intact; }
@@ -95,7 +96,9 @@ restore_unprotected_files() {
         ! was_edited "$copy" "$file" "$digest" || restore_unprotected_file "$copy" "$file" </dev/null ||
             fail "cannot restore $conf/$file, which the package has overwritten" "check the permissions and the disk there, then try again"
     done <"$task/$unit/unprotected"
-    rm -rf "$copy" "$task/$unit/unprotected"
+    rm -rf "$copy"
+    flush_engine_trees "$conf" || fail_write "$conf/"
+    remove_record "$task/$unit/unprotected"
 }
 
 # --- what packages.sh and sources.sh need of a package manager
@@ -130,16 +133,18 @@ print_version_lock() {
 rpm_hold() { # `hold` gets the previous version locks
     local file
     file=$(version_lock_file)
-    cat "$file" >"$task/$unit/hold" 2>/dev/null
-    (umask 022 && mkdir -p "${file%/*}" && print_version_lock >>"$file")
+    test ! -e "$file" || durable "$task/$unit/hold" <"$file" || return
+    (umask 022 && make_directory "${file%/*}" && print_version_lock >>"$file") && flush "$file"
 }
 
 rpm_move_hold() { # PREVIOUS_VERSION, which the lock still specifies
     local file previous
     previous=$(echo "$1" | sed 's/\./\\./g')
     for file in $VERSION_LOCKS; do
-        test ! -e "$file" || sed -i -E -e "/^([0-9]+:)?$package-[0-9]/s/$previous/$version/" \
-            -e "/^name *= *\"$package\"/,/^\[\[packages\]\]/s/$previous/$version/" "$file"
+        test -e "$file" || continue
+        { cp -p -- "$file" "$file.new" && sed -E -e "/^([0-9]+:)?$package-[0-9]/s/$previous/$version/" \
+            -e "/^name *= *\"$package\"/,/^\[\[packages\]\]/s/$previous/$version/" "$file" >"$file.new" && commit_file "$file"; } ||
+            { rm -f "$file.new" && return 1; }
     done
 }
 
@@ -147,7 +152,7 @@ rpm_unhold() { # unless the operator has edited the locks since
     local file
     file=$(version_lock_file)
     { cat "$task/$unit/hold" && print_version_lock; } | cmp -s - "$file" || return 0
-    if test -s "$task/$unit/hold"; then cat "$task/$unit/hold" >"$file"; else rm -f "$file"; fi
+    if test -s "$task/$unit/hold"; then cat "$task/$unit/hold" >"$file" && flush "$file"; else remove_record "$file"; fi
 }
 
 rpm_find_cached() { false; } # dnf deletes a package after its installation

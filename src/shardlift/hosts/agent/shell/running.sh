@@ -62,11 +62,11 @@ list_package_defaults() { # print the unit and configuration files that are stil
 save_running_release() { # replace what `save_installation` has saved of the installed release
     local file names
     test -n "$running_version" || return 0
-    echo "$running_version" >"$task/$unit/version"
+    write_record "$task/$unit/version" "$running_version"
     if test "$format" = archive; then
         file=$(find_running_directory) || return 0
-        mv "$task/$unit/engine" "$(saved_state)/preinstalled"
-        echo "$file" >"$task/$unit/engine"
+        write_record "$(saved_state)/preinstalled" "$(cat "$task/$unit/engine")"
+        write_record "$task/$unit/engine" "$file"
         return
     fi
     # These files belong to the other version, and the old package brings its own.

@@ -67,7 +67,7 @@ source_problem() { # OUTPUT of `refresh`: end with the cause if a source of the 
 stage_cached() { # the package manager may still have a version that its repositories have dropped
     local file copy
     file=$(installation find_cached) copy=$(staged_file "$format").part
-    test -n "$file" && mkdir -p "$PACKAGES" && cp -- "$file" "$copy" && stage_file "$copy" "$format"
+    test -n "$file" && make_directory "$PACKAGES" && cp -- "$file" "$copy" && stage_file "$copy" "$format"
 }
 
 stage() {
@@ -84,7 +84,7 @@ stage() {
         fail "this host's package repository does not provide $package $version; available versions: $versions" \
             "choose one of these, or add the package to Shardlift: shardlift image add FILE"
     fi
-    mkdir -p "$PACKAGES"
+    make_directory "$PACKAGES"
     work=$(mktemp -d "$PACKAGES/new.XXXXXX") || fail "the agent cannot write to $PACKAGES" "check that disk"
     trap 'rm -rf "$work"' EXIT
     installation download || {

@@ -3,7 +3,7 @@
 
 staged_file() { printf '%s/%s-%s.%s' "$PACKAGES" "$package" "$version" "$1"; } # FILE: deb, rpm, tar or a plugin
 
-stage_file() { sync "$1" && mv "$1" "$(staged_file "$2")"; } # PATH FILE
+stage_file() { sync "$1" && mv "$1" "$(staged_file "$2")" && sync "$PACKAGES"; } # PATH FILE
 
 is_staged() { test -e "$(staged_file deb)" || test -e "$(staged_file rpm)" || test -e "$(staged_file tar)"; }
 
@@ -18,7 +18,7 @@ need_staged() {
 }
 
 receive() { # PART: the connection may have been lost in the middle of this part, so it replaces what is there
-    mkdir -p "$PACKAGES"
+    make_directory "$PACKAGES"
     room "$PACKAGES" $PART_BYTES "a part of $file"
     part=$(staged_file "$file").part
     { truncate -s $(($1 * PART_BYTES)) "$part" && cat >>"$part"; } || fail "the agent cannot write to $part" "check that disk"
@@ -40,7 +40,7 @@ received() { # SHA256
         fail "the $file file that Shardlift has for $package $version is: ${is:-no package}" \
             "add the vendor's file to Shardlift under its original name: shardlift image add FILE"
     fi
-    stage_file "$part" "$file"
+    stage_file "$part" "$file" || fail_write "$(staged_file "$file")"
 }
 
 staged_jar() { # the first bytes have the manifest; see releases/build_dates.py
@@ -71,8 +71,8 @@ stage_default_file() { # of the installed package, if the operator has edited th
     test -n "$original" && is_edited "$conf/$name" "$original" && test ! -e "$(staged_default)" || return 0
     file=$(find_original_package) || { put lacks "$format" "$package" "$version" && return; }
     part=$(staged_default).part
-    { mkdir -p "$PACKAGES" && installation read_file "$file" "$conf/$name" >"$part" && sync "$part"; } ||
+    { make_directory "$PACKAGES" && installation read_file "$file" "$conf/$name" >"$part" && sync "$part"; } ||
         fail "cannot read the original $name from $file" "check that file and the disk at $STATE, then try again"
-    ! has_digest "$original" <"$part" || mv "$part" "$(staged_default)"
+    ! has_digest "$original" <"$part" || { mv "$part" "$(staged_default)" && sync "$PACKAGES"; } || fail_write "$(staged_default)"
     rm -f "$part" "$(staged_file "$format")" # see `save_package`
 }

@@ -10,7 +10,7 @@ is_alive() { test -e "/proc/${1:-0}"; } # PID
 
 stop() { # nothing else starts the engine again before Shardlift has replaced it
     describe_folders
-    test -e "$(guard)" || { guard_on && echo '# complete' >>"$(guard)"; }
+    test -e "$(guard)" || { remove_task_markers unconfigured && guard_on '# complete'; }
     systemctl stop --no-block -- "$unit"
 }
 
@@ -43,8 +43,9 @@ start() {
     describe_folders
     test "$load" != masked || fail "$unit is masked" "run: systemctl unmask $unit && systemctl unmask --runtime $unit"
     need_complete
+    require_configured
     case $(show ActiveState) in inactive | failed) for_each_path "$(proven_data_paths)" require_unlocked_data ;; esac
-    find "$KEPT" -maxdepth 2 -name "$unit.down" -delete 2>/dev/null
+    find "$KEPT" -maxdepth 2 -name "$unit.down" 2>/dev/null | remove_records
     guard_off
     resume_analyzer
     test "$(show NeedDaemonReload)" != yes || systemctl daemon-reload
@@ -72,15 +73,18 @@ neighbours() {
     running_engines | while read -r pid one; do test "$one" = "$unit" || put neighbour "$pid" "$one"; done
 }
 
+read_boot_record() { read_record "$task/$unit/boot" "delete it, then try again: Shardlift reboots the host once more"; }
+
 rebooted() {
-    before=$(cat "$task/$unit/boot" 2>/dev/null)
+    before=$(read_boot_record) || exit
     case $before in '' | "$(cat /proc/sys/kernel/random/boot_id)") put rebooted no ;; *) put rebooted yes ;; esac
 }
 
 reboot() {
     describe
     now=$(cat /proc/sys/kernel/random/boot_id) before=$task/$unit/boot
-    case $(cat "$before" 2>/dev/null)-$(systemctl is-system-running) in
+    recorded=$(read_boot_record) || exit
+    case $recorded-$(systemctl is-system-running) in
     "$now-stopping") put rebooted no && return ;;
     "$now"-* | -*) ;;
     *) put rebooted yes && return ;;
@@ -89,7 +93,7 @@ reboot() {
     other=$(running_engines | head -n 1)
     test -z "$other" || fail "another engine is running on this host: process ${other% *} of ${other#* }" \
         "reboot the host manually when no engine is running on it"
-    { mkdir -p "$task/$unit" && echo "$now" | durable "$before"; } ||
+    { make_directory "$task/$unit" && echo "$now" | durable "$before"; } ||
         fail "the agent cannot write to $task" "check that disk"
     output=$(systemctl reboot 2>&1) || fail "systemd failed to reboot this host: $output" "run: systemctl status reboot.target"
     put rebooted no

@@ -1,0 +1,76 @@
+# --- the end of an installation, and the repair of one that a power cut or a full disk has left half-written.
+# The job sets `is_repair` if an earlier attempt was incomplete. No file of that attempt is then trusted.
+
+flush_programs() { # DIRECTORY of a release, which may also have the node's data and logs
+    local directory="$1" entry
+    shift
+    for entry in $PROGRAMS; do set -- "$@" "$directory/$entry"; done
+    flush_engine_trees "$@"
+}
+
+flush_installation() { # as the service user, who owns many of these directories
+    {
+        flush_programs "$home" && flush_engine_trees "$conf" && installation flush &&
+            installation list_files | grep -v "^$home/" | tr '\n' '\0' | as_engine sh -c "$FLUSH_LISTED"
+    } || fail "cannot flush the installed files to disk" "check the disks at $home and $conf, then try again"
+}
+
+restore_emptied_configuration() { # package scripts do not flush what they write, such as a converted keystore
+    local copy="$task/$unit/configuration" emptied entry
+    emptied=$(within "$conf" find . -type f -empty -printf '%P\n' 2>/dev/null)
+    test -n "$emptied" || return 0
+    unpack_saved_configuration "$copy"
+    printf '%s\n' "$emptied" | while IFS= read -r entry; do
+        if test -f "$copy/$entry" && test -s "$copy/$entry" && is_saved_file "$entry"; then
+            restore_entry "$copy" "$entry" </dev/null || fail_write "$conf/$entry"
+        fi
+    done || exit
+    rm -rf "$copy"
+}
+
+is_saved_file() { tar -tvf "$task/$unit/config.tar" "./$1" 2>/dev/null | grep -q '^-'; } # NAME: not a link, or behind one
+
+remove_plugin_configuration() { # NAME: the files that an earlier attempt has added, and may have truncated
+    local names name
+    names=$(saved_state)/names
+    test -s "$names" || return 0
+    tar -tf "$(staged_file "$1")" | sed -n 's,^config/\(.*[^/]\)$,\1,p' | while IFS= read -r name; do
+        if ! grep -qxF -- "./$name" "$names" && as_engine test -f "$conf/$name"; then
+            { set_aside_entry && in_configuration rm -f -- "$conf/$name"; } </dev/null || fail_write "$conf/$name"
+        fi
+    done || exit
+}
+
+has_temporary_edits() { test -e "$task/$unit/settings" || as_engine test -e "$conf/$product.keystore.shardlift-original"; }
+
+remove_demo_guard() { # that an earlier agent has left. The operator may have edited the file since.
+    local name settings="$task/$unit/settings"
+    test -e "$settings" || return 0
+    describe_folders
+    name=$product.yml
+    as_engine grep -qxF -- "$DEMO_GUARD" "$conf/$name" || return 0
+    if ! as_engine cmp -s -- "$conf/$name" - <"$settings.guarded"; then
+        as_engine grep -vxF -- "$DEMO_GUARD" "$conf/$name" >"$settings.new" || fail_write "$settings"
+        { rm -f "$settings.link" && commit_file "$settings"; } || fail_write "$settings"
+    fi
+    restore_settings
+}
+
+mark_complete() { append_record "$(guard)" '# complete'; } # appended, because that rarely needs free space
+
+# `unconfigured` exists from the installation of a new release until `finish`. The guard has been on for all that time.
+is_unconfigured() { test -e "$(guard)" && find_task_markers unconfigured >/dev/null; }
+
+require_configured() {
+    ! is_unconfigured ||
+        fail "the configuration of $unit has not been updated for its new version" "retry the task, or abort it to restore the old version"
+}
+
+report_unfinished_units() { # those that cannot start, each with the version of its backup
+    local unit
+    for unit in $(list_names "$task" '*.service'); do
+        { test -e "$(guard)" && test -s "$task/$unit/version" && ! has_marker down; } || continue
+        ! find_task_markers incomplete | grep -qvxF "$task/$unit/incomplete" || continue # the guard is another task's
+        if ! is_complete || test -e "$task/$unit/unconfigured"; then put unfinished "$unit" "$(cat "$task/$unit/version")"; fi
+    done
+}
