@@ -115,6 +115,13 @@ def test_retry_repairs_files_that_a_power_cut_has_emptied(host: AgentShell) -> N
     assert [read(host, name) for name in names] == [f"{NEW}\n", "rules", "secrets"]
 
 
+def test_retry_repairs_a_guard_that_has_lost_its_last_line(host: AgentShell) -> None:
+    install(host, NEW)
+    host.write(GUARD, read(host, GUARD).removesuffix("# complete\n"))
+    install(host, NEW)
+    assert host.run(f"{SETUP} finish") == ""
+
+
 def test_empty_saved_version_does_not_turn_a_restore_into_an_installation(host: AgentShell) -> None:
     install(host, NEW)
     host.write(f"{BACKUP}/version", "")

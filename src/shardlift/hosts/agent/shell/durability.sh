@@ -13,7 +13,7 @@ flush() { # PATH ...: these files or directories, and their directory entries. U
 # Parallel calls share journal commits. The user has not written what it cannot read, and links are part of their directory.
 FLUSH_LISTED='xargs -0 -n 32 -P 8 sh -c '\''for path; do
     shift
-    test ! -r "$path" || set -- "$@" "$path"
+    ! { test -f "$path" || test -d "$path"; } || test ! -r "$path" || set -- "$@" "$path"
 done
 test $# = 0 || sync "$@"'\'' sh' # the paths on standard input, each followed by NUL
 FLUSH_TREES='for tree; do

@@ -17,7 +17,10 @@ start_installation() {
     test "$(installed_package)" = "$package" || fail "$unit does not belong to the package $package, but to: $kind" \
         "upgrade this host manually: shardlift upgrade CLUSTER --by-hand"
     put before "$(installed_version)" "$(package_state)"
-    case $(job_state)-$(installed_version) in running-* | "done $version-$version") return ;; esac
+    case $(job_state)-$(installed_version) in
+    running-*) return ;;
+    "done $version-$version") { test -e "$(guard)" && ! is_complete; } || return 0 ;; # an earlier agent did not flush that mark
+    esac
     set_marker "$task/$unit/changed"
     ! is_damaged "$task/ended" || set_marker "$task/$unit/incomplete" # the files of that job may be empty too
     # If the installation cannot begin, anything may start the current version.
