@@ -82,7 +82,7 @@ read_record() { # FILE [REMEDY]: print its content, or nothing if it is absent. 
 require_intact_backup() { # `saving` exists while a backup is written. An agent before protocol 9 did not flush the others.
     local record
     test ! -e "$task/$unit/saving" || fail "the backup of $unit is incomplete" "run this first: backup $key $unit"
-    for record in config.tar version engine; do
+    for record in config.tar version engine home/version; do
         require_undamaged "$task/$unit/$record" "Shardlift cannot install or restore with this backup. Install the engine and \
 its plugins manually, start the node as 'systemctl cat $unit' describes, then abort the task"
     done

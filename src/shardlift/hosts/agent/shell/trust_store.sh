@@ -97,7 +97,7 @@ stage_original_store() { # of an installed package, if the operator has changed 
     test -n "$(packaged_digest $TRUST_STORE)" && read_home_file $TRUST_STORE >/dev/null || return 0
     ! is_as_packaged $TRUST_STORE && ! find_original_store >/dev/null || return 0
     file=$(find_original_package) || { put lacks "$format" "$package" "$version" && return; }
-    { mkdir -p "$PACKAGES" && installation read_file "$file" "$(real_home)/$TRUST_STORE" >"$part" && stage_file "$part" cacerts; } ||
+    { make_directory "$PACKAGES" && installation read_file "$file" "$(real_home)/$TRUST_STORE" >"$part" && stage_file "$part" cacerts; } ||
         fail "cannot read the original trust store from $file" "check that file and the disk at $STATE, then try again"
     rm -f "$(staged_file "$format")" # see `save_package`
 }
@@ -133,7 +133,7 @@ import_certificates() { # FILE. The store changes in one step, and a repetition 
     local store="$1.store" present encoded label
     read_home_file $TRUST_STORE >"$store" && present=$(list_certificates <"$store") || return
     # The next upgrade needs this store, and the repository may have dropped the package by then.
-    test -e "$(kept_original_store)" || { mkdir -p "$REPLACED/originals" && durable "$(kept_original_store)" <"$store"; } || return
+    test -e "$(kept_original_store)" || { make_directory "$REPLACED/originals" && durable "$(kept_original_store)" <"$store"; } || return
     while read -r encoded label; do
         case $present in *"$encoded "*) continue ;; esac
         while printf '%s\n' "$present" | cut -d ' ' -f 2- | grep -qxF -- "$label"; do label=$label-added; done
@@ -155,7 +155,7 @@ carry_trust_store() {
         return 0
     fi || fail "cannot carry your certificates over to $home/$TRUST_STORE" "check that disk and /tmp, then try again"
     beside $TRUST_STORE sync -- "$home/${TRUST_STORE%/*}"
-    : >"$directory/carried"
+    set_marker "$directory/carried"
 }
 
 report_carried_files() {
