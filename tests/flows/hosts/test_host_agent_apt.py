@@ -86,3 +86,15 @@ def test_cached_index_of_broken_repository_is_ignored(case: str) -> None:
     versions, problem = inspect_apt_output(output)
     assert not versions
     assert cause in problem
+
+
+def test_full_disk_is_not_mistaken_for_another_package_manager() -> None:
+    with open_agent_shell() as host:
+        host.write(
+            "update",
+            "E: Could not open lock file /var/lib/apt/lists/lock - open (28: No space left on device)\n"
+            "E: Unable to lock directory /var/lib/apt/lists/\n",
+        )
+        host.stub_program("apt-get", 'echo called >>"$HOST/calls"; cat "$HOST/update"; exit 100')
+        host.run("LOCK_SECONDS=2; deb_refresh")
+        assert (host.directory / "calls").read_text() == "called\n"

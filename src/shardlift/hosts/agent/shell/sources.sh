@@ -2,6 +2,7 @@
 
 locked() { # OUTPUT: whether another package manager held a lock
     case $1 in
+    *'o space left'* | *'uota exceeded'*) false ;;                        # it could not create the lock file
     *'ould not get lock'* | *'locked by another'* | *'nable to lock'*) ;; # apt and dpkg
     *'already locked by '[0-9]* | *'transaction lock'*) ;;                # dnf, dnf5 and rpm
     *) false ;;
