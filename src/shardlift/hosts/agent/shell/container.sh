@@ -175,7 +175,7 @@ main() {
     tidy) require_no_mount "$task" && rm -rf "$task" ;;
     room) put memory_kib "$(available_kib)" && df -Pk / | awk 'NR == 2 { print "disk_kib\t" $2 "\t" $4 }' ;;
     supervise) supervise "$1" "$2" ;;
-    fill) fill_sandbox "$1" "$2" ;;
+    fill) data=$REHEARSAL/config && fill_sandbox "$1" "$2" ;; # `find_full_disk` checks `data`
     listens) wait_for_port "$1" ;;
     remove-keystore) find "$REHEARSAL/config" -maxdepth 1 -name '*.keystore' -delete ;;
     ask) send_requests "$1" "$2" ;;
