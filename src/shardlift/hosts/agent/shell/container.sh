@@ -60,7 +60,6 @@ save_mounted_configuration() {
         make_directory "$task/$unit" || fail_write "$task"
         write_record "$task/$unit/names" "$(within "$conf" find . 2>/dev/null)"
         save_configuration
-        flush "$saved" || fail_write "$saved"
     fi
     { test -s "$saved" && names=$(tar -tf "$saved"); } ||
         fail "the backup $saved is missing or damaged" "to back up the current files instead, delete $task/frozen; then try again"
@@ -69,7 +68,7 @@ save_mounted_configuration() {
 }
 
 print_fingerprint() {
-    test ! -d "$task" || test -e "$task/frozen" || write_record "$task/frozen"
+    test ! -d "$task" || set_marker "$task/frozen"
     put result "$(for_each_path "$DATA" list_metadata_times | sha256sum | cut -c 1-64)"
 }
 

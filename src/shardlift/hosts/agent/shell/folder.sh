@@ -46,7 +46,7 @@ locate() { folder=$conf/$name folder=${folder%/*} && as_engine mkdir -p "$folder
 save_installation() { # only once, because the node may have its new engine by now
     test ! -e "$task/$unit/plugins" || return 0
     found=$(plugins) || exit
-    write_record "$task/$unit/plugins" ${found:+"$found"}
+    write_list "$task/$unit/plugins" "$found"
     note backup "\"key\": \"$key\""
 }
 
@@ -327,7 +327,6 @@ keep_down() { :; } # only `start` starts it
 return_engine() {
     restore_configuration
     link_engine "$(cat "$task/mark")"
-    sync -f "$node"
     note return "\"key\": \"$key\""
 }
 

@@ -37,7 +37,7 @@ settle() { # on a spare host, which has no such unit yet
     fi
     flush_system
     write_record "$here/version" "$(installed_version)"
-    { guard_text && echo '# complete'; } | replace_guard || fail_write "$(guard)"
+    replace_guard '# complete' || fail_write "$(guard)"
     commit_file "$here/parcel" || fail_write "$here/parcel"
     put settled now
 }
@@ -63,11 +63,11 @@ give() { # MODE USER GROUP FOLDER. A user or group that this host lacks becomes 
 }
 
 settle_folders() { # Root makes all that are missing first, and gives them away from the bottom: so it is never in another's.
-    append_record "$here/created"
+    extend_list "$here/created"
     listed folder | while IFS=$TAB read -r mode owner crowd path; do
         data=$path # for `find_full_disk`
         if is_roots "$(above "$path")"; then
-            test -e "$path" || { append_record "$here/created" "$path" && mkdir -- "$path"; }
+            test -e "$path" || { extend_list "$here/created" "$path" && mkdir -- "$path"; }
         else
             as_engine sh -c 'test -e "$2" || { mkdir -m "$1" -- "$2" && sync "${2%/*}/"; }' sh "$mode" "$path" </dev/null 2>/dev/null
         fi || fail "the user $user cannot create $path" "create it for this user, then try again"
@@ -77,7 +77,7 @@ settle_folders() { # Root makes all that are missing first, and gives them away 
         if ! grep -qxF -- "$path" "$here/created"; then # the package's own, or a new disk
             listed place | cut -f 1,2 | grep -qxF -e "data$TAB$path" -e "other$TAB$path" || continue
             test "$owner" = "$user" || continue
-            grep -qs "$TAB$path\$" "$here/adopted" || append_record "$here/adopted" "$(stat --printf '%a\t%U\t%G\t%n' -- "$path")"
+            grep -qs "$TAB$path\$" "$here/adopted" || extend_list "$here/adopted" "$(stat --printf '%a\t%U\t%G\t%n' -- "$path")"
         fi
         give "$mode" "$owner" "$crowd" "$path" || fail "the agent cannot change the owner of $path to $owner" "change it manually, then try again"
     done || exit
@@ -143,7 +143,7 @@ settle_configuration() { # exactly that of the node, but with the content of thi
         fi || fail "the agent cannot save $conf/$name" "check the disk there, then try again"
     done >"$here/bringing" || exit
     exchange "$conf"
-    append_record "$here/brought" "$(cat "$here/bringing")"
+    extend_list "$here/brought" "$(cat "$here/bringing")"
 }
 
 settle_files() { # outside the configuration folder. What the node only links to stays as this host has it.
@@ -153,14 +153,14 @@ settle_files() { # outside the configuration folder. What the node only links to
             is_roots "$(above "/$file")" || fail "users other than root can write to $(above "/$file"), so the agent does not install files there" \
                 "correct its permissions, then try again"
             if test ! -e "/$file" && test ! -L "/$file"; then
-                append_record "$here/added-$what" "/$file"
+                extend_list "$here/added-$what" "/$file"
             elif test $what = system; then
                 save_system_file "$file"
             else
                 continue
             fi
             extract_system_file "$(arrived $what)" "$file"
-            test $what = system || append_record "$here/brought" "$(content_of "/$file") /$file"
+            test $what = system || extend_list "$here/brought" "$(content_of "/$file") /$file"
             case $file in etc/sysctl.d/*) sysctl -q -p "/$file" >/dev/null 2>&1 || : ;; esac # else from the next boot on
         done || exit
     done
@@ -185,7 +185,7 @@ settle_plugins() {
     for one in $(listed removed) $(cat "$here/added-plugins" 2>/dev/null); do remove_plugin "$home" "$one"; done
     listed piece | while IFS=$TAB read -r part one file; do
         case $part in plugins | bin) ;; *) continue ;; esac
-        as_engine test -e "$home/plugins/$one" </dev/null || append_record "$here/added-plugins" "$one"
+        as_engine test -e "$home/plugins/$one" </dev/null || extend_list "$here/added-plugins" "$one"
         open_piece "$(staged_file "$file")" "$home/$part/$one"
         exchange "$home/$part/$one"
     done || exit

@@ -5,7 +5,7 @@
 #     package       identifies the installation that the move has used, once that is on disk
 #     replaced/     the system files that the node's files have replaced
 
-append_record() { # FILE LINE ...: a partial line would name a different path. Exits on failure.
+extend_list() { # FILE LINE ...: like append_record, but atomic, because a partial line would name a different path
     local file="$1" lines=''
     shift
     test ! -e "$file" || lines=$(cat "$file") || fail_write "$file"
