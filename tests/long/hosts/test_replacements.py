@@ -58,6 +58,9 @@ echo : | put 755 root:root /usr/share/opensearch/bin/large/tool
 sudo systemctl enable -q opensearch-performance-analyzer
 sudo systemctl start opensearch
 """
+_WAIT_FOR_INSTALLATION = """
+until sudo find /var/lib/shardlift-host -name parcel 2>/dev/null | grep -q .; do sleep 0.1; done
+"""
 _STATE = """
 dpkg-query -W -f '${Package} ${db:Status-Status}\\n' | grep -v not-installed | sha256sum
 sudo find /etc/opensearch /etc/systemd/system/opensearch.service.d /var/lib/opensearch -type f | sort
@@ -138,6 +141,35 @@ async def test_moved_node_keeps_its_files_and_configuration(
         task = await approve_and_wait(
             fast_home, server, start_task(fast_home, "replace", "books", "h2", "--with", SPARE)
         )
+        assert task["status"] == "SUCCESS", task["fail_message"]
+        await wait_for_host_cleanup(rack, (*HOSTS, SPARE))
+    finally:
+        server.kill()
+    assert_hosts_match(old, collect_host_inventory(rack, SPARE), own=PER_HOST_FILES)
+
+
+async def test_move_survives_power_cut_after_installation_on_new_host(
+    spare: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Shardlift does not repeat an installation that the agent has recorded."""
+    books, rack, server = spare, spare.rack, KillableServer(fast_home)
+    rack.run("h2", CUSTOMIZE_HOST + _MORE_TRAITS)
+    books.wait_until_ready()
+    install_host_certificate(books)
+    rack.move_to_ext4(SPARE)
+    old = collect_host_inventory(rack, "h2")
+    export_credentials(books, monkeypatch)
+    try:
+        server.start()
+        adopt_over_ssh(books, fast_home)
+        task_id = start_task(fast_home, "replace", "books", "h2", "--with", SPARE)
+        rack.run(SPARE, _WAIT_FOR_INSTALLATION)
+        rack.cut_power(SPARE, commit_journal=True)
+        rack.boot(SPARE)
+        task = await approve_and_wait(fast_home, server, task_id)
+        if task["status"] == "FAILED":  # the cut may have interrupted the rehearsal
+            run_cli_command(fast_home, "task", "retry", task_id)
+            task = await approve_and_wait(fast_home, server, task_id)
         assert task["status"] == "SUCCESS", task["fail_message"]
         await wait_for_host_cleanup(rack, (*HOSTS, SPARE))
     finally:
