@@ -32,6 +32,7 @@ PROGRAMS = {
     "dpkg-query": """case $* in
         -S*/plugins/*) exit 1 ;;
         -S*) echo "opensearch: $2" ;;
+        *Conffiles*) test ! -e "$HOST/conffiles" || cat "$HOST/conffiles" ;;
         *Version*) cat "$HOST/version" ;;
         *Status-Status*) echo installed ;;
     esac""",
@@ -113,6 +114,21 @@ def test_retry_repairs_files_that_a_power_cut_has_emptied(host: AgentShell) -> N
     assert "state\tinterrupted" in host.run(f"{SETUP} installing")
     assert f"state\tdone\t{NEW}" in install(host, NEW)
     assert [read(host, name) for name in names] == [f"{NEW}\n", "rules", "secrets"]
+
+
+def test_retry_refills_new_files_of_the_package_but_not_those_of_the_operator(host: AgentShell) -> None:
+    names = ("config/new.security", "default/opensearch", "config/disabled.options")
+    host.write(names[2], "")
+    host.run(f"{SETUP} backup")
+    install(host, NEW)
+    for name in (*names, "state/tasks/t/ended"):
+        host.write(name, "")
+    for name in names:
+        host.write(f"package{host.directory}/{name}", "packaged")
+    host.write("conffiles", "".join(f" {host.directory}/{name} 0\n" for name in names))
+    host.stub_program("dpkg-deb", 'test "$1" != --fsys-tarfile || tar -C "$HOST/package" -cf - .')
+    assert f"state\tdone\t{NEW}" in install(host, NEW)
+    assert [read(host, name) for name in names] == ["packaged", "packaged", ""]
 
 
 def test_retry_repairs_a_guard_that_has_lost_its_last_line(host: AgentShell) -> None:

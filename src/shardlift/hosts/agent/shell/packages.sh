@@ -93,7 +93,7 @@ replace_package() {
     unlink_jdk
     guard_settings
     is_saved_version || hide_keystore
-    (run_installer) && return
+    (run_installer && { test -z "${is_repair-}" || refill_package_configuration; }) && return
     finish_package
     exit 1
 }

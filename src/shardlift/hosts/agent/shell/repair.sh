@@ -30,6 +30,27 @@ restore_emptied_configuration() { # package scripts do not flush what they write
 
 is_saved_file() { tar -tvf "$task/$unit/config.tar" "./$1" 2>/dev/null | grep -q '^-'; } # NAME: not a link, or behind one
 
+# dpkg does not flush configuration files, and a reinstallation takes an emptied one for the operator's edit.
+refill_package_configuration() {
+    local file
+    installation list_configuration | while read -r file _; do
+        { ! is_emptied_by_installation "$file" || refill_package_file "$file"; } </dev/null
+    done || exit
+}
+
+refill_package_file() { # FILE
+    local directory digest content="$task/$unit/packaged"
+    installation read_file "$(staged_file "$format")" "$1" >"$content" || fail_write "$content"
+    directory=$(readlink -f -- "${1%/*}") digest=$(sha256sum <"$content" | cut -c 1-64)
+    as_writer "$directory" sh -c "$REPLACE" sh "$directory" "${1##*/}" "$digest" "$ALIKE" <"$content" || fail_write "$1"
+    rm -f "$content"
+}
+
+is_emptied_by_installation() { # FILE. The operator's empty files are older, or in the backup.
+    as_engine find "$1" -maxdepth 0 -type f -empty -newerct "@$(stat -c %Y "$task/begun")" 2>/dev/null | grep -q . &&
+        ! is_saved_file "${1#"$conf"/}"
+}
+
 remove_plugin_configuration() { # NAME: the files that an earlier attempt has added, and may have truncated
     local names name
     names=$(saved_state)/names
