@@ -1,9 +1,11 @@
-"""The files that the operator has changed, added or deleted in an engine's home directory."""
+"""The files that the operator has changed, added or deleted in an engine's installation."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
+
+from shardlift.model.unit_edits import UnitSetting
 
 TRUST_STORE = "jdk/lib/security/cacerts"
 # As in the host agent's home_files.sh and restore.sh.
@@ -32,7 +34,7 @@ class TrustStoreState(StrEnum):
 class HomeFile:
     """A file that differs from the release.
 
-    `name`: relative to the home directory.
+    `name`: relative to the home directory, or absolute for a file outside it.
     `change`: changed, added, linked, deleted, or `plugin` for a file in an added plugin, which may be the operator's.
     `copied`: whether an upgrade keeps a copy.
     `restorable`: whether the host agent can also write that copy back.
@@ -45,13 +47,27 @@ class HomeFile:
 
 
 @dataclass(frozen=True, slots=True)
-class HomeChanges:
-    """The differences between a home directory and its release, without configuration, data and logs.
+class EditedUnit:
+    """A packaged unit that the operator has edited.
 
+    `settings`: the edits that no drop-in has yet. None if the original unit is unavailable.
+    """
+
+    path: str
+    settings: tuple[UnitSetting, ...] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class HomeChanges:
+    """The differences between an installation and its release, without configuration, data and logs.
+
+    `files`, `outside_files`: those in the home directory, and those elsewhere that the next package replaces.
+    `edited_units`: the units among the latter whose edits are in effect.
     `omitted`: the number of further files, which get no copy.
     `has_original`: whether the release's own trust store is available, which shows the added certificates.
     None if that depends on a download.
     `is_partial`: the host agent is too old to find deleted files, and the files in plugins.
+    `is_home_only`: the host agent is too old to find `outside_files`.
     `unchecked`, `remedy`: why the differences are unknown, and what to do about it. Both are empty if they are known.
     """
 
@@ -62,3 +78,6 @@ class HomeChanges:
     is_partial: bool = False
     unchecked: str = ""
     remedy: str = ""
+    outside_files: tuple[HomeFile, ...] = ()
+    edited_units: tuple[EditedUnit, ...] = ()
+    is_home_only: bool = False

@@ -229,6 +229,10 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "home_files._advise_manual_import": VerifiedRemedy(
         3, "long/hosts/test_engine_files.py::test_printed_commands_carry_certificate_without_original_release"
     ),
+    "outside_files._build_drop_in_script": VerifiedRemedy(
+        1, "long/hosts/test_outside_files.py::test_printed_drop_in_preserves_edits_of_unit"
+    ),
+    "outside_files._build_edit_command": UnverifiedRemedy(1, "it only opens an editor"),
     "host_commands.iter_jdk_link_check": VerifiedRemedy(
         1, "long/hosts/test_engine_files.py::test_printed_script_stops_at_linked_jdk"
     ),

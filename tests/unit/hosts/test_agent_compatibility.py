@@ -105,5 +105,11 @@ async def test_agent_that_does_not_flush_is_reported(protocol, is_reported):
     assert bool(report.cannot_flush) is is_reported
 
 
+async def test_protocol_9_agent_can_stage_original_units():
+    host = RestrictedHost("digest\tof a later build\nprotocol\t9\n")
+    await HostAgent(host).stage_original_units(UNIT)
+    assert host.calls == [["stage-units", UNIT]]
+
+
 def test_agent_reports_current_protocol_version():
     assert f"\nPROTOCOL={PROTOCOL} ".encode() in build_agent_script()

@@ -183,7 +183,8 @@ def _format_home_changes(changes: api.HomeChangesDocument | None) -> str:
         return "unchecked"
     if changes["unchecked"]:
         return f"unchecked: {changes['unchecked']}"
-    files = ", ".join(f"{file['name']} ({file['change']})" for file in changes["files"])
+    outside = changes.get("outside_files", [])  # older servers omit it
+    files = ", ".join(f"{file['name']} ({file['change']})" for file in (*outside, *changes["files"]))
     return f"{files} and {changes['omitted']} more" if changes["omitted"] else files or "unchanged"
 
 

@@ -636,6 +636,7 @@ class HomeChangesDocument(TypedDict):
     files: list[HomeFileDocument]
     omitted: int
     unchecked: str
+    outside_files: list[HomeFileDocument]
 
 class HookAnswer(TypedDict):
     cluster_id: str

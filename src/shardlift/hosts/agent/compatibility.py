@@ -40,6 +40,7 @@ _FEATURES = (
     (7, "read the build date of a package", "staged-jar"),
     (7, "find and keep changed engine files", "changed-files stage-trust-store"),
     (8, "find the original of an edited file", "stage-default"),
+    (9, "find the original of an edited unit", "stage-units"),
 )
 REQUIREMENTS = {verb: (protocol, purpose) for protocol, purpose, verbs in _FEATURES for verb in verbs.split()}
 """The first protocol version that safely supports each verb, and the verb's purpose. Unlisted verbs need version 1."""

@@ -1,27 +1,54 @@
-"""Parsers for the responses of `shell/home_files.sh` and `shell/trust_store.sh`."""
+"""Parsers for the responses of `shell/home_files.sh`, `shell/outside_files.sh` and `shell/trust_store.sh`."""
 
 from __future__ import annotations
 
+from base64 import b64decode
 from collections.abc import Iterator
+from dataclasses import replace
 
+from shardlift.engine_logs.passwords import mask_passwords
 from shardlift.hosts.agent.node import AgentResponse
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import to_printable
-from shardlift.model.home_files import HomeChanges, HomeFile, TrustStoreState
+from shardlift.model.home_files import EditedUnit, HomeChanges, HomeFile, TrustStoreState
+from shardlift.model.unit_edits import UnitSetting, find_unit_edits, is_in_drop_ins
+
+_OUTSIDE_FILES_PROTOCOL = 9
 
 
 def parse_home_changes(response: AgentResponse) -> HomeChanges:
-    files = tuple(
-        HomeFile(name, change, copied=copy != "none", restorable=copy == "restorable")
-        for name, change, copy in response.get_rows("file")
-    )
+    files = _parse_files(response, "file")
     return HomeChanges(
         files=files,
         omitted=int(response.get_value("total")) - len(files),
         trust_store=TrustStoreState(response.get_value("trust_store")),
         has_original={"yes": True, "no": False}.get(response.get_value("original")),
         is_partial=not response.get_value("protocol"),  # reported from protocol 8 on
+        outside_files=_parse_files(response, "outside_file"),
+        edited_units=tuple(_parse_unit_texts(*row) for row in response.get_rows("unit_texts")),
+        is_home_only=int(response.get_value("protocol") or 0) < _OUTSIDE_FILES_PROTOCOL,
     )
+
+
+def _parse_files(response: AgentResponse, row_name: str) -> tuple[HomeFile, ...]:
+    return tuple(
+        HomeFile(name, change, copied=copy != "none", restorable=copy == "restorable")
+        for name, change, copy in response.get_rows(row_name)
+    )
+
+
+def _parse_unit_texts(path: str, *encoded: str) -> EditedUnit:
+    edited, original, drop_ins = (b64decode(text).decode(errors="surrogateescape") for text in encoded)
+    if not original:
+        return EditedUnit(path)
+    settings = (setting for setting in find_unit_edits(original, edited) if not is_in_drop_ins(setting, drop_ins))
+    return EditedUnit(path, tuple(map(_omit_unprintable_values, settings)))
+
+
+def _omit_unprintable_values(setting: UnitSetting) -> UnitSetting:
+    """Drop the values if one has a password, or a character that a terminal would show differently."""
+    is_printable = all(to_printable(mask_passwords(line)) == line for line in setting.lines)
+    return setting if is_printable else replace(setting, values=())
 
 
 def describe_carried_files(response: AgentResponse) -> Iterator[str]:

@@ -53,7 +53,7 @@ PARTS = """head files durability arguments unit configured_paths next_start syst
     staging sources installation packages deb rpm archive plugin_names plugins keystore configuration
     restore_configuration restore install_job tidy moves spare settle kept kept_release running last_start metadata
     sandbox_environment rehearsal rehearsal_inputs rollback_rehearsal ask sandbox evidence diagnosis home_files
-    repair spare_records deleted_files trust_store sandbox_files jvms deprecation_log main"""
+    repair spare_records deleted_files outside_files trust_store sandbox_files jvms deprecation_log main"""
 _HOST_NAMES_PROTOCOL = 8
 _UNREADABLE_FILES_PROTOCOL = 9
 _OMITS_UNREADABLE_FILES = "the installed host agent is too old to rehearse with files that the engine cannot read"
@@ -211,6 +211,10 @@ class HostAgent(MoveAgent):
     async def stage_default_config(self, unit: str, name: str) -> bool:
         """Stage the original of an edited configuration file. Return True if its package must be staged first."""
         return bool(AgentResponse(await self._call("stage-default", unit, name, timeout_s=600)).get_rows("lacks"))
+
+    async def stage_original_units(self, unit: str) -> None:
+        """Extract the originals of edited units from the installed package, which must be staged."""
+        await self._call("stage-units", unit, timeout_s=600)
 
     async def require_restorable(self, unit: str, running: str) -> None:
         """Raise DriverError if the programs or plugins of the running version cannot be restored.

@@ -62,6 +62,7 @@ class UnitInspector:
             if report.missing_programs.select(Purpose.INSTALL):  # the check blocks
                 return report
             async with host_locks[node.address]:
+                report = await self._add_unit_edits(node, report, rehearse)
                 with track_activity(node.name, f"rehearsing the start with {rehearse.reference}") as activity:
                     rehearsal = await self._rehearse_upgrade(node, report, rehearse)
                     if rehearsal.is_cached:
@@ -85,6 +86,20 @@ class UnitInspector:
             return await self._config_planner.add_edits(node, image, reports[node.name])
 
         return {node.name: report for node, report in zip(nodes, await map_concurrently(nodes, add_edits), strict=True)}
+
+    async def _add_unit_edits(self, node: Node, report: HostReport, image: Image) -> HostReport:
+        """Compare edited units with their originals, which can need a download of the installed package."""
+        units = report.home_changes.edited_units if report.home_changes else ()
+        if all(unit.settings is not None for unit in units) or report.installed.version == str(image.version):
+            return report
+        try:
+            await self._stager.stage_original_units(node, report.installed)
+        except HostUnreachableError:
+            raise
+        except DriverError:
+            return report  # the warning then has no drop-in
+        changes = await self._originals.find_changes(self._driver.get_host_agent(node.address), report)
+        return replace(report, home_changes=changes)
 
     async def _classify_certificates(self, node: Node, report: HostReport) -> HostReport:
         """Drop the certificates that the node's next start will not use, and mark those of the transport layer."""

@@ -85,6 +85,11 @@ class ReleaseStager:
         ):
             await agent.stage_default_config(unit, LOG4J_FILE)
 
+    async def stage_original_units(self, node: Node, installed: InstalledPackage) -> None:
+        """Stage the originals of the package's edited units, if that package is available."""
+        if await self._stage_installed_package(node, installed):
+            await self._driver.get_agent(node).stage_original_units(self._driver.get_unit(node))
+
     async def _stage_installed_package(self, node: Node, installed: InstalledPackage) -> bool:
         """Stage the package, or return False if it is available nowhere, which the check reports."""
         is_added = self._images.extras.find(f"{installed.package}:{installed.version}", installed.kind) is not None

@@ -22,6 +22,7 @@ from shardlift.model.home_files import (
     HomeFile,
     TrustStoreState,
 )
+from shardlift.planning.rules.outside_files import check_outside_files
 from shardlift.planning.rules.rule_input import RuleInput, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, rule
 
@@ -35,11 +36,12 @@ def _has_home_changes(rule_input: RuleInput) -> bool:
 
 @rule(RuleStage.PLAN | RuleStage.HOSTS, kinds=UPGRADES, verified_if=_has_home_changes)
 def engine_files_unchanged(rule_input: RuleInput) -> Iterator[Finding]:
-    """With `--ssh` or `--here`: no file in the engine's home directory was changed, added or deleted.
+    """With `--ssh` or `--here`: no file of the engine's installation was changed, added or deleted.
 
-    An upgrade replaces the engine's files, including the plugins, the bundled JDK and its trust store. Shardlift keeps
-    a copy of yours, and carries added certificates over. The rule only warns, also if it cannot check the files. It
-    ignores configuration, data and logs. See `shardlift docs hosts#changed-engine-files`.
+    An upgrade replaces the engine's files, including the plugins, the bundled JDK, its trust store, and a package's
+    systemd unit. Shardlift keeps a copy of yours, carries added certificates over, and prints a drop-in for an edited
+    unit. The rule only warns, also if it cannot check the files. It ignores configuration, data and logs. See
+    `shardlift docs hosts#changed-engine-files`.
     """
     nodes = defaultdict[Finding, list[str]](list)
     for node in rule_input.nodes_to_stop:
@@ -73,6 +75,7 @@ def _check_home(host: HostReport, changes: HomeChanges, image: Image) -> Iterato
         )
     if changes.files:
         yield _report_files(host, changes)
+    yield from check_outside_files(host, changes)
     if remedy := advise_replaced_jars(host):
         yield warns(
             reason="a JAR that you replaced stays beside the new release's, so the node will probably not start",

@@ -194,19 +194,22 @@ class AdoptedAnswer(Document):
 
 
 class HomeFileDocument(Document):
-    """A file in the engine's home directory that differs from the release."""
+    """A file of the engine that differs from the release."""
 
-    name: str = Field(description="Path relative to the home directory")
+    name: str = Field(description="Path relative to the home directory; absolute in `outside_files`")
     change: str = Field(description="changed, added, linked, deleted, or plugin for a file in an added plugin")
     copied: bool = Field(description="Whether an upgrade keeps a copy")
 
 
 class HomeChangesDocument(Document):
-    """The differences between the engine's home directory and its release."""
+    """The differences between the engine's installation and its release."""
 
     files: list[HomeFileDocument] = Field(description="Up to 200 files, without configuration, data and logs")
     omitted: int = Field(description="Number of further files")
     unchecked: str = Field(description="Why the differences are unknown; empty if they are known")
+    outside_files: list[HomeFileDocument] = Field(
+        default=[], description="Files outside the home directory that the next package replaces, such as its unit"
+    )
 
 
 class HostDocument(Document):

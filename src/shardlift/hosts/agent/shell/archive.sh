@@ -21,6 +21,7 @@ archive_default_data_path() { echo "$(readlink -f -- "$home")/data"; }
 archive_list_files() { :; }
 archive_manifest() { cat "$(staged_file manifest)"; } # Shardlift sends it, if it has the archive
 archive_list_configuration() { :; }
+archive_list_replaced_files() { :; }
 archive_unpackaged() { :; } # the next archive must have all plugins, or get them: see `complete_release`
 archive_is_held() { :; } # no package manager upgrades it
 archive_keeps_other_files() { ! is_side_by_side; }

@@ -18,6 +18,14 @@ deb_manifest() {
     { deb_list_files | sed 's/^/- /' && dpkg-query --control-show "${kind#* }" md5sums | sed -E 's, +(\.?/)?, /,'; } | relative_manifest
 }
 
+deb_list_replaced_files() { # dpkg lists a diversion on the line after its file
+    {
+        deb_list_configuration | sed 's/^/- /; s/ [^ ]*$//'
+        deb_list_files | awk '/^(locally )?diverted / { print "-", previous } { previous = $0 }'
+        dpkg-query --control-show "${kind#* }" md5sums | sed -E 's, +(\.?/)?, /,'
+    } | awk '{ path = substr($0, length($1) + 2) } $1 == "-" { kept[path] } !(path in kept)'
+}
+
 deb_unpackaged() { # one query for all files, because each is slow
     local owned file
     owned=$(readlink -f -- "$@" | xargs -d '\n' dpkg-query -S 2>/dev/null | sed 's/.*: //')

@@ -11,12 +11,13 @@
 #     variable UNIT NAME                    the value of a variable that the settings file or the unit's command refers to
 #     process UNIT                          whether the engine runs
 #     installed UNIT                        package and version, and the engine version that the next start would run
-#     changed-files UNIT                    what differs from the release in the engine's home; for an archive, standard
-#                                           input lists the original files
+#     changed-files UNIT                    what differs from the release, also outside the engine's home; for an archive,
+#                                           standard input lists the original files
 #     plugins UNIT                          plugins, and whether the package contains them
 #     stage PACKAGE VERSION                 download and verify a package, from the host's own source
 #     stage-trust-store UNIT                if the JDK's trust store was changed, stage the original, or name the package that has it
 #     stage-default UNIT NAME               the same for an edited configuration file, so that `packaged` can print the original
+#     stage-units UNIT                      replace the staged, installed package with the originals of its edited units
 #     staged PACKAGE VERSION                what is here of a release: deb, rpm or tar, and names of plugins
 #     staged-jar PACKAGE VERSION            the first 4 KiB of a staged release's engine JAR, which contain its build date
 #     receive PACKAGE VERSION FILE PART     store standard input as this part (16 MiB) of such a file; parts count from 0

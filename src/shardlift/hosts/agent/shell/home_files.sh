@@ -10,7 +10,9 @@
 # The same user reads and restores each file, so nobody gains permissions.
 COPY_BYTES_MAX=67108864 COPY_FILES_MAX=200 # as in model/home_files.py
 
-real_home() { readlink -f -- "$home"; }
+inventory=home # the directory in TASK/UNIT that has the copies; see outside_files.sh
+
+real_home() { test -z "$home" || readlink -f -- "$home"; }
 
 relative_manifest() { # of the lines `DIGEST PATH` on standard input
     TOP="$(real_home)/" awk '{ path = substr($0, length($1) + 2) }
@@ -129,6 +131,7 @@ report_changed_files() { # standard input has the manifest of an archive
     put protocol "$PROTOCOL"
     put total "$(printf %s "$changes" | grep -c '')"
     printf '%s\n' "$changes" | grep -m $COPY_FILES_MAX . | while read -r change copy entry; do put file "$entry" "$change" "$copy"; done
+    outside_home report_outside_files
     put trust_store "$(classify_trust_store)"
     if find_original_store >/dev/null; then
         put original yes
@@ -142,13 +145,13 @@ report_changed_files() { # standard input has the manifest of an archive
 # --- save
 
 each_saved_change() { # FUNCTION: call it with COPY_PATH NAME KIND COPY, until it fails
-    local line change copy number=0
-    test -e "$task/$unit/home/changes" || return 0 # a backup by an earlier agent
+    local line change copy number=0 copies="$task/$unit/$inventory"
+    test -e "$copies/changes" || return 0 # a backup by an earlier agent
     while IFS= read -r line; do
         change=${line%% *} line=${line#* } && copy=${line%% *} number=$((number + 1))
-        test ! -e "$task/$unit/home/$number.deleted" || continue
-        "$1" "$task/$unit/home/$number" "${line#* }" "$change" "$copy" </dev/null || return
-    done <"$task/$unit/home/changes"
+        test ! -e "$copies/$number.deleted" || continue
+        "$1" "$copies/$number" "${line#* }" "$change" "$copy" </dev/null || return
+    done <"$copies/changes"
 }
 
 save_home_file() { # COPY_PATH NAME KIND
@@ -165,7 +168,8 @@ save_home_files() {
     copy_home_files
     save_added_certificates "$task/$unit/home" || fail "cannot list the certificates in $home/$TRUST_STORE" \
         "check that $home/jdk/bin/keytool runs, and the disks at /tmp and $task, then try again"
-    find "$task/$unit/home" -exec sync {} + || fail "cannot save the changed files of $home" "check the disk at $task, then try again"
+    { outside_home save_outside_files && flush_trees "$task/$unit/home" "$task/$unit/outside"; } ||
+        fail "cannot save the changed files of $home" "check the disk at $task, then try again"
 }
 
 copy_home_files() { # set version, manifest and changes
@@ -194,6 +198,8 @@ set_aside_home_files() { # [DIRECTORY/ in the home]. These copies outlive the ta
     local scope="${1-}"
     each_saved_change set_aside_saved_file || fail "cannot copy the changed files of $home" "check the disk at $REPLACED, then try again"
     test ! -e "$task/$unit/home/uncopied-plugins" || set_aside_plugin_files
+    test -n "$scope" || set_aside_outside_files ||
+        fail "cannot copy the changed files outside $home" "check the disk at $REPLACED, then try again"
 }
 
 # --- restore. Only packages need this, because an archive gets its old directories back.
@@ -272,4 +278,5 @@ restore_home_files() {
     else # they belong to a package that was installed while the node kept running
         carry_trust_store
     fi
+    restore_outside_files
 }

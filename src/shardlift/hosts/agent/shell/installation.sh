@@ -5,6 +5,7 @@
 #     list_files              print the files that the package manager owns
 #     list_configuration      print its configuration files, each with the digest of the packaged content
 #     manifest                print the original entries of the engine's home; see home_files.sh
+#     list_replaced_files     print the digest and path of each file that the next package replaces, even if it is edited
 #     unpackaged FILE ...     print those that the next release does not replace
 #     is_held                 whether automatic upgrades leave the engine alone
 #     keeps_other_files       whether an upgrade leaves the operator's files in the engine's directory where they are

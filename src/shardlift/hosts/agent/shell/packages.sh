@@ -156,6 +156,7 @@ is_package_intact() { # After a power failure, the package database can be ahead
 }
 
 restore_package() {
+    outside_home set_aside_later_outside_files
     if ! is_package_intact; then
         set_aside_later_changes
         replace_package >/dev/null

@@ -21,6 +21,10 @@ rpm_list_configuration() {
 
 rpm_manifest() { rpm -q --qf '[%{FILEDIGESTS} %{FILENAMES}\n]' "${kind#* }" | sed 's/^0* /- /' | relative_manifest; }
 
+rpm_list_replaced_files() { # the flag n is %config(noreplace), and g is %ghost
+    rpm -q --qf '[%{FILEFLAGS:fflags}:%{FILEDIGESTS} %{FILENAMES}\n]' "${kind#* }" | sed -nE '/^[^:]*:0* /d; s/^[^ng:]*://p'
+}
+
 rpm_unpackaged() {
     local file
     for file; do rpm_owner "$(readlink -f -- "$file")" >/dev/null || printf '%s\n' "$file"; done
