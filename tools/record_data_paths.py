@@ -23,6 +23,7 @@ from pathlib import Path
 
 import httpx
 
+from tests.support.engine.secured import fetch_maven_artifact
 from tests.support.engine.unsecured import unpack_unsecured_engine
 
 RECORDINGS = Path(__file__).parents[1] / "tests/data/data_paths"
@@ -37,9 +38,12 @@ _HISTORIES = {
     "elasticsearch-7": ("elasticsearch:7.17.29", "elasticsearch:8.19.0", "elasticsearch:9.2.4"),
     "elasticsearch-downgrade": ("elasticsearch:9.2.4", "elasticsearch:8.19.0"),
     "elasticsearch-mapping": ("elasticsearch:7.17.29", "elasticsearch:8.19.0"),
+    "elasticsearch-setting": ("elasticsearch:7.17.11", "elasticsearch:7.17.11", "elasticsearch:7.17.29"),
 }
 # Elasticsearch 8 rejects the name of this date format only after it has moved the data directory.
 _REJECTED_MAPPING = {"properties": {"day": {"type": "date", "format": "week_year"}}}
+# Elasticsearch 7.17.11 accepts this update, and then fails at each start.
+_REJECTED_SETTING = {"index.mapper.dynamic": True}
 
 
 def record_history(name: str) -> None:
@@ -48,7 +52,7 @@ def record_history(name: str) -> None:
         root = Path(directory)
         root.chmod(0o755)
         for reference in _HISTORIES[name]:
-            has_started = _start_and_stop(root, reference, _REJECTED_MAPPING if name.endswith("mapping") else {})
+            has_started = _start_and_stop(root, reference, name)
             print(name, reference, "started" if has_started else "failed", flush=True)
             output = (root / "output").read_text().replace(directory, "/srv").splitlines()
             log = [] if has_started else [line for line in output if "JVM " not in line and "OS[" not in line]
@@ -67,10 +71,10 @@ def _read_files(root: Path) -> dict[str, str]:
     }
 
 
-def _start_and_stop(root: Path, reference: str, mapping: object) -> bool:
+def _start_and_stop(root: Path, reference: str, history: str) -> bool:
     """Run a node until it has created an index that is named after its version. Return False if it fails to start."""
     engine, _, version = reference.partition(":")
-    home = unpack_unsecured_engine(reference, root)
+    home = _unpack_engine(reference, root)
     port = configure_node(root, home, engine)
     prefix = "ES" if engine == "elasticsearch" else "OPENSEARCH"
     environment = {
@@ -87,11 +91,32 @@ def _start_and_stop(root: Path, reference: str, mapping: object) -> bool:
         ) as node,
     ):
         try:
-            has_started = _create_index(node, f"http://127.0.0.1:{port}/books-{version}", mapping)
+            url = f"http://127.0.0.1:{port}/books-{version}"
+            has_started = _create_index(node, url, _REJECTED_MAPPING if history.endswith("mapping") else {})
+            if history.endswith("setting") and has_started:
+                httpx.put(f"{url}/_settings", json=_REJECTED_SETTING, timeout=120).raise_for_status()
+                time.sleep(5)  # the node writes the index's state file in the background
         finally:
             node.terminate()
     shutil.rmtree(home)
     return has_started
+
+
+def _unpack_engine(reference: str, root: Path) -> Path:
+    """Unpack a release. The catalog lacks 7.17.11, which gets the JDK of a later release."""
+    if reference != "elasticsearch:7.17.11":
+        return unpack_unsecured_engine(reference, root)
+    later = unpack_unsecured_engine("elasticsearch:7.17.29", root)
+    shutil.unpack_archive(
+        fetch_maven_artifact("org.elasticsearch.distribution.integ-test-zip", "elasticsearch", "7.17.11", "zip"), root
+    )
+    home = root / "elasticsearch-7.17.11"
+    for program in (home / "bin").iterdir():
+        program.chmod(0o755)
+    (home / "plugins").mkdir(exist_ok=True)
+    (later / "jdk").rename(home / "jdk")
+    shutil.rmtree(later)
+    return home
 
 
 def configure_node(root: Path, home: Path, engine: str) -> int:

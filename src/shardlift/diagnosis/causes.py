@@ -8,13 +8,17 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from shardlift.diagnosis.compatibility import (
+    FATAL_INDEX_SETTING,
     find_version_problem,
     has_old_indices,
     has_unreadable_keystore,
+    list_damaged_plugins,
+    list_indices_with_fatal_setting,
     list_old_indices,
     list_removed_settings,
     needs_legacy_layout,
     needs_other_jvm_options,
+    rejects_index_setting,
 )
 from shardlift.diagnosis.evidence import NodeEvidence
 from shardlift.diagnosis.progress import (
@@ -39,6 +43,7 @@ class CauseKind(StrEnum):
     REMOVED_SETTING = "removed_setting"
     REJECTED_SETTING = "rejected_setting"
     OUTDATED_PLUGIN = "outdated_plugin"
+    DAMAGED_PLUGIN = "damaged_plugin"
     JVM_OPTIONS = "jvm_options"
     NEWER_KEYSTORE = "newer_keystore"
     NEWER_LAYOUT = "newer_layout"
@@ -165,8 +170,24 @@ _EXPLAINED_BY = {
     CauseKind.REJECTED_SETTING: CauseKind.REMOVED_SETTING,
     CauseKind.LOCKED_DATA: CauseKind.NEWER_LAYOUT,
     CauseKind.UNIT: CauseKind.MASKED_UNIT,
-    CauseKind.UNRECOGNIZED: CauseKind.INVALID_SETTINGS_FILE,
 }
+# These rest on a single word in the log, or on none.
+_GUESSES = frozenset({CauseKind.REJECTED_METADATA, CauseKind.UNRECOGNIZED})
+# If the files show one of these, the engine fails before it reads a mapping.
+_CERTAIN_FAILURES = frozenset(
+    {
+        CauseKind.INVALID_SETTINGS_FILE,
+        CauseKind.PERMISSIONS,
+        CauseKind.NEWER_KEYSTORE,
+        CauseKind.NEWER_LAYOUT,
+        CauseKind.JVM_OPTIONS,
+        CauseKind.OUTDATED_PLUGIN,
+        CauseKind.DAMAGED_PLUGIN,
+        CauseKind.REMOVED_SETTING,
+        CauseKind.MISSING_ROLE,
+        CauseKind.REJECTED_METADATA,
+    }
+)
 # On data that is too old or too new, the engines can report a corrupt file, a lock or an internal error instead.
 _VERSION_CAUSES = frozenset({CauseKind.NEWER_DATA, CauseKind.SKIPPED_VERSION, CauseKind.OLD_INDEX})
 _REPAIRED_BY_EDITS = frozenset({CauseKind.REJECTED_SETTING, CauseKind.OUTDATED_PLUGIN, CauseKind.JVM_OPTIONS})
@@ -177,7 +198,7 @@ def find_causes(node: NodeEvidence) -> tuple[StartProblem, ...]:
     """Return the problems that prevent the node from starting.
 
     Problems found in the node's files come first. The error in its log is appended unless one of them already explains
-    it.
+    it, or outranks what would be only a guess.
     """
     causes = [*(_check_release(node, node.installed) if node.installed else ()), *_check_host(node)]
     causes += _check_earlier_steps(node, node.installed) if node.installed else ()
@@ -186,6 +207,8 @@ def find_causes(node: NodeEvidence) -> tuple[StartProblem, ...]:
     if logged and logged.kind in _VERSION_CAUSES and node.has_no_data:  # the engine assumes an ancient release
         return tuple(causes)
     if logged is None or kinds & {logged.kind, _EXPLAINED_BY.get(logged.kind)}:
+        return tuple(causes)
+    if logged.kind in _GUESSES and kinds & _CERTAIN_FAILURES:
         return tuple(causes)
     if affects_every_version(node, logged) or not kinds & _VERSION_CAUSES:
         causes.append(logged)
@@ -246,18 +269,28 @@ def _check_release(node: NodeEvidence, installed: EngineRelease) -> Iterator[Sta
     if has_old_indices(node, installed):
         names = format_names([index.name for index in list_old_indices(node, installed)]) or "one on another node"
         yield StartProblem(CauseKind.OLD_INDEX, f"these indices are too old for {installed}: {names}")
+    if rejects_index_setting(node, installed):
+        names = format_names(list_indices_with_fatal_setting(node)) or "one on another node"
+        description = f"{installed} rejects {FATAL_INDEX_SETTING} in the settings of these indices: {names}"
+        yield StartProblem(CauseKind.REJECTED_METADATA, description)
     if settings := list_removed_settings(node, installed):
         yield StartProblem(CauseKind.REMOVED_SETTING, f"{installed} rejects these settings: {format_names(settings)}")
-    if plugins := [
-        f"{plugin.name} ({plugin.built_for})" for plugin in node.plugins if plugin.built_for != installed.version
-    ]:
-        yield StartProblem(CauseKind.OUTDATED_PLUGIN, f"{installed} rejects these plugins: {format_names(plugins)}")
+    yield from _check_plugins(node, installed)
     if needs_other_jvm_options(node, installed):
         yield StartProblem(CauseKind.JVM_OPTIONS, "jvm.options is from a different major version")
     if has_unreadable_keystore(node, installed):
         yield StartProblem(CauseKind.NEWER_KEYSTORE, "a newer version has converted the keystore")
     if needs_legacy_layout(node, installed):
         yield StartProblem(CauseKind.NEWER_LAYOUT, "a newer version has moved the data out of nodes/0")
+
+
+def _check_plugins(node: NodeEvidence, installed: EngineRelease) -> Iterator[StartProblem]:
+    outdated = (plugin for plugin in node.plugins if plugin.built_for not in {None, installed.version})
+    if plugins := [f"{plugin.name} ({plugin.built_for})" for plugin in outdated]:
+        yield StartProblem(CauseKind.OUTDATED_PLUGIN, f"{installed} rejects these plugins: {format_names(plugins)}")
+    if damaged := list_damaged_plugins(node):
+        description = f"these plugins have an empty or unreadable descriptor: {format_names(damaged)}"
+        yield StartProblem(CauseKind.DAMAGED_PLUGIN, description)
 
 
 def _check_earlier_steps(node: NodeEvidence, installed: EngineRelease) -> Iterator[StartProblem]:

@@ -19,6 +19,9 @@ from shardlift.releases.removed_settings import find_removed_setting_value
 
 _FIRST_FLAT_LAYOUT = Version(8, 0, 0)
 _FIRST_READ_ONLY_SUPPORT = EngineRelease(EngineKind.ELASTICSEARCH, Version(9, 0, 0))
+# These releases accept an update of the setting, and then reject it at each start: elastic/elasticsearch#96075.
+FATAL_INDEX_SETTING = "index.mapper.dynamic"
+_FIRST_REJECTING, _FIRST_FIXED = Version(7, 12, 0), Version(7, 17, 22)
 _AGENT_OPTION = re.compile(r"(?m)^[0-9:-]{0,9}-javaagent:agent/opensearch-agent\.jar")
 
 
@@ -61,13 +64,29 @@ def has_old_indices(node: NodeEvidence, release: EngineRelease) -> bool:
     )
 
 
+def list_indices_with_fatal_setting(node: NodeEvidence) -> list[str]:
+    """Return their names. An index that Elasticsearch 6 has created may have the setting."""
+    return [
+        index.name
+        for index in node.indices
+        if FATAL_INDEX_SETTING in index.settings and index.created_on and index.created_on >= Version(7, 0, 0)
+    ]
+
+
+def rejects_index_setting(node: NodeEvidence, release: EngineRelease) -> bool:
+    """Return whether an index setting prevents the start. Only the log shows that of an index without a shard here."""
+    is_affected = release.engine is EngineKind.ELASTICSEARCH and _FIRST_REJECTING <= release.version < _FIRST_FIXED
+    is_logged = f"Setting {FATAL_INDEX_SETTING} was removed" in node.log_cause
+    return is_affected and (is_logged or bool(list_indices_with_fatal_setting(node)))
+
+
 def can_open_data(node: NodeEvidence, release: EngineRelease) -> bool:
     """Return whether the release can open the node's data.
 
     This is true only if compatibility is known and the vendor supports the upgrade.
     """
     written_by = node.written_by
-    if written_by is None or release.engine is not written_by.engine:
+    if written_by is None or release.engine is not written_by.engine or rejects_index_setting(node, release):
         return False
     if release == written_by:
         return True
@@ -97,6 +116,10 @@ def list_removed_settings(node: NodeEvidence, release: EngineRelease) -> list[st
 
 def list_plugins_to_replace(node: NodeEvidence, release: EngineRelease) -> list[InstalledPlugin]:
     return [plugin for plugin in node.plugins if not plugin.is_bundled and plugin.built_for != release.version]
+
+
+def list_damaged_plugins(node: NodeEvidence) -> list[str]:
+    return [plugin.name for plugin in node.plugins if plugin.built_for is None]
 
 
 def needs_other_jvm_options(node: NodeEvidence, release: EngineRelease) -> bool:

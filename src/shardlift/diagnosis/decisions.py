@@ -2,7 +2,7 @@
 
 The preferred target is the release that last wrote the node's data, because starting that release does not
 upgrade the data. Once the node is running, Shardlift can check and rehearse the actual upgrade. The target is never
-older than that release. It is newer if the cluster has left that release behind, or if going back would not help.
+older than that release. It is newer if the cluster has left that release behind, or if that release would not start.
 """
 
 from __future__ import annotations
@@ -16,7 +16,10 @@ from shardlift.diagnosis.causes import CauseKind, StartProblem, affects_every_ve
 from shardlift.diagnosis.compatibility import (
     can_open_data,
     has_unreadable_keystore,
+    list_compatible_releases,
+    list_damaged_plugins,
     needs_legacy_layout,
+    rejects_index_setting,
 )
 from shardlift.diagnosis.evidence import RESTORING_DIR, NodeEvidence, ServiceState
 from shardlift.diagnosis.membership import find_required_release, has_unexamined_members, is_linked_to_upgraded_node
@@ -27,7 +30,10 @@ from shardlift.planning.paths.versions import find_index_incompatibility
 from shardlift.releases.engine_release import EngineRelease
 
 _LOGGED_VERSION = re.compile(r"cannot (?:down|up)grade a node from version \[([0-9]{1,4}\.[0-9]{1,4}\.[0-9]{1,4})\]")
-_START_FAILURES = frozenset({CauseKind.REMOVED_SETTING, CauseKind.OUTDATED_PLUGIN, CauseKind.JVM_OPTIONS})
+_REJECTED_INDEX = re.compile(r"(?i)failed to parse mapping|unable to upgrade the mappings")
+_START_FAILURES = frozenset(
+    {CauseKind.REMOVED_SETTING, CauseKind.OUTDATED_PLUGIN, CauseKind.DAMAGED_PLUGIN, CauseKind.JVM_OPTIONS}
+)
 _REPAIRABLE = _START_FAILURES | {
     CauseKind.NEWER_KEYSTORE,
     CauseKind.UNTRIED_VERSION,
@@ -100,7 +106,25 @@ def decide_recovery(node: NodeEvidence, members: Sequence[NodeEvidence], *, is_a
     if node.state in _WAITING:
         return RecoveryDecision(WayOut.UNKNOWN, _WAITING[node.state])
     causes = find_causes(node)
-    return _find_obstacle(node, causes) or _choose_release(node, members, causes, is_adopted=is_adopted)
+    decision = _find_obstacle(node, causes) or _choose_release(node, members, causes, is_adopted=is_adopted)
+    if decision.target and rejects_index_setting(node, decision.target):
+        return _choose_fixed_release(node, decision.target)
+    return decision
+
+
+def _choose_fixed_release(node: NodeEvidence, rejecting: EngineRelease) -> RecoveryDecision:
+    """Replace a target that cannot start with the node's data by a later release of the same major version."""
+    fixed = [
+        release
+        for release in list_compatible_releases(node)
+        if release > rejecting and release.version.major == rejecting.version.major
+    ]
+    reason = f"{rejecting} cannot start with this data."
+    if not fixed or node.installed is None:
+        return RecoveryDecision(WayOut.UNKNOWN, f"{reason} No later release is known to open it.")
+    target = node.installed if node.installed in fixed else fixed[-1]
+    way_out = WayOut.BACK if target < node.installed else WayOut.FORWARD
+    return RecoveryDecision(way_out, f"{reason} {target} has the fix.", target)
 
 
 def _choose_release(
@@ -117,8 +141,8 @@ def _choose_release(
         reason = f"No older release can open this data. To use {installed}, restore a snapshot into a new cluster."
         return RecoveryDecision(WayOut.FORWARD, reason, written_by)
     if installed == written_by:
-        return _decide_repair(installed, causes)
-    return _decide_unfinished_upgrade(members, installed, written_by, is_complete=is_complete)
+        return _decide_repair(node, installed, causes)
+    return _decide_unfinished_upgrade(node, members, installed, written_by, is_complete=is_complete)
 
 
 def _find_obstacle(node: NodeEvidence, causes: Sequence[StartProblem]) -> RecoveryDecision | None:
@@ -195,14 +219,21 @@ def _decide_catch_up(node: NodeEvidence, required: EngineRelease | None) -> Reco
     return RecoveryDecision(WayOut.UNKNOWN, f"{problem} {remedy} replace the node if the others hold every shard.")
 
 
-def _decide_repair(installed: EngineRelease, causes: Sequence[StartProblem]) -> RecoveryDecision:
+def _decide_repair(node: NodeEvidence, installed: EngineRelease, causes: Sequence[StartProblem]) -> RecoveryDecision:
     if causes and not any(cause.is_in_files for cause in causes):
+        if _REJECTED_INDEX.search(node.log_cause):
+            reason = (
+                f"{installed} rejects the metadata of an index that it has written. If the logged error names a "
+                "missing plugin or file, restore that, and start the node. Otherwise, only a newer release may start."
+            )
+            return RecoveryDecision(WayOut.UNKNOWN, reason)
         reason = f"{installed} has already written this data, so keep it installed, and fix the logged error."
         return RecoveryDecision(WayOut.REPAIR, reason, installed)
     return RecoveryDecision(WayOut.REPAIR, "The installed version is the one that last wrote the data.", installed)
 
 
 def _decide_unfinished_upgrade(
+    node: NodeEvidence,
     members: Sequence[NodeEvidence],
     installed: EngineRelease,
     written_by: EngineRelease,
@@ -210,14 +241,15 @@ def _decide_unfinished_upgrade(
     is_complete: bool,
 ) -> RecoveryDecision:
     upgraded = [other for other in members if other.written_by is not None and other.written_by > written_by]
-    if is_complete and _can_finish_upgrade(members, installed):
-        if any(other.written_by == installed for other in upgraded):
-            return RecoveryDecision(WayOut.FORWARD, f"Other nodes already have data of {installed}.", installed)
-        if any(map(_has_converted_keystore, members)) and any(map(_has_repairable_cause, members)):
-            reason = "The new version has already converted the keystore, and the causes can be repaired."
-            return RecoveryDecision(WayOut.FORWARD, reason, installed)
-        if any(_fails_on_every_version(other) for other in members if other.installed == installed):
-            return RecoveryDecision(WayOut.FORWARD, f"{written_by} would fail for the same cause.", installed)
+    can_finish = is_complete and _can_finish_upgrade(members, installed)
+    if can_finish and (reason := _find_reason_to_finish(node, members, installed, written_by)):
+        return RecoveryDecision(WayOut.FORWARD, reason, installed)
+    if node.has_failed_revert and not _has_repair_that_revert_lacks(node, written_by):
+        reason = (
+            f"A revert to {written_by} has already failed, so it would probably fail again. "
+            "Fix the cause, and then retry the task or start the node."
+        )
+        return RecoveryDecision(WayOut.UNKNOWN, reason)
     remaining = [other for other in members if other not in upgraded]
     if len(upgraded) > len(remaining) and not any(other.state is ServiceState.RUNNING for other in remaining):
         reason = (
@@ -229,6 +261,21 @@ def _decide_unfinished_upgrade(
     if upgraded:
         reason += " Other nodes are upgraded, and must stay so. This node cannot rejoin if they formed a cluster alone."
     return RecoveryDecision(WayOut.BACK, reason, written_by)
+
+
+def _find_reason_to_finish(
+    node: NodeEvidence, members: Sequence[NodeEvidence], installed: EngineRelease, written_by: EngineRelease
+) -> str:
+    """Return why finishing the upgrade is better than going back, or an empty string."""
+    if any(other.written_by == installed for other in members):
+        return f"Other nodes already have data of {installed}."
+    if any(map(_has_converted_keystore, members)) and any(map(_has_repairable_cause, members)):
+        return "The new version has already converted the keystore, and the causes can be repaired."
+    if any(_fails_on_every_version(other) for other in members if other.installed == installed):
+        return f"{written_by} would fail for the same cause."
+    if node.has_failed_revert and _has_repairable_cause(node):
+        return f"A revert to {written_by} has already failed, and the causes can be repaired."
+    return ""
 
 
 def _can_finish_upgrade(members: Sequence[NodeEvidence], target: EngineRelease) -> bool:
@@ -251,6 +298,10 @@ def _is_repairable(node: NodeEvidence) -> bool:
         cause.kind in _REPAIRABLE if cause.is_in_files else affects_every_version(node, cause)
         for cause in find_causes(node)
     )
+
+
+def _has_repair_that_revert_lacks(node: NodeEvidence, old: EngineRelease) -> bool:
+    return needs_legacy_layout(node, old) or has_unreadable_keystore(node, old) or bool(list_damaged_plugins(node))
 
 
 def _fails_on_every_version(node: NodeEvidence) -> bool:

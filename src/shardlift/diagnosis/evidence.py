@@ -74,11 +74,12 @@ class RecoveryTraces:
 class InstalledPlugin:
     """A plugin installed on a node.
 
+    `built_for` is None if the descriptor is empty, as after a power cut, or unreadable. No release loads such a plugin.
     `is_bundled` is true if the plugin ships with the package or image, and is therefore upgraded along with the engine.
     """
 
     name: str
-    built_for: Version
+    built_for: Version | None
     is_bundled: bool
 
 
@@ -134,6 +135,7 @@ class NodeEvidence:
     `is_config_known`: whether the version, the settings and the keystore could all be read.
     `settings_problem`: the error message if the settings file is invalid.
     `is_untried`: whether the installed release has not been started yet.
+    `has_failed_revert`: whether a task has restored the previous release, which then did not start.
     `gaps`: messages that explain any missing evidence.
     """
 
@@ -154,6 +156,7 @@ class NodeEvidence:
     is_config_known: bool = False
     settings_problem: str = ""
     is_untried: bool = False
+    has_failed_revert: bool = False
     is_package_broken: bool = False
     is_masked: bool = False
     has_x_pack: bool = False

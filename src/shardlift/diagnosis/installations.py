@@ -100,11 +100,14 @@ def classify_live_process(node: NodeEvidence, ports: Collection[int]) -> Service
 
 
 def _parse_plugins(response: AgentResponse, is_bundled: Callable[[str], bool]) -> Iterator[InstalledPlugin]:
-    """Yield the plugins that require one exact engine version."""
+    """Yield the plugins that require one exact engine version, and those that are damaged."""
     for row in response.get_rows("descriptor"):
         name = _get_plugin_name(row[0])
-        if version := _PLUGIN_VERSION.search(decode_text(row[-1])):
+        descriptor = decode_text(row[-1]).strip("\0")  # a power cut can also leave zeros
+        if version := _PLUGIN_VERSION.search(descriptor):
             yield InstalledPlugin(name, Version.parse(version[1]), is_bundled(name))
+        elif not descriptor:
+            yield InstalledPlugin(name, None, is_bundled(name))
 
 
 def _get_plugin_name(encoded_descriptor_path: str) -> str:

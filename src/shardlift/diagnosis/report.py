@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from shardlift.diagnosis.causes import CauseKind, StartProblem, find_causes
-from shardlift.diagnosis.compatibility import list_compatible_releases
+from shardlift.diagnosis.compatibility import list_compatible_releases, rejects_index_setting
 from shardlift.diagnosis.decisions import (
     RecoveryDecision,
     WayOut,
@@ -149,6 +149,9 @@ def _iter_notes(scope: DiagnosisScope, results: Sequence[NodeDiagnosis]) -> Iter
             problems = "; ".join(cause.description for cause in find_causes(node))
             outcome = f"Do not restart it: {problems}" if problems else "A restart would upgrade it"
             yield f"{node.name} is running {node.written_by}, but {node.installed} is installed. {outcome}."
+        elif node.state is ServiceState.RUNNING and node.installed and rejects_index_setting(node, node.installed):
+            problems = "; ".join(cause.description for cause in find_causes(node))
+            yield f"Upgrade {node.name} instead of restarting it: {problems}."
 
 
 def _iter_version_notes(members: Sequence[NodeEvidence]) -> Iterator[str]:

@@ -107,6 +107,8 @@ async def examine_unit(agent: HostAgent, host: str, unit: str) -> UnitEvidence:
         node = replace(node, state=_STATES.get(process.state, ServiceState.UNKNOWN), gaps=(error.explanation,))
     else:
         node = await _read_files(agent, node, response)
+        reverts_s = (parse_decimal(time_s) or 0 for time_s in response.get_values("failed_revert_at_s"))
+        node = replace(node, has_failed_revert=max(reverts_s, default=0) > get_written_at_s(node))
         failure = find_failure_before_stop(await agent.run_verb("last-start", unit)) if node.state.is_down else None
         if failure and failure.ended_at_s > get_written_at_s(node):  # no start has succeeded since
             is_untried = (parse_decimal(response.get_value("installed_at_s")) or 0) > failure.ended_at_s
@@ -156,12 +158,13 @@ async def _read_files(agent: HostAgent, node: UnitEvidence, response: AgentRespo
         is_package_broken=bool(duplicate) or response.get_value("package_state") != "installed",
     )
     options = (option.partition("=") for option in response.get_values("option"))
+    bundled = {*response.get_values("packaged_plugin"), *(plugin.name for plugin in response.parse_plugins("packaged"))}
     node = add_installation_evidence(
         node,
         EngineKind(response.get_value("product")),
         response,
         overrides={name: value for name, _, value in options},
-        is_bundled={plugin.name for plugin in response.parse_plugins("packaged")}.__contains__,
+        is_bundled=bundled.__contains__,
     )
     node = replace(node, state=_classify_unit(node, response))
     if node.state.is_down and not reports_progress:

@@ -4,9 +4,15 @@ from functools import partial
 
 import pytest
 
+from shardlift.config.settings import load_settings
+from shardlift.diagnosis.systemd_nodes import examine_unit
+from shardlift.hosts.ssh.agents import HostAgents
+from shardlift.model import SshAccess
 from tests.support.cli_process import run_cli_command
 from tests.support.diagnosis.operator import assert_documents_on_version, summarize_node, write_documents
 from tests.support.diagnosis.package_node import HOST, URL, PackageNode
+from tests.support.real_hosts.fake_cluster import TARGET, add_service_setting, create_fake_cluster
+from tests.support.real_hosts.operators import start_operator_session
 from tests.support.real_hosts.packages import OPENSEARCH_PLUGIN, fetch_extra_plugins
 from tests.support.real_hosts.rack import get_host_address
 
@@ -160,6 +166,37 @@ def test_outdated_plugin_is_replaced_if_data_requires_installed_version(rack, fa
     download = f"sudo cp {archive}-3.4.0.0.zip /var/cache/{OPENSEARCH_PLUGIN}-3.4.0.zip"
     node.operator.follow(diagnosis["steps"], [lambda: node.run(download)])
     assert_recovered(node, "3.4.0")
+
+
+def test_plugin_that_power_cut_has_emptied_is_replaced(rack, fast_home):
+    node = PackageNode(rack, fast_home, "opensearch")
+    node.create("3.4.0", _NO_SECURITY)
+    start_with_documents(node)
+    archive = f"/srv/share/plugins/{OPENSEARCH_PLUGIN}-3.4.0.0.zip"
+    plugin = f"/usr/share/opensearch/plugins/{OPENSEARCH_PLUGIN}"
+    node.run("sudo systemctl stop opensearch")
+    node.run(f"sudo python3 -m zipfile -e {archive} {plugin} && sudo find {plugin} -type f -exec truncate -s 0 {{}} +")
+    node.start_until_failure()
+
+    diagnosis = node.diagnose_without_changes()
+
+    assert summarize_node(diagnosis["nodes"][0]) == ("repair", "opensearch:3.4.0", {"damaged_plugin"})
+    download = f"sudo cp {archive} /var/cache/{OPENSEARCH_PLUGIN}-3.4.0.zip"
+    node.operator.follow(diagnosis["steps"], [lambda: node.run(download)])
+    assert_recovered(node, "3.4.0")
+
+
+async def test_failed_revert_of_task_is_evidence(rack, tmp_path, fast_home, monkeypatch):
+    books = create_fake_cluster(rack, tmp_path)
+    add_service_setting(books, "ExecStartPre=/bin/false")
+    with start_operator_session(books, fast_home, monkeypatch) as operator:
+        operator.run("upgrade", "books", "--to", TARGET, "--no-rehearse", "--watch", code=1)
+    agents = HostAgents(SshAccess("ops"), load_settings())
+    try:
+        nodes = [await examine_unit(agents.get_agent(host), host, "opensearch.service") for host in books.hosts]
+    finally:
+        await agents.close()
+    assert [node.state.is_down for node in nodes if node.has_failed_revert] == [True]
 
 
 def test_failed_rpm_upgrade_is_recovered_by_reverting_then_upgrading(rack, fast_home):

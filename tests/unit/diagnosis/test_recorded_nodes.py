@@ -17,7 +17,10 @@ from tests.support.diagnosis.operator import summarize_node
 from tests.support.diagnosis.recordings import HISTORIES, RecordedHost, diagnose, list_kinds, load_history
 
 SUCCESSFUL_STARTS = [
-    (name, number) for name in HISTORIES for number, entry in enumerate(load_history(name)) if entry["started"]
+    (name, number)
+    for name in HISTORIES
+    for number, entry in enumerate(load_history(name))
+    if entry["started"] and (name, number) != ("elasticsearch-setting", 0)  # see test_host_facts.py
 ]
 FAILED_STARTS = {
     ("opensearch", 1): ("back", "opensearch:1.3.20", {"skipped_version", "old_index"}),

@@ -57,6 +57,8 @@ diagnose() {
     list_command_line_settings | label_lines option
     list_diagnosed_data_paths | label_lines data_path
     plugins
+    installation list_files | sed -n "s,^$home/plugins/\([^/]*\)/plugin-descriptor.properties$,\1,p" | label_lines packaged_plugin
+    find "$STATE/tasks" -maxdepth 3 -path "*/$unit/refused" -printf '%T@\n' 2>/dev/null | label_lines failed_revert_at_s
     removed_plugins | label_lines removed_plugin
     as_engine test ! -L "$home/jdk" -a ! -L "$home/jdk/lib" -a ! -L "$home/jdk/lib/security" || put linked_jdk yes
     ! root_only "$(above "$home")" || put root_owns_link yes
