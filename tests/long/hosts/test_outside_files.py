@@ -41,8 +41,8 @@ def edit_files(rack: Rack, host: str) -> None:
     rack.run(host, f"sudo sh -ec {shlex.quote(_EDIT)}")
 
 
-def find_warnings(home: Path, *options: str) -> list[dict]:
-    report = json.loads(run_cli_command(home, "check", "books", "--to", TARGET, "--downtime", "--json", *options))
+def find_warnings(home: Path) -> list[dict]:
+    report = json.loads(run_cli_command(home, "check", "books", "--to", TARGET, "--downtime", "--json"))
     return [finding for finding in report["findings"] if finding["rule"] == "engine_files_unchanged"]
 
 
@@ -62,7 +62,7 @@ def test_printed_drop_in_preserves_edits_of_unit(
         script = screen[screen.index("sudo bash -ec '") :].partition("\n      '\n")[0] + "\n      '"
         with open_interactive_shell(rack, "h1") as shell:
             assert shell.paste(script)[0] == 0
-        assert "before" not in {warning["timing"] for warning in find_warnings(fast_home, "--rehearse")}
+        assert "before" not in {warning["timing"] for warning in find_warnings(fast_home)}
         operator.run(*UPGRADE, "--downtime")
     assert "LimitMEMLOCK" not in rack.run("h1", f"cat {UNIT}")
     assert rack.run("h1", f"sudo sh -c 'cat {COPIES_DIR}/*{UNIT}'") == edited

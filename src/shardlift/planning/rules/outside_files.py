@@ -73,7 +73,7 @@ def _report_unit(host: HostReport, unit: EditedUnit) -> Finding:
     remedies = []
     if printable := [setting for setting in unit.settings if setting.values]:
         script = _build_drop_in_script(unit, printable)
-        remedies.append(advise("keep your edits in a drop-in: run `{}` on the host", script))
+        remedies.append(advise("to keep your edits in a drop-in, run this once on the host: `{}`", script))
     if manual := [setting.name for setting in unit.settings if not setting.values]:
         remedies.append(
             advise(

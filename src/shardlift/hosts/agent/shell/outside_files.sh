@@ -86,11 +86,15 @@ read_drop_ins() { # UNIT
     done
 }
 
-staged_unit() { staged_file "default-${1##*/}"; } # NAME
+kept_original_unit() { echo "$REPLACED/originals/$package-$version.${1##*/}"; } # NAME. Later checks need no download.
 
 read_original_unit() { # NAME: print it as the installed package ships it, or fail
     local file path original
-    ! cat "$(staged_unit "$1")" 2>/dev/null || return 0
+    file=$(kept_original_unit "$1")
+    if test -e "$file" && has_digest "$(packaged_digest "$1")" <"$file"; then
+        cat "$file"
+        return
+    fi
     file=$(find_original_package) || return
     for path in "/$1" "/${1#usr/}"; do
         original=$(installation read_file "$file" "$path" 2>/dev/null </dev/null && echo .) # the dot keeps the last newline
@@ -103,7 +107,8 @@ extract_original_units() {
     local change entry file
     list_outside_changes | while read -r change _ entry; do
         is_edited_unit "$entry" "$change" || continue
-        file=$(staged_unit "$entry")
+        file=$(kept_original_unit "$entry")
+        make_directory "${file%/*}" || fail_write "$file"
         read_original_unit "$entry" >"$file.new" || { rm -f "$file.new" && continue; } # a different build
         commit_file "$file" || fail_write "$file"
     done
