@@ -75,6 +75,11 @@ def test_upgrade_keeps_copies(host: AgentShell) -> None:
     assert host.run(f"{SETUP} {CHANGE}; {script} {UNIT}") == f"mine\n/dev/null\n{CONTENT}Nice=1\n"
 
 
+def test_task_reports_where_the_copies_are(host: AgentShell) -> None:
+    report = host.run(f"{SETUP} {CHANGE}; save_home_files; set_aside_home_files; report_carried_files")
+    assert report == f"copies\t{host.directory}/replaced/task-1\n"
+
+
 def test_restore_repeats_each_change(host: AgentShell) -> None:
     before = host.run(f"{SETUP} {CHANGE}; save_home_files; {LIST}")
     assert host.run(f"{SETUP} {INSTALL}; restore_home_files; {LIST}") == before

@@ -160,7 +160,7 @@ carry_trust_store() {
 
 report_carried_files() {
     local directory="$task/$unit/home" label
-    test -s "$directory/changes" && test -d "$REPLACED/$key" || return 0
+    { test -s "$directory/changes" || test -s "$task/$unit/outside/changes"; } && test -d "$REPLACED/$key" || return 0
     put copies "$REPLACED/$key"
     if test ! -e "$directory/carried"; then
         grep -qx unchanged "$directory/trust-store" || put uncarried yes
