@@ -296,8 +296,7 @@ class Service(Subsystems):
         cluster = await self.load_cluster(request.cluster_id, project_id)
         authorize_request_values(self.spare_hosts, cluster, request)
         await require_idle_for_check(self._create_claim(cluster))
-        with self.activities.record(cluster.id):
-            return await self._node_work.check(cluster, request)
+        return await self._node_work.check(cluster, request)
 
     @needs_permission(Permission.SEE)
     async def list_tasks(

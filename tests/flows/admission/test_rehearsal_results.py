@@ -85,6 +85,15 @@ async def test_retry_replaces_the_failed_rehearsal_in_the_task(views: ClusterVie
     assert line.startswith("Rehearsal: passed on ")
 
 
+async def test_check_reports_the_progress_of_its_rehearsal(views: ClusterViews) -> None:
+    set_rehearsal_result(views, _FAILED)
+    check = asyncio.create_task(views.lab.service.check_move(RestartRequest(views.lab.cluster.id, rehearse=True)))
+    await asyncio.sleep(_REHEARSAL_S / 2)
+    activities = (await views.get("clusters/lab-1/activities"))["activities"]
+    await check
+    assert [activity["what"] for activity in activities] == ["rehearsing the restart"]
+
+
 async def test_progress_page_has_no_tick_for_a_failed_rehearsal(views: ClusterViews) -> None:
     set_rehearsal_result(views, _FAILED)
     _, progress = await start_in_web_ui(views)

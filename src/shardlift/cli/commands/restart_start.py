@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import TYPE_CHECKING
 
 import typer
@@ -21,17 +22,18 @@ if TYPE_CHECKING:
 def preview_restart_and_hold(session: Session, ref: str, body: Mapping[str, object]) -> None:
     """Show the warnings of a separate check, because a server starts the task as soon as its own check has passed.
 
-    The check includes the rehearsal, whose failure can be a mere warning. A rehearsal takes a while, so a check without
-    it comes first, and a restart that it blocks is not rehearsed a second time.
+    The check includes the rehearsal, whose failure can be a mere warning. A rehearsal takes a while, so it runs only
+    if the other rules pass, and a restart that it blocks is refused here instead of being rehearsed again.
     """
     client = session.get_client()
+    check = partial(post_and_show_progress, client, ref, "restart", "checks", summarize=False)
     unrehearsed = {name: value for name, value in body.items() if name != "rehearse"}
     try:
-        report: api.CheckAnswer = post_and_show_progress(client, ref, "restart", "checks", body=unrehearsed)
+        report: api.CheckAnswer = check(body=unrehearsed)
         if report["plan"] is None:
             return
         if body.get("rehearse"):
-            report = post_and_show_progress(client, ref, "restart", "checks", body=body)
+            report = check(body=body)
     except (RefusedError, BusyError):  # the request to start reports the same
         return
     if report["plan"] is None:

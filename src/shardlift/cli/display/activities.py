@@ -36,10 +36,12 @@ def post_and_show_progress(
     body: Mapping[str, object],
     resource: Sequence[str] = (),
     announce: Callable[[api.ActivityList], object] | None = None,
+    summarize: bool = True,
 ) -> Any:
     """Post to a cluster, or to another `resource`, showing the cluster's host activity until the response arrives.
 
-    `announce` receives the request's progress, to print its stages and warnings.
+    `announce` receives the request's progress, to print its stages and warnings. `summarize` is whether a terminal
+    gets a line with a tick when the hosts have finished.
     """
     view = ActivityView(cluster, logs=not can_redraw())
     only_checks = path[-1:] == ("checks",)
@@ -55,7 +57,8 @@ def post_and_show_progress(
 
     with nullcontext() if view.logs else LiveDisplay(view.draw):
         response = client.post_with_progress(*(resource or ("clusters", cluster)), *path, body=body, on_poll=refresh)
-    view.finish("checked" if only_checks else "" if announce else "prepared")
+    done = "checked" if only_checks else "" if announce else "prepared"
+    view.finish(done if summarize else "")
     return response
 
 

@@ -77,7 +77,8 @@ class NodeMaintenance:
         if intent.rehearse and self._backend.get_cluster_driver(cluster).inspects:
             report = await self._admission.check_with_rehearsal(cluster, image, intent)
         else:
-            report = await check_with_downtime_alternative(self._backend, self._clock, cluster, image, intent)
+            with self._admission.activities.record(cluster.id):
+                report = await check_with_downtime_alternative(self._backend, self._clock, cluster, image, intent)
         return replace(report, findings=(*new_zones, *intent.skipped, *report.findings))
 
     def _get_spare_hosts(self, cluster: Cluster) -> Mapping[str, str] | None:
