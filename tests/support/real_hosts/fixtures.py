@@ -20,6 +20,7 @@ from tests.support.real_hosts.books import HOSTS, BooksCluster, open_books_clust
 from tests.support.real_hosts.bundled_jdks import build_real_jdk_debs
 from tests.support.real_hosts.default_elasticsearch import build_default_debs
 from tests.support.real_hosts.earlier_releases import install_earlier_releases
+from tests.support.real_hosts.early_elasticsearch_7 import build_early_elasticsearch_7_packages
 from tests.support.real_hosts.fake_cluster import create_fake_cluster
 from tests.support.real_hosts.full_cluster import build_full_debs
 from tests.support.real_hosts.old_cluster import build_old_cluster_packages
@@ -49,6 +50,7 @@ def run_test_hosts(*, full: bool = True) -> Iterator[Rack]:
         build_unsecured_debs()
         build_real_jdk_debs()
         build_old_cluster_packages()
+        build_early_elasticsearch_7_packages()
         install_earlier_releases()
         build_uutils_system()
     existing = get_default_rack()
