@@ -181,3 +181,9 @@ def test_new_version_does_not_start_until_its_configuration_is_complete(host: Ag
     assert f"unfinished\tos.service\t{OLD}" in install(host, NEW)
     assert "has not been updated for its new version" in host.run(f"{SETUP} start")
     assert host.run(f"{SETUP} finish; start; stop; installing | grep unfinished") == ""
+
+
+def test_cleanup_is_on_disk(host: AgentShell) -> None:
+    host.write("flushed", "")
+    assert host.run(f"{SETUP} UPLOADED=$HOST/run REHEARSAL=$HOST/rehearsal; sandbox_end() {{ :; }}; tidy") == ""
+    assert list_flushed(host)[-2:] == ["state/tasks", ""]

@@ -151,9 +151,11 @@ delete_release() { # DIRECTORY that no node runs from: delete the programs. Anyt
     # shellcheck disable=SC2086 # several names
     as_writer "$1" sh -c 'cd "$1" && shift && rm -rf --one-file-system -- "$@" && { rmdir logs data 2>/dev/null || :; }' \
         sh "$1" config $PROGRAMS || fail "cannot delete the programs in $1" "check the permissions there, then try again"
-    ! as_writer "${1%/*}" rmdir -- "$1" 2>/dev/null || return 0
-    while test -e "$leftover"; do leftover=$leftover.1; done
-    as_writer "${1%/*}" mv -T -- "$1" "$leftover" || fail "cannot rename $1" "move it elsewhere, then try again"
+    if ! as_writer "${1%/*}" rmdir -- "$1" 2>/dev/null; then
+        while test -e "$leftover"; do leftover=$leftover.1; done
+        as_writer "${1%/*}" mv -T -- "$1" "$leftover" || fail "cannot rename $1" "move it elsewhere, then try again"
+    fi
+    as_writer "${1%/*}" sync "$(above "$1")"
 }
 
 exchange_programs() { # DIRECTORY FROM TO: it can be repeated after a crash at any point, also in the other direction

@@ -120,6 +120,7 @@ discard_old_data() { # DIRECTORY PROVEN
         move_back_foreign "$1"
     fi
     as_engine rmdir -- "$1/.old-$key-again" "$1/.old-$key" 2>/dev/null
+    as_engine sync "$1"
     return 0
 }
 

@@ -21,7 +21,7 @@ FLUSH_TREES='for tree; do
     printf "%s\0" "${tree%/*}/"
 done | '$FLUSH_LISTED
 
-flush_trees() { sh -c "$FLUSH_TREES" sh "$@"; } # PATH ...: everything below them, and their entries. Skips missing paths.
+flush_trees() { sh -c "$FLUSH_TREES" sh "$@"; } # PATH ...: everything below them, and their entries. Of a missing path, only its directory.
 
 flush_engine_trees() { as_engine sh -c "$FLUSH_TREES" sh "$@"; } # PATH ...: the same, as the service user
 
@@ -55,6 +55,8 @@ set_marker() { test -e "$1" || write_record "$1"; } # FILE: exits on failure
 append_record() { # FILE LINE: exits on failure
     { printf '%s\n' "$2" >>"$1" && flush "$1"; } || fail_write "$1"
 }
+
+flush_removal() { test ! -d "${1%/*}" || sync "${1%/*}/"; } # PATH that has been deleted, or it could return
 
 remove_record() { # FILE: exits on failure
     test -e "$1" || return 0

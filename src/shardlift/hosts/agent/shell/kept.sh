@@ -189,7 +189,7 @@ keep_tree() {
     } 2>&1) || cannot "save the data of $data" "$output" "$data"
 }
 
-remove_tree() { require_no_mount "$data/$trees" && as_engine rm -rf -- "$data/$trees"; }
+remove_tree() { require_no_mount "$data/$trees" && as_engine rm -rf -- "$data/$trees" && flush_engine_trees "$data/$trees"; }
 
 remove_trees() { test ! -e "$keeping/folders" || each_folder "$keeping/folders" remove_tree; }
 
@@ -299,5 +299,6 @@ free_kept() {
         rm "$keeping/folders"
     fi
     output=$(rm -rf "$keeping" 2>&1) || cannot "delete $keeping" "$output" "$KEPT"
-    rmdir "$KEPT" 2>/dev/null || :
+    flush_removal "$keeping"
+    ! rmdir "$KEPT" 2>/dev/null || flush_removal "$KEPT"
 }

@@ -21,11 +21,11 @@ tidy() {
         tidy_archive
         test -s "$task/$unit/proposed" || continue
         describe_folders
-        while read -r one; do (valid_name "$one" && locate && as_writer "$folder" rm -f -- "$conf/$name"); done \
-            <"$task/$unit/proposed"
+        while read -r one; do (valid_name "$one" && locate && as_writer "$folder" rm -f -- "$conf/$name" &&
+            as_writer "$folder" sync "$folder"); done <"$task/$unit/proposed"
     done
     systemctl reset-failed "shardlift-install-$key.service" 2>/dev/null
-    rm -rf "$task"
+    rm -rf "$task" && flush_removal "$task"
     end_verb rehearse
     end_verb rehearse-rollback
     systemctl stop 'shardlift-rehearsal-*' 2>/dev/null # which removes its files
@@ -35,5 +35,5 @@ tidy() {
     for unit in $(list_names "$UNITS" '*.service.d' | sed 's/\.d$//'); do guard_off; done
     end_verb stage
     rm -rf "$PACKAGES" "$UPLOADED"
-    test ! -d "$STATE" || rmdir "$STATE"
+    test ! -d "$STATE" || { rmdir "$STATE" && flush_removal "$STATE"; }
 }
