@@ -46,6 +46,9 @@ class NodeDiagnosis:
         """
         releases = list_compatible_releases(self.node)
         logged = {cause.kind for cause in self.causes if not cause.is_in_files}
+        is_rejected = CauseKind.REJECTED_METADATA in logged and self.decision.way_out is WayOut.UNKNOWN
+        if is_rejected and self.node.installed == self.node.written_by:
+            return []  # not even the release that wrote the data is known to open it
         if self.node.indices and not logged & {CauseKind.OLD_INDEX, CauseKind.REJECTED_METADATA}:
             return releases
         return [release for release in releases if release.version.major == releases[0].version.major]

@@ -71,7 +71,9 @@ async def test_running_node_with_fatal_index_setting_gets_note(tmp_path, wording
 async def test_release_that_rejects_an_index_for_unknown_reason_is_not_advised(tmp_path):
     host = RecordedHost(tmp_path, "elasticsearch-mapping", 0)
     host.fail(RecordedHost(tmp_path / "later", "elasticsearch-mapping", 1).log_cause)
-    assert await summarize(host) == ("unknown", None, {"rejected_metadata"})
+    (node,) = (await diagnose(host))["nodes"]
+    assert summarize_node(node) == ("unknown", None, {"rejected_metadata"})
+    assert node["compatible"] == []
 
 
 @pytest.mark.parametrize("log_cause", GUESSES)

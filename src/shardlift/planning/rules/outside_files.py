@@ -30,7 +30,7 @@ def check_outside_files(host: HostReport, changes: HomeChanges) -> Iterator[Find
         yield warns(
             reason="the upgrade may replace your edits of the package's unit without a warning",
             evidence="the installed host agent is too old to check the package's files outside the home directory",
-            remedy=advise("update it with the commands that `shardlift host sudoers` prints"),
+            remedy=advise("update it with the commands from `shardlift host sudoers`"),
         )
     for unit in changes.edited_units:
         yield _report_unit(host, unit)
@@ -73,7 +73,7 @@ def _report_unit(host: HostReport, unit: EditedUnit) -> Finding:
     remedies = []
     if printable := [setting for setting in unit.settings if setting.values]:
         script = _build_drop_in_script(unit, printable)
-        remedies.append(advise("to keep your edits in a drop-in, run this once on the host: `{}`", script))
+        remedies.append(advise("to keep your edits in a drop-in, run this once on each host: `{}`", script))
     if manual := [setting.name for setting in unit.settings if not setting.values]:
         remedies.append(
             advise(
