@@ -4,9 +4,9 @@ from functools import partial
 
 import pytest
 
-from shardlift.config.settings import load_settings
 from shardlift.diagnosis.systemd_nodes import examine_unit
-from shardlift.hosts.ssh.agents import HostAgents
+from shardlift.hosts.agent.systemd import HostAgent
+from shardlift.hosts.ssh.commands import SshHosts
 from shardlift.model import SshAccess
 from tests.support.cli_process import run_cli_command
 from tests.support.diagnosis.operator import assert_documents_on_version, summarize_node, write_documents
@@ -191,11 +191,13 @@ async def test_failed_revert_of_task_is_evidence(rack, tmp_path, fast_home, monk
     add_service_setting(books, "ExecStartPre=/bin/false")
     with start_operator_session(books, fast_home, monkeypatch) as operator:
         operator.run("upgrade", "books", "--to", TARGET, "--no-rehearse", "--watch", code=1)
-    agents = HostAgents(SshAccess("ops"), load_settings())
+    hosts = SshHosts(SshAccess(), config=str(rack.home / "ssh_config"))
     try:
-        nodes = [await examine_unit(agents.get_agent(host), host, "opensearch.service") for host in books.hosts]
+        nodes = [
+            await examine_unit(HostAgent(hosts.get_host(host)), host, "opensearch.service") for host in books.hosts
+        ]
     finally:
-        await agents.close()
+        await hosts.close()
     assert [node.state.is_down for node in nodes if node.has_failed_revert] == [True]
 
 
