@@ -116,6 +116,7 @@ async def test_node_that_joined_under_different_name_is_not_stopped(lab: Simulat
         node=cluster.get_node(name),
         plan=task.plan.nodes[0],
         policy=task.policy,
+        clock=lab.clock,
         rejected_task_id=None,
     )
     assert ctx.node.address == host.address
