@@ -38,6 +38,8 @@ pytest.register_assert_rewrite(
     "tests.support.engine.snapshot_steps",
     "tests.support.engine.stalled_cluster",
     "tests.support.fake_hosts.scripted_host",
+    "tests.support.real_hosts.disk_scenarios",
+    "tests.support.real_hosts.disk_sweep",
     "tests.support.real_hosts.recovery_contract",
     "tests.support.tasks.canaries",
     "tests.support.tasks.full_restarts",
