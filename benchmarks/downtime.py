@@ -2,26 +2,30 @@
 
 A client writes and searches ten times per second. The downtime is the longest gap between two successes. The two
 methods alternate, and medians are reported. Uses the hosts of `make test-hosts` and requires root.
+
+`--before COMMIT` compares that commit with this one instead. The host then runs on an ext4 image, because the usual
+test hosts ignore flushes.
 """
 
 from __future__ import annotations
 
 import argparse
+import os
 import ssl
 import subprocess
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Callable
 from itertools import pairwise
 from pathlib import Path
 from statistics import median
 
 import httpx
 
-from benchmarks.hosts import TARGET, by_shardlift, profile_task
+from benchmarks.hosts import PROGRAM, TARGET, by_shardlift, profile_task
 from tests.support.engine.secured import ADMIN
 from tests.support.real_hosts.books import BooksCluster
+from tests.support.real_hosts.earlier_releases import install_earlier_release
 from tests.support.real_hosts.rack import run_temporary_rack
 from tests.support.real_hosts.small_cluster import open_small_cluster
 
@@ -42,12 +46,11 @@ sudo systemctl start opensearch
 """
 
 
-def by_script(books: BooksCluster, _directory: Path) -> list[str]:
-    return ["ssh", "-F", f"{books.rack.home}/ssh_config", books.hosts[0], _SCRIPT]
-
-
-def with_downtime(books: BooksCluster, directory: Path) -> list[str]:
-    return by_shardlift(books, directory, "--downtime", "--no-rehearse")
+def prepare_command(books: BooksCluster, directory: Path, program: str | None) -> list[str]:
+    """Return the command that upgrades the node with this Shardlift executable, or with the script if it is None."""
+    if program is None:
+        return ["ssh", "-F", f"{books.rack.home}/ssh_config", books.hosts[0], _SCRIPT]
+    return by_shardlift(books, directory, "--downtime", "--no-rehearse", program=program)
 
 
 def index_documents(client: httpx.Client, documents: int) -> None:
@@ -66,9 +69,7 @@ def is_serving(client: httpx.Client) -> bool:
         return False
 
 
-def measure_downtime(
-    books: BooksCluster, prepare: Callable[[BooksCluster, Path], list[str]], documents: int
-) -> dict[str, float]:
+def measure_downtime(books: BooksCluster, program: str | None, documents: int) -> dict[str, float]:
     """Run the upgrade and return the downtime and the duration of each Shardlift sub-step, in seconds."""
     tls = ssl.create_default_context(cafile=books.ca)
     with (
@@ -76,7 +77,7 @@ def measure_downtime(
         httpx.Client(base_url=books.url, auth=ADMIN, verify=tls, timeout=120) as client,
     ):
         index_documents(client, documents)
-        command = prepare(books, Path(directory))
+        command = prepare_command(books, Path(directory), program)
         log = Path(directory) / "log"
         served_s = list[float]()
         start_s = time.monotonic()
@@ -93,7 +94,7 @@ def measure_downtime(
                 time.sleep(_PROBE_INTERVAL_S)
         if client.get("/").json()["version"]["number"] != TARGET:
             raise SystemExit(f"the node does not run {TARGET}")
-        parts_s = {} if prepare is by_script else profile_task(time.monotonic() - start_s)
+        parts_s = {} if program is None else profile_task(time.monotonic() - start_s, program)
         return {"downtime": max(after - before for before, after in pairwise(served_s)), **parts_s}
 
 
@@ -101,17 +102,25 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--documents", type=int, default=20_000)
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--before", metavar="COMMIT", help="compare with this commit instead of the script")
     args = parser.parse_args()
+    baseline = args.before or "script"
+    earlier = f"{install_earlier_release(args.before)}/.venv/bin/shardlift" if args.before else None
+    programs = {baseline: earlier, "current": PROGRAM}
     results: dict[str, list[float]] = defaultdict(list)
     with run_temporary_rack(1) as rack:
-        for method in (by_script, with_downtime) * args.rounds:
-            for part, took_s in measure_downtime(
-                open_small_cluster(rack, "opensearch", 1), method, args.documents
-            ).items():
-                results[f"{method.__name__}: {part}"].append(took_s)
+        for method in [*programs] * args.rounds:
+            books = open_small_cluster(rack, "opensearch", 1)
+            if args.before:
+                rack.move_to_ext4(books.hosts[0])
+                books.wait_until_ready()
+            parts_s = measure_downtime(books, programs[method], args.documents)
+            print(f"{method}: down for {parts_s['downtime']:.1f} s, load average {os.getloadavg()[0]:.1f}", flush=True)
+            for part, took_s in parts_s.items():
+                results[f"{method}: {part}"].append(took_s)
     for name, runs in results.items():
         print(f"{name:<50} {median(runs):6.1f} s   ({', '.join(f'{seconds:.1f}' for seconds in runs)})")
-    print(f"ratio: {median(results['with_downtime: downtime']) / median(results['by_script: downtime']):.2f}")
+    print(f"ratio: {median(results['current: downtime']) / median(results[f'{baseline}: downtime']):.2f}")
 
 
 if __name__ == "__main__":

@@ -43,7 +43,7 @@ from tests.support.real_hosts.small_cluster import open_small_cluster
 TARGET = "3.4.0"
 _BIN = Path(sys.executable).parent
 # To measure a different release, set this variable to its executable.
-_PROGRAM = os.environ.get("BENCH_PROGRAM", str(_BIN / "shardlift"))
+PROGRAM = os.environ.get("BENCH_PROGRAM", str(_BIN / "shardlift"))
 _POLL_INTERVAL_S = 0.25
 _BATCH = 5000
 _OUTSIDE_TASK = "before and after the task"
@@ -130,7 +130,7 @@ def by_playbook(books: BooksCluster, directory: Path) -> list[str]:
     return [str(_BIN / "ansible-playbook"), "-i", str(directory / "hosts.json"), "-l", ",".join(HOSTS), str(playbook)]
 
 
-def by_shardlift(books: BooksCluster, directory: Path, *options: str) -> list[str]:
+def by_shardlift(books: BooksCluster, directory: Path, *options: str, program: str = PROGRAM) -> list[str]:
     """Adopt the cluster, and return the command that upgrades it."""
     os.environ |= {
         "SHARDLIFT_HOME": str(directory / "home"),
@@ -138,8 +138,8 @@ def by_shardlift(books: BooksCluster, directory: Path, *options: str) -> list[st
         "SHARDLIFT_SSH_CONFIG": f"{books.rack.home}/ssh_config",
     }
     access = ("--user", UPGRADE_ACCOUNT[0], "--ca", str(books.ca), "--ssh", "ops@")
-    subprocess.run([_PROGRAM, "cluster", "adopt", "books", books.url, *access], stdout=subprocess.DEVNULL, check=True)
-    return [_PROGRAM, "upgrade", "books", "--to", f"opensearch:{TARGET}", "--no-canary", "--watch", *options]
+    subprocess.run([program, "cluster", "adopt", "books", books.url, *access], stdout=subprocess.DEVNULL, check=True)
+    return [program, "upgrade", "books", "--to", f"opensearch:{TARGET}", "--no-canary", "--watch", *options]
 
 
 def without_rehearsal(books: BooksCluster, directory: Path) -> list[str]:
@@ -200,9 +200,9 @@ async def measure_upgrade(books: BooksCluster, dataset: Dataset, command: list[s
     )
 
 
-def profile_task(wall_s: float) -> dict[str, float]:
+def profile_task(wall_s: float, program: str = PROGRAM) -> dict[str, float]:
     """Return the seconds spent in each sub-step (summed over all nodes), between sub-steps, and outside the task."""
-    listed = [_PROGRAM, "task", "list", "books", "--json"]
+    listed = [program, "task", "list", "books", "--json"]
     (task,) = json.loads(subprocess.run(listed, stdout=subprocess.PIPE, check=True).stdout)["tasks"]
 
     def compute_duration_s(begin: str, end: str) -> float:
@@ -302,7 +302,7 @@ def time_rehearsals(rack: Rack, counts: Sequence[int], rounds: int) -> None:
         tempfile.TemporaryDirectory() as directory,
     ):
         by_shardlift(books, Path(directory))
-        check = [_PROGRAM, "check", "books", "--to", f"opensearch:{TARGET}", "--rehearse", "--json"]
+        check = [PROGRAM, "check", "books", "--to", f"opensearch:{TARGET}", "--rehearse", "--json"]
         for count in sorted(counts):
             with ThreadPoolExecutor(8) as threads:
                 list(threads.map(create_index, range(created, count)))
