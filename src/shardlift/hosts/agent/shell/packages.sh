@@ -63,7 +63,7 @@ find_installer_java() { # Elasticsearch 6 bundles no JDK, and its scripts do not
 run_installer() { # dpkg or rpm, not apt or dnf: they repair a half-installed package, and run no hooks of other programs
     local installer java map_count cause status=0
     installer=$(installation installer) java=$(find_installer_java) map_count=$(cat "$MAP_COUNT")
-    # Each file must be on disk before it replaces the old one. rpm supports that from 4.14.1 on, and dpkg can be configured not to.
+    # Each file must be on disk before it replaces the old one. rpm does that only on request, and dpkg can be configured not to.
     if test "$format" = rpm; then set -- --define '_flush_io 1'; else set -- --refuse-unsafe-io; fi
     # Some packages fail without an admin password, which only the demo configuration uses.
     # shellcheck disable=SC2086 # a command with options
