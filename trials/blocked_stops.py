@@ -46,7 +46,10 @@ class StopBlocker:
         now_s, outage_s = self._trial.clock.elapsed_s(), self._rng.uniform(*_OUTAGE_S)
         self._trial.invariants.log_event(f"network: the host of {name} is cut off for {outage_s:.0f} s")
         self._blocked_until_s[name] = now_s + outage_s
-        others = sorted(other.name for other in self._trial.world.nodes.values() if other.name != name and other.up)
+        nodes = self._trial.world.nodes
+        # Spare nodes take no part: a task does not wait for them, and stops them while their own node is down.
+        regular = [node.name for node in nodes.values() if node.up and not node.extra]
+        others = [] if nodes[name].extra else sorted({*regular} - {name})
         if self._rng.random() < _ARRIVES_RATIO:
             self._loses_response.add(name)
         elif others and not self._has_departure and self._rng.random() < _DEPARTURE_RATIO:
