@@ -235,6 +235,7 @@ async def test_killed_engine_is_not_restarted_by_systemd(agent, host):
     await agent.kill(UNIT)
     await wait_for_unit_state(agent, UnitState.STOPPED, UnitState.FAILED)
     assert host.run("h1", "pgrep -c -u opensearch java || true").strip() == "0"
+    host.run("h1", f"sudo systemctl reset-failed {UNIT}")  # the following tests expect a stopped unit
 
 
 async def test_rehearsal_reports_whether_node_would_start(agent, host):
