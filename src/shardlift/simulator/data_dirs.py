@@ -94,6 +94,9 @@ def _capture_metadata(cluster: SimClusterState) -> PersistedMetadata:
         indices=deepcopy(list(cluster.indices.values())),
         shards=deepcopy(list(cluster.shards.items())),
         snapshots=set(cluster.snapshots),
+        policy_steps=dict(cluster.surroundings.steps),
+        failed_steps=dict(cluster.surroundings.failed_steps),
+        ism_policies=dict(cluster.surroundings.ism_policies),
     )
 
 
@@ -107,6 +110,9 @@ def _restore_metadata(cluster: SimClusterState, state: PersistedMetadata) -> Non
     cluster.repository_disabled = state.snapshots != set(cluster.snapshots)
     cluster.indices, cluster.shards = {index.name: index for index in state.indices}, dict(state.shards)
     cluster.moves, cluster.reindexing, cluster.copies = [], {}, []
+    surroundings = cluster.surroundings
+    surroundings.steps, surroundings.failed_steps = state.policy_steps, state.failed_steps
+    surroundings.ism_policies, surroundings.merges, surroundings.resizes = state.ism_policies, {}, {}
     for group, shard in cluster.shards.items():
         disk_copies = [node.disk[group] for node in cluster.nodes.values() if group in node.disk]
         shard.acknowledged = max(

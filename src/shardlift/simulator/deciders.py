@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Mapping
 from fnmatch import fnmatchcase
 
 from shardlift.model import CopyState, Decision, EngineKind, Version
-from shardlift.simulator.entities import SimIndex, SimNode, SimShardCopy
+from shardlift.simulator.entities import INITIAL_RECOVERY, SimIndex, SimNode, SimShardCopy
 from shardlift.simulator.settings import Filters, get_index_filters, split_list
 from shardlift.simulator.state import SimClusterState
 
@@ -107,7 +107,14 @@ def _node_version(cluster: SimClusterState, index: SimIndex, copy: SimShardCopy,
 
 
 def _filter(cluster: SimClusterState, index: SimIndex, copy: SimShardCopy, node: SimNode) -> Iterator[Objection]:
-    del copy
+    node_ids = index.settings.get(INITIAL_RECOVERY)
+    if (
+        node_ids
+        and copy.primary
+        and not cluster.shards[copy.group].in_sync
+        and node.node_id not in split_list(node_ids)
+    ):
+        yield "filter", "NO", f"the shrunk index must start on a node with a copy of each shard [{node_ids}]"
     yield from _check_filters(cluster, "cluster", cluster.effective_settings.filters, node)
     yield from _check_filters(cluster, "index", get_index_filters(index), node)
 

@@ -31,7 +31,7 @@ from shardlift.model.backups import Mount, find_mounted_indices
 from shardlift.model.observation import Members
 from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
-from shardlift.simulator import membership, movement, snapshots
+from shardlift.simulator import force_merges, membership, movement, resizing, snapshots
 from shardlift.simulator.calls import SimCalls
 from shardlift.simulator.indices import SimIndices
 from shardlift.simulator.interceptors import Interceptor, NullInterceptor
@@ -108,7 +108,7 @@ class _BaseSimEngine(Engine):
                 voting=get_voting_config(world),
                 running_snapshots=int(bool(world.snapshotting)),
                 snapshotted_indices=None,
-                running_operations=(),
+                running_operations=(*force_merges.list_merge_tasks(world), *resizing.list_resize_tasks(world)),
                 dangling=(),
                 active_features=frozenset(world.jobs - world.upgrade_modes),
                 readiness=_READY if readiness else None,

@@ -8,12 +8,15 @@ from functools import lru_cache
 from typing import Any
 
 from shardlift.model import CopyState, EngineKind, ShardCopy, Version
+from shardlift.model.cluster_objects import PolicyStep
 from shardlift.model.reindexing import FLOOD_BLOCK, WRITE_BLOCK
 
 ShardId = tuple[str, int]
 """The index name and shard number, shared by all copies of a shard."""
 
 MIB = 2**20
+INITIAL_RECOVERY = "index.routing.allocation.initial_recovery._id"
+RESIZE_SOURCE = "index.resize.source.name"
 LOAD_1M = 0.1
 _MAX_DOCS_PER_S = 50_000
 
@@ -279,6 +282,7 @@ class PersistedMetadata:
     """The part of the cluster state that a master persists to disk. Newer states have a higher `number`.
 
     `snapshots`: the snapshot names that the cluster expects in the repository.
+    `policy_steps`, `failed_steps`, `ism_policies`: the state of the lifecycle policies, as in `Surroundings`.
     """
 
     number: int
@@ -288,6 +292,9 @@ class PersistedMetadata:
     indices: list[SimIndex]
     shards: list[tuple[ShardId, Shard]]
     snapshots: set[str]
+    policy_steps: dict[str, PolicyStep] = field(default_factory=dict)
+    failed_steps: dict[str, str] = field(default_factory=dict)
+    ism_policies: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -338,6 +345,29 @@ class SimReindexTask:
         """Return the number of documents that the task has copied so far."""
         newly_copied = (now_s - self.since_s) * self.effective_rate if self.running else 0
         return min(self.copied + newly_copied, self.total)
+
+
+@dataclass(slots=True)
+class SimMergePart:
+    """One node's part of a force merge, which its process `pid` finishes at `until_s` unless it is interrupted."""
+
+    node: str
+    pid: int | None
+    until_s: float
+    is_done: bool = False
+    is_lost: bool = False
+
+
+@dataclass(slots=True)
+class SimForceMerge:
+    """A force merge, whose top-level `task` runs in the process `pid` of the node `coordinator`."""
+
+    index: str
+    task: str
+    coordinator: str
+    pid: int | None
+    parts: list[SimMergePart]
+    has_responded: bool = False
 
 
 @dataclass(slots=True, eq=False)

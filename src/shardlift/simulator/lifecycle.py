@@ -1,12 +1,16 @@
-"""Simulated index lifecycle management (ILM), which advances after each change and at each poll.
+"""Simulated lifecycle policies: Elasticsearch's ILM, and OpenSearch's ISM.
 
-An action is one step here. Only `rollover`, `shrink`, `readonly` and `delete` have an effect, and a rollover has only
-the condition `max_age`. Sources: Elasticsearch 7.17's `IndexLifecycleRunner`, `IndexLifecycleTransition` and the steps
-in `xpack.core.ilm`.
+ILM advances after each change and at each poll. ISM takes one step per poll, and none while the nodes' versions differ.
+An `allocate`, `shrink` or `forcemerge` with parameters takes the steps of `policy_steps`. Any other action is one step,
+of which only `rollover`, `shrink`, `readonly` and `delete` have an effect. A rollover has only the condition `max_age`.
+
+Sources: Elasticsearch's `IndexLifecycleRunner` and `IndexLifecycleTransition`, and `ManagedIndexRunner` and
+`SkipExecution` of OpenSearch's index-management plugin.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 
 from shardlift.model import WRITE_BLOCK
@@ -18,11 +22,15 @@ from shardlift.model.cluster_objects import (
     Body,
     PolicyStep,
 )
-from shardlift.simulator.entities import IndexSpec, SimIndex
+from shardlift.simulator import policy_steps
+from shardlift.simulator.entities import RESIZE_SOURCE, IndexSpec, SimIndex
 from shardlift.simulator.index_creation import find_write_index, make_refusal, roll_over
+from shardlift.simulator.policy_steps import Step, StepError, is_in_snapshot
 from shardlift.simulator.reindexing import copy_documents
 from shardlift.simulator.world import SimWorld
 
+ISM_ROLLOVER_ALIAS = "index.plugins.index_state_management.rollover_alias"
+_FIRST_MAJOR_WITH_RETRIES = 7
 _PHASES = ("hot", "warm", "cold", "frozen", "delete")
 _ACTIONS = ("set_priority", "rollover", "readonly", "allocate", "shrink", "forcemerge", "wait_for_snapshot", "delete")
 _UNITS_MS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1000}
@@ -43,15 +51,56 @@ def start_polling(world: SimWorld, interval_s: float) -> None:
     world.schedule_callback(interval_s, poll)
 
 
+def follow_events(world: SimWorld) -> None:
+    """Let ILM also advance after each event, such as the start of a shard copy."""
+    world.after_event = lambda: run_policies(world)
+
+
 def run_policies(world: SimWorld, *, is_poll: bool = False) -> None:
-    """Advance each index as far as its policy allows. Only a poll ends a wait for a rollover or a shrink."""
-    if world.surroundings.is_ilm_stopped or not world.surroundings.policies:
+    """Advance each index as far as its policy allows. Only a poll rolls over, or retries a failed step."""
+    surroundings = world.surroundings
+    has_master = world.elected is not None and world.nodes[world.elected].is_active_member
+    if surroundings.is_ilm_stopped or not surroundings.policies or not has_master or world.recovers_at_s is not None:
         return
-    for index in list(world.indices.values()):
-        if is_poll:
-            _advance(world, index, is_poll=True)
-        while index.name in world.indices and _advance(world, index, is_poll=False):
-            pass
+    is_ism_due = is_poll and len({node.release for node in world.nodes.values() if node.up}) == 1
+    with world.hold_events():
+        for index in list(world.indices.values()):
+            is_ism = index.name in surroundings.ism_policies
+            if is_ism_due if is_ism else is_poll:
+                _advance(world, index, is_poll=True)
+            while not is_ism and index.name in world.indices and _advance(world, index, is_poll=False):
+                pass
+
+
+def get_policy(world: SimWorld, index: SimIndex) -> str:
+    """Return the name of the index's policy, or an empty string."""
+    return world.surroundings.ism_policies.get(index.name) or index.settings.get(ILM_POLICY, "")
+
+
+def pin_for_shrink(world: SimWorld, name: str, node: str, *, is_ism: bool = False) -> None:
+    """Give an index a policy that shrinks it, and that has just pinned it to the node. A poll continues from there."""
+    index, surroundings = world.indices[name], world.surroundings
+    surroundings.policies["shrink"] = {"warm": {"actions": {"shrink": {"number_of_shards": 1}}}}
+    if is_ism:
+        surroundings.ism_policies[name] = "shrink"
+    else:
+        index.settings[ILM_POLICY] = "shrink"
+    step = policy_steps.ISM_PINNED_STEP if is_ism else policy_steps.ILM_PINNED_STEP
+    _put_step(world, index, PolicyStep("warm", "shrink", step, _now_ms(world)))
+    policy_steps.pin_index(world, index, node)
+
+
+def fail_step(world: SimWorld, name: str) -> None:
+    """Move an index that has started its policy to the error step."""
+    step = world.surroundings.steps[name]
+    world.surroundings.failed_steps.setdefault(name, step.name)
+    world.surroundings.steps[name] = replace(step, name=_FAILED)
+
+
+def retry_step(world: SimWorld, name: str) -> None:
+    """Simulate `POST {name}/_ilm/retry`, or `POST _plugins/_ism/retry/{name}`."""
+    failed_step = world.surroundings.failed_steps[name]
+    _put_step(world, world.indices[name], replace(world.surroundings.steps[name], name=failed_step))
 
 
 def move_to_step(world: SimWorld, index: SimIndex, current: PolicyStep, phase: str, action: str) -> None:
@@ -61,11 +110,29 @@ def move_to_step(world: SimWorld, index: SimIndex, current: PolicyStep, phase: s
         raise make_refusal("illegal_argument_exception", f"index [{index.name}] is not on current step [{current}]")
     if (phase, action) not in _list_positions(_get_phases(world, index)):
         raise make_refusal("illegal_argument_exception", f"step [{phase}/{action}] does not exist")
-    world.surroundings.steps[index.name] = PolicyStep(phase, action, action, step.start_ms)
+    _start_action(world, index, phase, action)
+
+
+def _put_step(world: SimWorld, index: SimIndex, step: PolicyStep) -> None:
+    surroundings = world.surroundings
+    surroundings.steps[index.name], surroundings.step_times_s[index.name] = step, world.now_s
+    surroundings.failed_steps.pop(index.name, None)
+
+
+def _start_action(world: SimWorld, index: SimIndex, phase: str, action: str) -> None:
+    name = next(iter(_get_steps(world, index, phase, action)), action)
+    _put_step(world, index, PolicyStep(phase, action, name, world.surroundings.steps[index.name].start_ms))
+
+
+def _get_steps(world: SimWorld, index: SimIndex, phase: str, action: str) -> Mapping[str, Step]:
+    parameters = _get_phases(world, index).get(phase, {}).get("actions", {}).get(action)
+    if not parameters or parameters.get("number_of_shards") == index.primaries:
+        return {}
+    return policy_steps.get_steps(action, is_ism=index.name in world.surroundings.ism_policies)
 
 
 def _get_phases(world: SimWorld, index: SimIndex) -> Body:
-    return world.surroundings.policies.get(index.settings.get(ILM_POLICY, ""), {})
+    return world.surroundings.policies.get(get_policy(world, index), {})
 
 
 def _list_positions(phases: Body) -> list[tuple[str, str]]:
@@ -85,22 +152,54 @@ def _advance(world: SimWorld, index: SimIndex, *, is_poll: bool) -> bool:
     if not (phases := _get_phases(world, index)):
         steps.pop(index.name, None)
         return False
+    if index.name not in steps and index.settings.get(RESIZE_SOURCE) in world.indices:
+        return False  # it will take over the position of its source
     step = steps.setdefault(index.name, replace(_START, start_ms=int(index.settings.get("index.creation_date", 0))))
     positions = _list_positions(phases)
     if positions[-1] == (step.phase, step.action):
         return False
     phase, action = positions[positions.index((step.phase, step.action)) + 1]
+    sequence = _get_steps(world, index, step.phase, step.action)
     if step.action == _END:
         start_ms = int(index.settings.get(ORIGINATION_DATE) or step.start_ms or 0)
-        if _now_ms(world) - start_ms < _parse_age_ms(phases[phase].get("min_age", "0s")):
-            return False
-    elif not _perform(world, index, step.action, is_poll=is_poll):
-        return False
+        is_complete = _now_ms(world) - start_ms >= _parse_age_ms(phases[phase].get("min_age", "0s"))
+    elif sequence:
+        is_complete = _take_step(world, index, sequence, is_poll=is_poll)
     else:
+        is_complete = _perform(world, index, step.action, is_poll=is_poll)
+    if is_complete:
+        _leave_step(world, index, step, list(sequence), (phase, action))
+    return is_complete
+
+
+def _leave_step(
+    world: SimWorld, index: SimIndex, step: PolicyStep, names: list[str], next_action: tuple[str, str]
+) -> None:
+    """Continue with the action's next step, or else with the next action, unless the index has been deleted."""
+    current = world.surroundings.steps.get(index.name)
+    if current is not None and current.name in names[:-1]:
+        _put_step(world, index, replace(current, name=names[names.index(current.name) + 1]))
+        return
+    if step.action != _END:
         world.surroundings.actions.append((index.name, step.phase, step.action))
-    if index.name in steps:
-        steps[index.name] = PolicyStep(phase, action, action, steps[index.name].start_ms)
-    return True
+    if current is not None:
+        _start_action(world, index, *next_action)
+
+
+def _take_step(world: SimWorld, index: SimIndex, sequence: Mapping[str, Step], *, is_poll: bool) -> bool:
+    """Run the index's current step, and return whether it is complete. From version 7, ILM retries at each poll."""
+    surroundings = world.surroundings
+    if surroundings.steps[index.name].has_failed:
+        retries = world.nodes[world.elected or ""].version.major >= _FIRST_MAJOR_WITH_RETRIES
+        if not is_poll or not retries or index.name in surroundings.ism_policies:
+            return False
+        retry_step(world, index.name)
+    step = surroundings.steps[index.name]
+    try:
+        return sequence[step.name](world, index, _get_phases(world, index)[step.phase]["actions"][step.action])
+    except StepError:
+        fail_step(world, index.name)
+        return False
 
 
 def _perform(world: SimWorld, index: SimIndex, action: str, *, is_poll: bool) -> bool:
@@ -111,7 +210,7 @@ def _perform(world: SimWorld, index: SimIndex, action: str, *, is_poll: bool) ->
         case "rollover":
             return is_poll and _roll_over(world, index)
         case "shrink":
-            return index.name.startswith("shrink-") or (is_poll and _shrink(world, index))
+            return _needs_no_shrink(world, index) or (is_poll and _shrink(world, index))
         case "wait_for_snapshot":
             return bool(world.snapshots)
         case "delete":
@@ -119,29 +218,36 @@ def _perform(world: SimWorld, index: SimIndex, action: str, *, is_poll: bool) ->
     return True
 
 
+def _needs_no_shrink(world: SimWorld, index: SimIndex) -> bool:
+    parameters = _get_phases(world, index)[world.surroundings.steps[index.name].phase]["actions"]["shrink"]
+    return index.name.startswith("shrink-") or parameters.get("number_of_shards") == index.primaries
+
+
 def _roll_over(world: SimWorld, index: SimIndex) -> bool:
     """Follow `WaitForRolloverReadyStep` and `UpdateRolloverLifecycleDateStep`."""
     steps = world.surroundings.steps
-    target = index.data_stream or index.settings.get(ROLLOVER_ALIAS, "")
+    target = index.data_stream or index.settings.get(ROLLOVER_ALIAS) or index.settings.get(ISM_ROLLOVER_ALIAS, "")
     is_complete = index.settings.get(INDEXING_COMPLETE) == "true"
     is_write_index = find_write_index(world, target) is index
     if is_write_index and not is_complete and index.rolled_over_ms is None:
         max_age = _get_phases(world, index)["hot"]["actions"]["rollover"]["max_age"]
         if _now_ms(world) - int(index.settings.get("index.creation_date", 0)) < _parse_age_ms(max_age):
             return False
+        index.copy_bytes = max(index.copy_bytes, world.surroundings.rollover_bytes)
         roll_over(world, target)
     is_explicit = is_write_index and index.aliases.get(target, {}).get("is_write_index")
     if index.rolled_over_ms is None and (not target or not is_complete or is_explicit):
-        steps[index.name] = replace(steps[index.name], name=_FAILED)
+        fail_step(world, index.name)
         return False
     steps[index.name] = replace(steps[index.name], start_ms=_now_ms(world) if is_complete else index.rolled_over_ms)
-    index.settings[INDEXING_COMPLETE] = "true"
+    if index.name not in world.surroundings.ism_policies:
+        index.settings[INDEXING_COMPLETE] = "true"
     return True
 
 
 def _shrink(world: SimWorld, index: SimIndex) -> bool:
     """Replace the index with one that has its name as an alias, and its ILM state. The shard count stays."""
-    if _is_in_snapshot(world, index):
+    if is_in_snapshot(world, index):
         return False
     settings = {key: value for key, value in index.settings.items() if key != "index.creation_date"}
     world.create_index(IndexSpec(f"shrink-{index.name}", index.primaries, index.replicas, 1, settings))
@@ -158,14 +264,10 @@ def _shrink(world: SimWorld, index: SimIndex) -> bool:
 
 
 def _delete(world: SimWorld, index: SimIndex) -> bool:
-    if _is_in_snapshot(world, index) or (index.data_stream and find_write_index(world, index.data_stream) is index):
+    if is_in_snapshot(world, index) or (index.data_stream and find_write_index(world, index.data_stream) is index):
         return False
     world.delete_index(index.name)
     return True
-
-
-def _is_in_snapshot(world: SimWorld, index: SimIndex) -> bool:
-    return any(name == index.name for name, _ in world.snapshotting)
 
 
 def _now_ms(world: SimWorld) -> int:

@@ -24,6 +24,7 @@ from shardlift.simulator.deciders import (
     iter_nodes_to_evacuate,
 )
 from shardlift.simulator.entities import (
+    INITIAL_RECOVERY,
     ShardData,
     ShardId,
     SimIndex,
@@ -41,6 +42,7 @@ _ASSIGNMENT_DELAY_S = 0.55
 # and the source waits (OpenSearch waitForAssignmentPropagate; Elasticsearch half as long).
 _MASTER_APPLY_DELAY_S = 1.0
 _COPY_OVERHEAD_S = 0.024
+_LOCAL_RECOVERY_S = 4.0  # an estimate: a shrink links the files of its source
 _EPSILON_S = 1e-6
 _REPLAY_BYTES = 4096
 _DELAYED_TIMEOUT_S = 60.0
@@ -149,6 +151,9 @@ def place_new_primary(cluster: SimClusterState, copy: SimShardCopy) -> bool:
 
 def _assign_primary(cluster: SimClusterState, copy: SimShardCopy) -> None:
     shard = cluster.shards[copy.group]
+    if not shard.in_sync and INITIAL_RECOVERY in cluster.indices[copy.index].settings:
+        _start_local_recovery(cluster, copy)
+        return
     if copy.reason == "INDEX_CREATED":
         place_new_primary(cluster, copy)
         return
@@ -160,6 +165,15 @@ def _assign_primary(cluster: SimClusterState, copy: SimShardCopy) -> None:
             del node.disk[copy.group]
             node.mark_data_modified()
             return
+
+
+def _start_local_recovery(cluster: SimClusterState, copy: SimShardCopy) -> None:
+    """Start to build the primary of a shrunk index from the copies of its source."""
+    if (target := _find_best_node(cluster, copy)) is not None:
+        copy.aid = cluster.allocate_sequence_number()
+        cluster.routing.put(copy, CopyState.INITIALIZING, target.name)
+        cluster.schedule_event(_LOCAL_RECOVERY_S, "shrunk", copy.index, copy.aid)
+        target.mark_data_modified()
 
 
 def _find_nodes_with_data(cluster: SimClusterState) -> dict[ShardId, list[SimNode]]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from shardlift.model.cluster_objects import Body, PolicyStep
+from shardlift.simulator.entities import SimForceMerge
 
 
 @dataclass(slots=True)
@@ -12,9 +13,16 @@ class Surroundings:
     """The objects that only trials and tests create. They are not saved with the simulation.
 
     `templates`: the composable index templates, with flat settings.
-    `policies`: the phases of each ILM policy.
-    `steps`: the position of each index that ILM has started on.
-    `actions`: the index, phase and action of everything that ILM has done.
+    `policies`: the phases of each policy. Those of ISM have the same form as those of ILM.
+    `ism_policies`: the policy of each index that ISM manages. Unlike ILM, it does not keep that in an index setting.
+    `steps`: the position of each index that a policy has started on.
+    `step_times_s`: when each index reached its current step.
+    `failed_steps`: the step that has failed, for each index in the error step.
+    `actions`: the index, phase and action of everything that the policies have done.
+    `merges`: the latest force merge of each index.
+    `merge_durations_s`: the durations of the policies' next force merges, which repeat.
+    `resizes`: the task and the start time of the request that created each shrunk index.
+    `rollover_bytes`: the size that each shard has reached when a policy rolls its index over.
     `rollovers`: the alias or data stream that each index was rolled over for.
     `followed`: the indices that another cluster replicates.
     `forbidden`: the calls that Shardlift's account has no privilege for.
@@ -23,6 +31,13 @@ class Surroundings:
     templates: dict[str, Body] = field(default_factory=dict)
     policies: dict[str, Body] = field(default_factory=dict)
     steps: dict[str, PolicyStep] = field(default_factory=dict)
+    ism_policies: dict[str, str] = field(default_factory=dict)
+    step_times_s: dict[str, float] = field(default_factory=dict)
+    failed_steps: dict[str, str] = field(default_factory=dict)
+    merges: dict[str, SimForceMerge] = field(default_factory=dict)
+    merge_durations_s: list[float] = field(default_factory=lambda: [60.0])
+    resizes: dict[str, tuple[str, float]] = field(default_factory=dict)
+    rollover_bytes: int = 0
     actions: list[tuple[str, str, str]] = field(default_factory=list)
     rollovers: dict[str, str] = field(default_factory=dict)
     followed: set[str] = field(default_factory=set)
@@ -30,6 +45,6 @@ class Surroundings:
     is_ilm_stopped: bool = False
 
     def forget_index(self, name: str) -> None:
-        self.steps.pop(name, None)
-        self.rollovers.pop(name, None)
+        for by_index in (self.steps, self.ism_policies, self.failed_steps, self.merges, self.resizes, self.rollovers):
+            by_index.pop(name, None)
         self.followed.discard(name)

@@ -8,12 +8,12 @@ docs/dev/simulator.md lists what is modeled, and the sources.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 
 from shardlift.errors import EngineError
 from shardlift.model import CopyState
-from shardlift.simulator import membership, movement, reindexing, restores, snapshots
+from shardlift.simulator import force_merges, membership, movement, reindexing, resizing, restores, snapshots
 from shardlift.simulator.entities import IndexSpec, ScheduledEvent, Shard, SimIndex, SimNode, SimShardCopy
 from shardlift.simulator.state import SimClusterState
 from shardlift.timing.clock import Clock
@@ -36,6 +36,8 @@ _EVENTS: dict[str, Callable[..., str]] = {
     **snapshots.EVENTS,
     **reindexing.EVENTS,
     **restores.EVENTS,
+    **force_merges.EVENTS,
+    **resizing.EVENTS,
 }
 
 
@@ -51,11 +53,15 @@ class Storage:
 
 
 class SimWorld(SimClusterState):
-    """An event-driven simulation of one cluster. `on_event` receives a short description of each event."""
+    """An event-driven simulation of one cluster.
+
+    `on_event` receives a short description of each event. `after_event` runs next, and may change the cluster.
+    """
 
     def __init__(self, nodes: list[SimNode], indices: list[SimIndex], copies: list[SimShardCopy], clock: Clock) -> None:
         super().__init__(nodes, indices, copies, clock)
         self.on_event: Callable[[str], None] = lambda _line: None
+        self.after_event: Callable[[], None] = lambda: None
         self.storage = Storage()
         self._is_advancing = False
 
@@ -66,11 +72,17 @@ class SimWorld(SimClusterState):
         if self._is_advancing:
             return
         self.storage.refresh()
-        self._is_advancing = True
-        try:
+        with self.hold_events():
             self._run_due_events(self.clock.elapsed_s())
+
+    @contextmanager
+    def hold_events(self) -> Iterator[None]:
+        """Let several changes happen with no event between them."""
+        was_advancing, self._is_advancing = self._is_advancing, True
+        try:
+            yield
         finally:
-            self._is_advancing = False
+            self._is_advancing = was_advancing
 
     def _run_due_events(self, until_s: float) -> None:
         while self.due and self.due[0][0] <= until_s:
@@ -80,6 +92,7 @@ class SimWorld(SimClusterState):
             line = _EVENTS[event.name](self, *event.arguments) if isinstance(event, ScheduledEvent) else event()
             if line:
                 self.on_event(line)
+            self.after_event()
         self._run_due_writes(until_s)
         self.now_s = max(self.now_s, until_s)
 
