@@ -149,7 +149,7 @@ class Settings(BaseSettings):
         default=31,
         ge=0,
         description="sub-step 0 fails if no shard has moved for this long and the engine permanently refuses a "
-        "relocation, or for 20 times as long if it allows the relocation",
+        "relocation, or for 20 times as long if the cause may be temporary",
     )
     moves_max: int = Field(
         default=32, ge=1, le=100, description="maximum number of concurrent explicit shard relocations"

@@ -23,13 +23,28 @@ def parse_explanation(copy: ShardCopy, body: Json) -> Explanation:
     """
     can_move = body.get("can_move_to_other_node") or body.get("can_allocate") or body.get("can_rebalance_to_other_node")
     decisions = tuple(_parse_decisions(body))
+    if body.get("can_move_to_other_node") not in {None, "yes"}:
+        # This field has no value for a move that must wait for a snapshot or for other recoveries.
+        verdicts = {node.get("node_decision") for node in body.get("node_allocation_decisions", ())}
+        can_move = "throttled" if "throttled" in verdicts else can_move
     if can_move is None:
-        # The engine does not explain a copy in transit. A relocating copy can move, and an initializing one must be
-        # checked again later.
-        moving = body["current_state"] == "relocating"
-        can_move = "yes" if moving else "throttled"
-        decisions += (Decision("in_progress", "YES" if moving else "THROTTLE", body.get("explanation", "")),)
+        can_move, decision = _explain_missing_decision(body)
+        decisions += (decision,)
     return Explanation(copy.index, copy.shard, copy.primary, can_move, decisions)
+
+
+def _explain_missing_decision(body: Json) -> tuple[str, Decision]:
+    """Return `can_move` and its reason for a response without a decision.
+
+    The engine does not explain a copy in transit. OpenSearch also does not explain a started copy of a mounted index,
+    but claims that it is initializing, so only `current_state` counts.
+    """
+    state = body["current_state"]
+    if state == "relocating":
+        return "yes", Decision("in_progress", "YES", body.get("explanation", ""))
+    if state == "initializing":
+        return "throttled", Decision("in_progress", "THROTTLE", body.get("explanation", ""))
+    return "unknown", Decision("no_decision", "UNKNOWN", f"the engine gives no reason for this {state} copy")
 
 
 def parse_reroute_explanations(moves: Iterable[Move], body: Json) -> tuple[MoveVerdict, ...]:

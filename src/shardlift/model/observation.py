@@ -479,7 +479,7 @@ class Explanation:
     """The allocation explanation for a shard copy (`_cluster/allocation/explain`).
 
     `can_move` is `yes`, `no`, `throttled` or `awaiting_info` for an assigned copy, and the engine's `can_allocate`
-    value for an unassigned one.
+    value for an unassigned one. It is `unknown` if the engine has made no decision.
     """
 
     index: str
@@ -487,6 +487,10 @@ class Explanation:
     primary: bool
     can_move: str
     decisions: tuple[Decision, ...]
+
+    @property
+    def group(self) -> tuple[str, int]:
+        return self.index, self.shard
 
 
 @dataclass(frozen=True, slots=True)

@@ -420,7 +420,7 @@ def ignore_other_claims() -> Iterator[None]:
 def move_shards_without_check() -> Iterator[None]:
     """Move shards to a newer version even while a node is absent or their replicas are recovering."""
 
-    async def never_wait(_ctx: StepContext) -> bool:
+    async def never_wait(_ctx: StepContext, **_options: object) -> bool:
         return False
 
     with (

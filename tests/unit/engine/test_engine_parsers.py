@@ -324,3 +324,13 @@ def test_error_reason_ends_with_root_cause(wording) -> None:
     assert format_engine_error({"error": "plain"}, "x") == "plain"
     assert format_engine_error("<html>", "<html>") == "<html>"
     assert len(format_engine_error({"error": "e" * 9000}, "")) == 500
+
+
+def test_started_copy_without_decision_is_not_reported_as_throttled() -> None:
+    mounted = explanations.parse_explanation(COPY, load_response("opensearch-2.19.4", "explain_mounted"))
+    assert mounted.can_move == "unknown"
+
+
+def test_move_that_waits_for_recovery_slot_is_not_reported_as_refused() -> None:
+    waiting = explanations.parse_explanation(COPY, load_response("opensearch-2.19.4", "explain_throttled"))
+    assert waiting.can_move == "throttled"

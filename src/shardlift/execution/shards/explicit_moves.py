@@ -16,6 +16,12 @@ from shardlift.execution.context import POLL_IDLE_FACTOR, StepContext, StepFaile
 from shardlift.execution.nodes.stop_check import observe_responding_cluster
 from shardlift.execution.shards.in_flight_limit import Group, start_relocations
 from shardlift.execution.shards.irreversible_moves import fetch_node_shards, wait_until_moves_are_safe
+from shardlift.execution.shards.stalls import (
+    RelocationAttempts,
+    StallTimers,
+    find_recovering_shards,
+    make_failing_relocation_error,
+)
 from shardlift.messages.formatting import pluralize
 from shardlift.messages.remedy import advise
 from shardlift.model import CopyState, Finding, Move, ShardCopy
@@ -29,7 +35,8 @@ _POLL_MAX_S = 30.0
 _PAUSE_S = 0.1
 _LONG_POLL_S = 5.0
 _NAMED_MAX = 20
-# A copy that has come back this many times, or that the engine refused to move, is left to the allocation filter.
+# A copy that has come back this many times, or that the engine refused to move, is left to the allocation filter. If
+# there is no filter, its further moves do not count as progress.
 _TRIES_MAX = 3
 
 
@@ -64,25 +71,29 @@ async def move_all_copies(ctx: StepContext, deadline: Deadline) -> Mapping[Group
     state = _EvacuationState(moves_all_copies=True)
     poll_s = _SLOT_POLL_S
     before = frozenset[Group]()
+    awaited, attempts = None, RelocationAttempts(ctx)
     async for _ in ctx.poll_until_timeout(deadline, pause_last_s=_PAUSE_S):
         await ctx.raise_if_aborted("while shards were being relocated off the node")
         start_s = ctx.clock.elapsed_s()
         shards = await fetch_node_shards(ctx)
         took_s = ctx.clock.elapsed_s() - start_s
-        waiting = _find_movable_shards(shards, ctx.node.name)
-        moving = _find_relocating_shards(shards, ctx.node.name)
+        if awaited is None:  # new indices prefer the emptiest node, so only the filter can stop them from coming
+            awaited = frozenset(copy.group for copy in shards if copy.node == ctx.node.name)
+        waiting = _find_movable_shards(shards, ctx.node.name) & awaited
+        moving = _find_relocating_shards(shards, ctx.node.name) & awaited
         if not waiting and not moving:
             break
-        started = await _start_next_moves(ctx, state, waiting, moving)
+        started = await _start_next_moves(ctx, state, waiting, moving, awaited)
         if started is None:
             continue
+        await attempts.raise_if_failing(copy for copy in shards if copy.group in moving)
         detail = (
             "; the others are waiting for a snapshot to finish"
             if state.waits_for_snapshot and not state.planned
             else ""
         )
         bytes_left = sum(state.sizes_bytes.get(group, 0) for group in waiting | moving)
-        await report_relocation(ctx, len(waiting | moving), len(moving) + started, detail, bytes_left=bytes_left)
+        await report_relocation(ctx, len(waiting | moving), len(moving) + len(started), detail, bytes_left=bytes_left)
         if not moving and not started and not state.waits_for_snapshot and not state.planned:
             break
         # Wait until the in-flight limit has room. If reading the shards takes long, wait longer.
@@ -96,36 +107,51 @@ async def move_all_copies(ctx: StepContext, deadline: Deadline) -> Mapping[Group
 
 
 async def move_unreplicated_shards(ctx: StepContext) -> StepResult:
-    """Move the copies that have no other started copy, and wait until every shard is started elsewhere."""
+    """Move the copies that have no other started copy, and wait until every shard is started elsewhere.
+
+    New indices can keep arriving on the node. Once the original copies have left, they extend the wait by at most
+    `safety_timeout_s`. The checks before the stop relocate the rest.
+    """
     state = _EvacuationState(moves_all_copies=False)
-    moved_s = ctx.clock.elapsed_s()
-    has_moved = False
+    timers, attempts = StallTimers(ctx), RelocationAttempts(ctx)
+    awaited, awaited_s, has_moved = None, ctx.clock.elapsed_s(), False
     async for _ in ctx.poll_until_timeout(ctx.settings.drain_timeout_s):
         await ctx.raise_if_aborted("while shards were being relocated off the node")
         start_s = ctx.clock.elapsed_s()
         shards = await fetch_node_shards(ctx)
         unreplicated = _find_last_copy_shards(shards, ctx.node.name, ctx.down_nodes)
-        moving = _find_relocating_shards(shards, ctx.node.name)
-        if not unreplicated and not moving:
+        moving = _find_relocating_shards(shards, ctx.node.name) & {*unreplicated, *state.started}
+        left = unreplicated | moving
+        awaited = left if awaited is None else awaited & left
+        awaited_s = start_s if awaited else awaited_s
+        if not left or (not moving and start_s - awaited_s > ctx.settings.safety_timeout_s):
             if has_moved:
                 await ctx.count_recoveries(None)
             return build_partial_evacuation_result(ctx, len(state.started))
-        started = await _start_next_moves(ctx, state, unreplicated - moving, moving)
+        waiting = unreplicated - moving - find_recovering_shards(shards, ctx.down_nodes)
+        started = await _start_next_moves(ctx, state, waiting, moving, left)
         if started is None:
-            moved_s = ctx.clock.elapsed_s()
+            timers.pause()
+            attempts = RelocationAttempts(ctx)
             continue
         detail = f"; {state.stuck[0].reason} ({state.stuck[0].evidence})" if state.stuck else ""
         detail += "; primaries are waiting for a snapshot to finish" if state.waits_for_snapshot else ""
         await report_relocation(
-            ctx, len(unreplicated), len(moving) + started, detail, description="unreplicated shards"
+            ctx, len(unreplicated), len(moving) + len(started), detail, description="unreplicated shards"
         )
+        await attempts.raise_if_failing(copy for copy in shards if copy.group in moving)
+        failing = {group for group in left if state.attempts[group] > _TRIES_MAX}
+        advancing = (moving | started | {move.group for move, _ in state.planned}) - failing
+        is_excused = state.waits_for_snapshot or bool(advancing & awaited)
+        timers.record(() if is_excused else (waiting | failing) - advancing, start_s)
+        # Moves are planned only while none is running, so the reasons are outdated otherwise.
+        if not moving and (expired := timers.find_expired(ctx.settings.drain_stalled_s)):
+            if expired <= failing:
+                raise make_failing_relocation_error(expired)
+            raise make_stalled_evacuation_error(waiting - advancing - failing, state.stuck)
         if moving or started:
-            has_moved, moved_s = True, ctx.clock.elapsed_s()
+            has_moved = True
             await ctx.engine.fetch_health(wait_stable=True, timeout_s=_LONG_POLL_S)
-        elif state.waits_for_snapshot:
-            moved_s = ctx.clock.elapsed_s()
-        elif start_s - moved_s >= ctx.settings.drain_stalled_s:
-            raise make_stalled_evacuation_error(unreplicated, state.stuck)
     raise StepFailedError(
         f"the node still held the last copy of some shards after {ctx.settings.drain_timeout_s:.0f} s",
         remedy="find out why relocation is slow, increase SHARDLIFT_DRAIN_TIMEOUT_S, then try again",
@@ -133,27 +159,37 @@ async def move_unreplicated_shards(ctx: StepContext) -> StepResult:
 
 
 async def _start_next_moves(
-    ctx: StepContext, state: _EvacuationState, waiting: frozenset[Group], moving: frozenset[Group]
-) -> int | None:
+    ctx: StepContext,
+    state: _EvacuationState,
+    waiting: frozenset[Group],
+    moving: frozenset[Group],
+    guarded: frozenset[Group],
+) -> frozenset[Group] | None:
     """Start as many relocations as the in-flight limit allows, planning more if needed.
 
-    Returns the count, or None if the evacuation was suspended, so that the shards must be read again.
+    `guarded` are the shards whose missing replicas suspend the evacuation.
+
+    Returns the shards whose relocation has started, or None if the evacuation was suspended, so that the shards must
+    be read again.
     """
     state.planned = [(move, size) for move, size in state.planned if move.group in waiting]
+    if not waiting:
+        state.stuck, state.waits_for_snapshot = (), False
     if waiting and not state.planned and not moving and ctx.clock.elapsed_s() >= state.plan_at_s:
         await _plan_moves(ctx, state, waiting)
-    if await wait_until_moves_are_safe(ctx):
+    if await wait_until_moves_are_safe(ctx, groups=guarded):
         state.planned, state.stuck, state.plan_at_s = [], (), 0.0
         state.attempts.clear()
         return None
     verdicts = await start_relocations(ctx, state.planned, state.sizes_bytes, moving)
-    state.attempts.update({verdict.move.group: 1 if verdict.allowed else _TRIES_MAX for verdict in verdicts})
+    refused = _TRIES_MAX if state.moves_all_copies else 0
+    state.attempts.update({verdict.move.group: 1 if verdict.allowed else refused for verdict in verdicts})
     started = {
         verdict.move.group: state.sizes_bytes.get(verdict.move.group, 0) for verdict in verdicts if verdict.allowed
     }
     state.started |= started
     await ctx.adjust_rate(bool(moving or started))
-    return len(started)
+    return frozenset(started)
 
 
 async def _plan_moves(ctx: StepContext, state: _EvacuationState, groups: frozenset[Group]) -> None:
@@ -169,8 +205,6 @@ async def _plan_moves(ctx: StepContext, state: _EvacuationState, groups: frozens
     primaries = (
         {copy.group for copy in observation.shards if copy.primary and copy.node == ctx.node.name} if stay else set()
     )
-    state.waits_for_snapshot = observation.running_snapshots is not None and bool(groups & primaries)
-    groups -= primaries
     plan = plan_evacuation(
         await ctx.build_rule_input(observation),
         ctx.node.name,
@@ -179,7 +213,9 @@ async def _plan_moves(ctx: StepContext, state: _EvacuationState, groups: frozens
         preferred=ctx.get_upgraded_nodes(observation),
         closed=ctx.also_down,
     )
-    state.planned, state.stuck = list(zip(plan.moves, plan.sizes_bytes, strict=True)), plan.stuck
+    moves = zip(plan.moves, plan.sizes_bytes, strict=True)
+    state.planned, state.stuck = [(move, size) for move, size in moves if move.group not in primaries], plan.stuck
+    state.waits_for_snapshot = observation.running_snapshots is not None and len(state.planned) < len(plan.moves)
     state.sizes_bytes |= {move.group: size for move, size in state.planned}
     now_s = ctx.clock.elapsed_s()
     state.plan_at_s = now_s + max(

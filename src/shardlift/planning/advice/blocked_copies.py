@@ -252,7 +252,7 @@ def report_stalled_copies(rule_input: RuleInput, source: str, explained: Iterabl
         reasons = {
             f"{d.node}: {d.decider}: {d.explanation}"
             for d in group[0].decisions
-            if d.verdict == "NO" and d.node not in (source, None)
+            if d.verdict != "YES" and d.node not in (source, None)
         }
         findings.append(
             blocks(
@@ -260,7 +260,9 @@ def report_stalled_copies(rule_input: RuleInput, source: str, explained: Iterabl
                 reason=f"the engine cannot relocate {pluralize(len(group), 'shard copy', 'shard copies')} "
                 "to any other node",
                 evidence="; ".join(sorted(reasons)[:_SHARDS_MAX]) or "no reason given",
-                remedy=suggest_allocation_remedy(rule_input, index, decider),
+                remedy="raise the limit on concurrent recoveries that the engine reports"
+                if group[0].can_move == "throttled"
+                else suggest_allocation_remedy(rule_input, index, decider),
                 rule=RULE,
             )
         )
