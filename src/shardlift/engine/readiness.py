@@ -39,6 +39,7 @@ _FIRST_WITHOUT_XPACK_PREFIX = 7
 DATE_FORMATS = Call("GET", "/_cluster/state/metadata", {"filter_path": "metadata.templates.*.mappings.**.format"})
 # Shards load these bit sets only for nested and join fields. Reading all mappings would take much longer.
 NESTED = Call("GET", "/_nodes/stats/indices/segments", {"filter_path": "nodes.*.indices.segments.fixed_bit_set*"})
+INGEST = Call("GET", "/_nodes/stats/ingest", {"filter_path": "nodes.*.ingest.total.count", "timeout": "3s"})
 _FIRST_NESTED_SORT_BUG = Version(2, 12, 0)
 _HOST_FIELDS = ("name", "settings", "jvm.version", "jvm.using_bundled_jdk", "jvm.gc_collectors")
 # Request only the garbage collector names, because the full JVM options take 1.2 KB per node.
@@ -76,12 +77,14 @@ async def fetch_readiness(
     undecided = any(node.is_possibly_containerized and node.name not in containers for node in nodes)
     containers |= await fetch_optional(JVM_ARGUMENTS, detect_container_nodes, wanted=undecided) or set()
     undated = any(needs_build_date(node.engine, node.version) for node in nodes)
-    mounts, formats, nested, build_dates, definitions = await asyncio.gather(
+    one_ingest_node = len(nodes) > 1 and sum("ingest" in node.roles for node in nodes) == 1
+    mounts, formats, nested, build_dates, definitions, ingested = await asyncio.gather(
         fetch_optional(MOUNTS, parse_data_mounts, wanted=bool(containers)),
         fetch_optional(DATE_FORMATS, parse_date_formats, wanted=elasticsearch and only_6),
         fetch_optional(NESTED, has_nested_documents, wanted=before_bug),
         fetch_optional(ROOT, parse_build_dates, wanted=undated),
         fetch_optional(TEMPLATES, parse_template_definitions, wanted=bool(known)),
+        fetch_optional(INGEST, count_ingested_documents, wanted=one_ingest_node),
     )
     prefix = find_api_prefix(nodes)
     deprecations, hosts, expiry, agents, old_security, domains = await asyncio.gather(
@@ -113,6 +116,7 @@ async def fetch_readiness(
         unknown_settings=frozenset(node.name for node in nodes) - reported,
         authentication=realms if prefix is None else domains,
         template_definitions=definitions if known else (),
+        ingested_documents=ingested if one_ingest_node else 0,
     )
 
 
@@ -127,6 +131,11 @@ async def count_long_lived_searches(fetch: Requester, nodes: tuple[ObservedNode,
     second = await fetch(STATS, count_idle_search_contexts) if first else {}
     counts = {node.name: min(first.get(node.id, 0), second.get(node.id, 0)) for node in nodes}
     return {name: count for name, count in counts.items() if count}
+
+
+def count_ingested_documents(stats: Json) -> int:
+    """Return the number of documents that ingest pipelines have processed since their nodes started."""
+    return sum(int(node["ingest"]["total"]["count"]) for node in stats.get("nodes", {}).values())
 
 
 def count_idle_search_contexts(stats: Json) -> dict[str, int]:

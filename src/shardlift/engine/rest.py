@@ -177,6 +177,7 @@ class RestEngine(RestSnapshots, Engine):
             readiness,
             endpoint_expiry=served,
             open_searches=searches or {},
+            running_features=_parse_response(state_call, parsers.parse_active_features, metadata),
             endpoints=len(self._transport.list_endpoints()),
             sends_credentials=self._transport.sends_credentials,
         )

@@ -89,6 +89,8 @@ class Readiness:
     `sends_credentials`: whether Shardlift logs in with a password, an API key or a token.
     `authentication`: the enabled authentication methods.
     `unknown_settings`: the nodes that did not report their settings, or that hide their paths.
+    `ingested_documents`: the documents that pipelines have processed. They are counted only if one node runs them all.
+    `running_features`: like `Observation.active_features`, but including those that the engine cannot pause.
     """
 
     templates: tuple[ObservedTemplate, ...] = ()
@@ -110,3 +112,5 @@ class Readiness:
     authentication: tuple[AuthenticationMethod, ...] | None = None
     sends_credentials: bool = False
     template_definitions: tuple[TemplateDefinition, ...] | None = ()
+    ingested_documents: int | None = 0
+    running_features: frozenset[str] = frozenset()

@@ -16,7 +16,7 @@ from shardlift.engine.access import fetch_cluster_name
 from shardlift.engine.authentication import build_security_config_call, parse_domains
 from shardlift.engine.explanations import extract_blocking_setting
 from shardlift.engine.node_probes import is_expected_node
-from shardlift.engine.readiness import count_long_lived_searches
+from shardlift.engine.readiness import INGEST, count_ingested_documents, count_long_lived_searches
 from shardlift.errors import EngineError
 from shardlift.model import (
     AWARENESS_ATTRIBUTES,
@@ -100,6 +100,11 @@ async def scene_data_mounts(stage: SceneContext) -> None:
     for (mount,) in mounts.values():
         assert mount.path.startswith(mount.mount_point)
         assert (mount.mount_point[0], "(" in mount.mount_point, mount.file_system.isalnum()) == ("/", False, True)
+
+
+async def scene_ingest_statistics(stage: SceneContext) -> None:
+    """These archives have no ingest processors. long/engines/test_node_roles.py counts real documents."""
+    assert await stage.reader._fetch(INGEST, count_ingested_documents) == 0
 
 
 def _assert_nodes(stage: SceneContext, observed: Observation) -> None:
