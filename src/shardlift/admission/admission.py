@@ -277,10 +277,10 @@ class Admission:
     def _build_task(self, cluster: Cluster, intent: Intent, report: CheckReport, rule_input: RuleInput) -> Task:
         """Create a task from a check report. Raises RefusedError if a rule blocks it."""
         plan = require_plan(cluster, rule_input.image, report, intent.kind)
-        if intent.needs_batches and len(plan.batches) == len(plan.nodes) > 1:
+        lacks_batches = intent.needs_batches and len(plan.batches) == len(plan.nodes) > 1
+        if lacks_batches and (reason := explain_single_node_batches(rule_input)):
             raise UsageError(
-                f"batch_size is {intent.batch_size}, but no two nodes can stop together: "
-                f"{explain_single_node_batches(rule_input)}",
+                f"batch_size is {intent.batch_size}, but no two nodes can stop together: {reason}",
                 field="batch_size",
                 value=intent.batch_size,
                 remedy="omit it; see `shardlift docs strategies#batches` for when nodes can form a batch",

@@ -143,7 +143,7 @@ async def _enable_zone_awareness(undo_log: UndoLog, engine: Engine, plan: Plan) 
     entry = await undo_log.find_value_change(AWARENESS_ATTRIBUTES)
     if parse_list_setting(observation.settings.get_effective_value(AWARENESS_ATTRIBUTES)) and entry is None:
         return (note,) if await undo_log.has_changed_setting(AWARENESS_ATTRIBUTES) else ()  # else another client did
-    problem = find_zone_spread_problem(observation.nodes, observation.indices, plan.zone_attribute)
+    problem = find_zone_spread_problem(observation, plan.zone_attribute)
     if problem and entry is None:
         return (f"zone awareness remains disabled: {problem}",)
     return await _apply_permanent_setting(undo_log, AWARENESS_ATTRIBUTES, plan.zone_attribute) or (note,)

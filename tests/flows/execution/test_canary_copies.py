@@ -59,6 +59,7 @@ async def test_no_risk_is_claimed_if_every_shard_keeps_a_replica(lab: Simulation
 async def test_replica_that_awareness_and_filters_keep_unassigned_is_named(lab: SimulationLab) -> None:
     plan = (await lab.service.check(lab.make_upgrade_request(Strategy.AUTO, policy=Policy(canary=True)))).plan
     lab.world.put_cluster_setting("persistent", AWARENESS_ATTRIBUTES, "zone")
-    lab.world.create_index(IndexSpec("pair", settings={"index.routing.allocation.exclude._name": plan.nodes[1].name}))
+    master = plan.nodes[-1].name  # any other node outside the pair would become the canary
+    lab.world.create_index(IndexSpec("pair", settings={"index.routing.allocation.exclude._name": master}))
     await lab.clock.sleep(10)
     assert await list_warned_indices(lab) == ["pair"]

@@ -99,7 +99,7 @@ async def test_shards_stay_on_old_version_while_old_node_is_down(strategy: Strat
 async def test_canary_that_removes_auto_expanded_replica_is_reported() -> None:
     async with run_real_cluster() as real, manage_cluster(real) as managed:
         request = replace(managed.make_upgrade_request(_TARGET, Strategy.AUTO), policy=Policy(canary=True))
-        _, outsider, _ = (await managed.service.check(request)).plan.nodes
+        *_, outsider = (await managed.service.check(request)).plan.nodes  # the master, which cannot be the canary
         expanding = {"index.auto_expand_replicas": "0-1"}
         await managed.request_engine("PUT", "/anywhere", {"settings": expanding})
         two_nodes = {**expanding, "index.routing.allocation.exclude._name": outsider.name}

@@ -272,6 +272,10 @@ BLOCKS_ORDER: dict[str, tuple[RuleInput, Sequence[Sequence[int]]]] = {
     "one_master_at_a_time": (make_rule_input(shards=(), max_nodes_down=2), [[0, 1], [2]]),
     "last_old_master": (make_input_with_roles("data+master", "data", "data"), [[1], [0], [2]]),
     "no_shared_shards": (make_input_with_roles("data", "data", "data+master", max_nodes_down=2), [[0, 1], [2]]),
+    "role_stays": (
+        make_input_with_roles("data+ingest", "data+ingest", "data+master", shards=(), max_nodes_down=2),
+        [[0, 1]],
+    ),
     "tier_stays": (
         make_input_with_roles("data_hot", "data_hot", "data_warm+master", shards=(), max_nodes_down=2),
         [[0, 1]],

@@ -96,7 +96,7 @@ CASES = {
         OPENSEARCH,
     ),
     "too many shards for two nodes": RemedyCase(
-        "placement.shard_limit_room",
+        "shard_limits.shard_limit_room",
         "shard_limit_room",
         "max_shards_per_node is 2",
         (

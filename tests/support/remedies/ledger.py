@@ -95,12 +95,12 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "leftovers.iter_external_allocation_exclusions": VerifiedRemedy(2),
     "leftovers.format_settings_removal": VerifiedRemedy(1),
     "leftovers.voting_exclusions_clean": VerifiedRemedy(1),
-    "placement._find_exhausted_limit": VerifiedRemedy(1, f"{_EXISTING}test_remedies_raise_exhausted_shard_limits"),
+    "shard_limits._find_exhausted_limit": VerifiedRemedy(1, f"{_EXISTING}test_remedies_raise_exhausted_shard_limits"),
     "placement.closed_indices_replicated": VerifiedRemedy(2, _OLD, but="the deletion"),
     "placement.copies_fit": VerifiedRemedy(1),
     "placement.dangling_indices": VerifiedRemedy(2, f"{_CASES}test_remedy_imports_or_deletes_dangling_index"),
     "placement.searchable_snapshots": VerifiedRemedy(1, _UPGRADED),
-    "placement.shard_limit_room": VerifiedRemedy(1),
+    "shard_limits.shard_limit_room": VerifiedRemedy(1),
     "placement.zones_present": VerifiedRemedy(2, but="forced values of which no node has one"),
     "deprecation_log.apply_log_level": VerifiedRemedy(
         1, "long/hosts/test_deprecation_log.py::test_disabled_or_unreadable_log_is_reported_and_remedy_enables_it"

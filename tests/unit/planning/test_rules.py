@@ -381,12 +381,17 @@ def test_free_space_counts_only_within_same_tier_and_forced_zone() -> None:
         make_observed_node(name, roles=frozenset({"data_hot", "master"}), disk_available_bytes=250)
         for name in NAMES[:2]
     ]
-    inputs = make_rule_input(
-        nodes=(*hot, make_observed_node(NAMES[2], disk_total_bytes=10**6, disk_available_bytes=10**6))
-    )
-    need = tuple(make_shard_copy(name, primary=at == 0, size_bytes=200) for at, name in enumerate(NAMES[:2]))
+    roomy = make_observed_node(NAMES[2], disk_total_bytes=10**6, disk_available_bytes=10**6)
+    inputs = make_rule_input(nodes=(*hot, replace(roomy, roles=frozenset({"data_warm", "master"}))))
+    need = tuple(make_shard_copy(name, primary=True, shard=at, size_bytes=200) for at, name in enumerate(NAMES[:2]))
     tiers = replace(inputs, observation=replace(inputs.observation, shards=need))
-    assert {f.subject for f in check_plan(tiers) if f.rule == "disk_room"} == set(NAMES[:2])
+    with_tiers = replace(
+        tiers.observation,
+        nodes=tuple(replace(node, engine=EngineKind.ELASTICSEARCH) for node in tiers.observation.nodes),
+        indices=(make_observed_index(settings={"index.routing.allocation.include._tier_preference": "data_hot"}),),
+    )
+    findings = check_plan(replace(tiers, observation=with_tiers))
+    assert {f.subject for f in findings if f.rule == "disk_room"} == set(NAMES[:2])
     mixed = tuple(replace(node, roles=frozenset({"data", "master"})) for node in tiers.observation.nodes)
     assert check_plan(replace(tiers, observation=replace(tiers.observation, nodes=mixed))) == ()
     forced = {AWARENESS + "force.zone.values": "zone-a,zone-b", AWARENESS + "attributes": "zone"}

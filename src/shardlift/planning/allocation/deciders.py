@@ -23,8 +23,6 @@ Decider = Callable[[AllocationState, AllocationCopy, AllocationNode], Objection]
 CopyDecider = Callable[[AllocationState, AllocationCopy], Objection]
 NodeDecider = Callable[[AllocationState, Constraints, AllocationNode], Objection]
 
-_SNAPSHOT_ROLES = frozenset({"search", "warm"})
-
 
 # Deciders for a node and a set of index constraints. The result changes only if the node does.
 
@@ -33,13 +31,14 @@ def data_role(_state: AllocationState, constraints: Constraints, node: Allocatio
     """Require a data role, or the special role that an index mounted from a snapshot needs.
 
     OpenSearch mounts snapshots on nodes with the `search` role (3.x: `warm`). Elasticsearch mounts partial ones on
-    `data_frozen` nodes.
+    `data_frozen` nodes, and a dedicated frozen node holds nothing else (DedicatedFrozenNodeAllocationDecider).
     """
     if constraints.mount_type == "remote_snapshot":
-        fits = not node.roles.isdisjoint(_SNAPSHOT_ROLES)
-        needed = "search or warm"
+        fits, needed = node.mounts_snapshots, "search or warm"
     elif constraints.mount_type == "partial":
         fits, needed = "data_frozen" in node.roles, "data_frozen"
+    elif node.is_dedicated_frozen:
+        return "a dedicated frozen node holds only partially mounted indices"
     else:
         fits, needed = node.holds_data, "data"
     return None if fits else f"the node lacks the role {needed}"

@@ -34,6 +34,8 @@ from shardlift.planning.safety import is_last_copy_lost
 
 Release = tuple[bool, Version]
 
+_FIRST_WARM_ROLE = (True, Version(3, 0, 0))  # the role `search` then holds search replicas instead of mounted indices
+
 
 @dataclass(slots=True, eq=False)
 class AllocationNode:
@@ -67,12 +69,17 @@ class AllocationNode:
     joining: bool = False
     rejoin_count: int = 0
     holds_data: bool = field(init=False)
+    is_dedicated_frozen: bool = field(init=False)
+    mounts_snapshots: bool = field(init=False)
     load: float = 0.0
     copies: dict[AllocationCopy, None] = field(default_factory=dict)
     copies_by_index: dict[str, int] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        self.holds_data = any(role == "data" or role.startswith("data_") for role in self.roles)
+        data_roles = {role for role in self.roles if role == "data" or role.startswith("data_")}
+        self.holds_data = bool(data_roles)
+        self.is_dedicated_frozen = data_roles == {"data_frozen"}
+        self.mounts_snapshots = "warm" in self.roles or ("search" in self.roles and self.release < _FIRST_WARM_ROLE)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -237,7 +244,7 @@ class AllocationState:
 
     def count_zones(self) -> None:
         """Count the values of each awareness attribute among the cluster's data nodes, including forced values."""
-        data = [node for node in self.nodes.values() if node.present and node.holds_data]
+        data = [node for node in self.nodes.values() if node.present and (node.holds_data or node.mounts_snapshots)]
         self.zones = tuple(
             len(
                 {node.attributes[name] for node in data if name in node.attributes}

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import replace
 
 from shardlift.model import Node, Observation, Severity
-from shardlift.planning.plan.canary import move_non_ml_node_first
+from shardlift.planning.plan.batch_quotas import BatchQuota, list_batch_quotas
+from shardlift.planning.plan.canary_choice import move_canary_first
 from shardlift.planning.plan.votes import count_stoppable_masters
 from shardlift.planning.roles import get_expected_data_nodes, get_expected_masters, get_tier_rank, is_master_eligible
 from shardlift.planning.rules.registry import check_batches
@@ -46,33 +47,39 @@ def make_batches(rule_input: RuleInput) -> Batches:
     """Group the ordered nodes into the largest batches that the request allows and the rules prove safe.
 
     The nodes of a batch are in the same zone and tier, keep their data, and share no shard. A batch contains at most
-    half of the data nodes, and one master-eligible node or as many as `count_stoppable_masters` allows. If a rule still
-    blocks the result, nodes stop one at a time.
+    half of the data nodes, and one master-eligible node or as many as `count_stoppable_masters` allows. It is split
+    where it would exceed a quota of `list_batch_quotas`. If a rule still blocks the result, nodes stop one at a time.
     """
-    ordered = move_non_ml_node_first(order_nodes(rule_input.nodes_to_stop, rule_input.observation), rule_input)
+    ordered = move_canary_first(order_nodes(rule_input.nodes_to_stop, rule_input.observation), rule_input)
     singles = tuple((node,) for node in ordered)
     limit = min(rule_input.batch_size, len(get_expected_data_nodes(rule_input)) // 2)
     if limit < 2 or not rule_input.strategy.keeps_data or rule_input.discards_data:  # noqa: PLR2004  (two make a batch)
         return singles
-    batches = _group_into_batches(rule_input, limit)
+    batches = _group_into_batches(rule_input, limit, list_batch_quotas(rule_input))
     findings = check_batches(replace(rule_input, max_nodes_down=limit), batches)
     return singles if any(finding.severity is Severity.BLOCK for finding in findings) else batches
 
 
 def explain_single_node_batches(rule_input: RuleInput) -> str:
-    """Explain why nodes stop one at a time, even though the strategy would allow larger batches."""
+    """Explain why nodes stop one at a time, even though the strategy would allow larger batches.
+
+    Return an empty string if batches were possible, but were split to keep a role or a tier available.
+    """
     data = len(get_expected_data_nodes(rule_input))
     limit = min(rule_input.batch_size, data // 2)
     if limit < 2:  # noqa: PLR2004  (as above)
         return f"at most half of the {data} data nodes may be down"
-    findings = check_batches(replace(rule_input, max_nodes_down=limit), _group_into_batches(rule_input, limit))
+    batches = _group_into_batches(rule_input, limit, list_batch_quotas(rule_input))
+    if len(_group_into_batches(rule_input, limit, ())) < len(batches) == len(rule_input.nodes_to_stop):
+        return ""
+    findings = check_batches(replace(rule_input, max_nodes_down=limit), batches)
     return next(
         (finding.reason for finding in findings if finding.severity is Severity.BLOCK),
         "they must be in the same zone and tier, share no shards, and not both be needed for the master quorum",
     )
 
 
-def _group_into_batches(rule_input: RuleInput, limit: int) -> Batches:
+def _group_into_batches(rule_input: RuleInput, limit: int, quotas: Collection[BatchQuota]) -> Batches:
     observation = rule_input.observation
     members = rule_input.observation.members
     # Ignore indices with a copy on every data node, which any two nodes share. A rule checks that one started copy
@@ -83,7 +90,7 @@ def _group_into_batches(rule_input: RuleInput, limit: int) -> Batches:
     batches: list[list[Node]] = []
     batch_shards: set[tuple[str, int]] = set()
     alone = True
-    for node in move_non_ml_node_first(_order_for_batching(rule_input), rule_input):
+    for node in move_canary_first(_order_for_batching(rule_input), rule_input):
         shards = {copy.group for copy in observation.get_node_copies(node.name) if copy.index not in everywhere}
         last = batches[-1] if batches else []
         repair = node.name not in members
@@ -94,6 +101,7 @@ def _group_into_batches(rule_input: RuleInput, limit: int) -> Batches:
             and get_tier_rank(last[0], members[last[0].name]) == get_tier_rank(node, members[node.name])
             and not shards & batch_shards
             and sum(_is_master_eligible(rule_input, other) for other in (*last, node)) <= masters
+            and all(quota.allows([other.name for other in (*last, node)]) for quota in quotas)
         )
         if fits:
             last.append(node)

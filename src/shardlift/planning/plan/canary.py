@@ -12,29 +12,9 @@ from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import quote_name
 from shardlift.model import Finding, Node, TaskKind
 from shardlift.planning.rejection import list_closed_indices_without_routing
-from shardlift.planning.roles import get_node_roles, get_tier_rank, is_data_node, is_master_eligible
+from shardlift.planning.role_holders import infer_roles
+from shardlift.planning.roles import is_data_node
 from shardlift.planning.rules.rule_input import RuleInput, informs
-
-
-def move_non_ml_node_first(ordered: Sequence[Node], rule_input: RuleInput) -> Sequence[Node]:
-    """Move a node without the `ml` role ahead of the canary, if it has the same tier and master eligibility."""
-    observation = rule_input.observation
-    members = [node for node in ordered if node.name in observation.members]
-    if not members or not _can_run_ml_jobs(members[0], rule_input):
-        return ordered
-
-    def rank_node(node: Node) -> tuple[bool, int, bool]:
-        return (
-            is_master_eligible(node, observation.find_node(node.name)),
-            get_tier_rank(node, observation.find_node(node.name)),
-            node.name == observation.elected_master,
-        )
-
-    peers = (
-        node for node in members if rank_node(node) == rank_node(members[0]) and not _can_run_ml_jobs(node, rule_input)
-    )
-    canary = next(peers, members[0])
-    return sorted(ordered, key=lambda node: (node.name in observation.members, node is not canary))
 
 
 def list_canary_warnings(name: str | None, rule_input: RuleInput) -> tuple[str, ...]:
@@ -42,7 +22,7 @@ def list_canary_warnings(name: str | None, rule_input: RuleInput) -> tuple[str, 
     if name is None:
         return ()
     warnings = []
-    if _can_run_ml_jobs(rule_input.cluster.get_node(name), rule_input):
+    if can_run_ml_jobs(rule_input.cluster.get_node(name), rule_input):
         warnings.append(
             f"Machine learning jobs can run on the canary {quote_name(name)}, "
             "and may not reopen on the old version after a "
@@ -88,11 +68,8 @@ def list_closed_indices_at_risk(canary: str, rule_input: RuleInput) -> list[str]
     )
 
 
-def _can_run_ml_jobs(node: Node, rule_input: RuleInput) -> bool:
+def can_run_ml_jobs(node: Node, rule_input: RuleInput) -> bool:
     member = rule_input.observation.find_node(node.name)
     if not rule_input.canary or rule_input.kind is not TaskKind.UPGRADING or member is None:
         return False
-    # Elasticsearch 6 has no `ml` role, and marks these nodes only with attributes.
-    return "ml" in rule_input.observation.active_features and (
-        "ml" in get_node_roles(node, member) or "ml.max_open_jobs" in member.attributes
-    )
+    return "ml" in rule_input.observation.active_features and "ml" in infer_roles(member, {})

@@ -72,17 +72,19 @@ def _plan_node(node: Node, member: ObservedNode | None, rule_input: RuleInput, *
     # A node without data has nothing to drain, and its data path holds the cluster state that lets it vote.
     with_data = is_data_node(node, member)
     drains = rule_input.strategy.needs_evacuation and with_data
-    # A canary is always evacuated, so that nothing is missing while it waits for an approval.
-    drained = member is not None and (drains or (canary and with_data))
     # OpenSearch mounts indices from snapshots on nodes without a data role.
-    has_copies = member is not None and (with_data or bool(rule_input.observation.get_node_copies(node.name)))
+    mounts = any(not copy.search_only for copy in rule_input.observation.get_node_copies(node.name))
+    has_copies = member is not None and (with_data or mounts)
+    # A canary is always evacuated, so that nothing is missing while it waits for an approval.
+    drained = has_copies and (drains or canary)
+    relocates = rule_input.moves_last_copies or rule_input.strategy.needs_evacuation
     return NodePlan(
         node_id=node.id,
         name=node.name,
         from_version="" if member is None else str(member.version),
         fresh_data=with_data and rule_input.wipes_data,
         drained=drained,
-        moves_last_copies=rule_input.moves_last_copies and has_copies and not drained,
+        moves_last_copies=relocates and has_copies and not drained,
         repair=member is None,
         canary=canary,
         to_zone=rule_input.to_zones.get(node.name),

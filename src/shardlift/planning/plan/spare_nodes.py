@@ -6,7 +6,7 @@ from dataclasses import replace
 from itertools import groupby
 
 from shardlift.model import AWARENESS_ATTRIBUTES, Node, NodePlan, Plan
-from shardlift.planning.roles import get_expected_masters, get_tier_rank
+from shardlift.planning.roles import get_expected_masters, get_tier_rank, is_data_node
 from shardlift.planning.rules.rule_input import RuleInput, get_spare_prefix
 from shardlift.planning.safety import MASTERS_MIN
 
@@ -32,7 +32,8 @@ def assign_spare_nodes(plan: Plan, rule_input: RuleInput) -> Plan:
     takes_over = copied and not needs_master_eligible_spare(rule_input)
 
     def find_spare_name(node: NodePlan) -> str | None:
-        return _make_spare_name(nodes[node.name], rule_input, aware=aware) if node.drained else None
+        needs_spare = node.drained and is_data_node(nodes[node.name], rule_input.observation.find_node(node.name))
+        return _make_spare_name(nodes[node.name], rule_input, aware=aware) if needs_spare else None
 
     batches: list[tuple[NodePlan, ...]] = []
     for spare, group in groupby(plan.nodes, key=find_spare_name):

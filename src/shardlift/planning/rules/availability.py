@@ -15,7 +15,7 @@ from shardlift.planning.advice.remedy_requests import format_index_update
 from shardlift.planning.plan.votes import find_relocating_masters, find_temporary_master_problem, predict_electorate
 from shardlift.planning.roles import get_expected_data_nodes, get_expected_masters
 from shardlift.planning.rules.leftovers import iter_external_allocation_exclusions
-from shardlift.planning.rules.placement import count_evacuation_targets
+from shardlift.planning.rules.placement import list_short_indices
 from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
 from shardlift.planning.rules.unassigned import is_replica_awaiting_rejoin
@@ -295,13 +295,15 @@ def writes_go_on(rule_input: RuleInput) -> Iterator[Finding]:
     Writes to that index would wait for the node, and fail after a minute. Remove the setting during the task. An
     evacuated node counts only if no other node can hold its copy.
     """
-    room = count_evacuation_targets(rule_input) if rule_input.strategy.needs_evacuation else 0
-    waiting = []
+    strict = []
     for index in rule_input.observation.indices:
         wanted = index.settings.get(_ACTIVE, "1")
-        copies = index.replicas + 1
-        if copies > max(room, 1) and (wanted == "all" or (wanted.isdecimal() and int(wanted) >= copies)):
-            waiting.append(index.name)
+        if index.replicas and (wanted == "all" or (wanted.isdecimal() and int(wanted) > index.replicas)):
+            strict.append(index)
+    stopping = {node.name for node in rule_input.nodes_to_stop}
+    waiting = [
+        index.name for index in list_short_indices(rule_input, strict, stopping, lambda index: index.replicas + 1)
+    ]
     if waiting:
         yield warns(
             format_names(waiting),

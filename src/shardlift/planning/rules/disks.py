@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field, replace
 
 from shardlift.messages.formatting import format_size, pluralize
 from shardlift.model import (
@@ -24,8 +24,9 @@ from shardlift.model import (
     is_disk_threshold_enabled,
 )
 from shardlift.model.disk import get_flood_stage_headroom, get_high_watermark_headroom
+from shardlift.planning.allocation.eligibility import find_eligible_nodes
 from shardlift.planning.allocation.limits import parse_list_setting
-from shardlift.planning.roles import get_expected_data_nodes
+from shardlift.planning.roles import get_expected_data_nodes, get_tier_rank
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
 from shardlift.planning.rules.zones import get_settings_during_move
@@ -54,8 +55,10 @@ class _DiskPool:
     total: int = 0
     used: int = 0
     most_free: tuple[tuple[int, str], ...] = ()
+    names: set[str] = field(default_factory=set)
 
     def add(self, node: ObservedNode) -> None:
+        self.names.add(node.name)
         self.total += node.disk_total_bytes or 0
         self.used += node.disk_used_bytes or 0
         self.most_free = tuple(sorted((*self.most_free, (node.disk_available_bytes or 0, node.name)), reverse=True)[:2])
@@ -115,9 +118,9 @@ def dead_node_is_down(rule_input: RuleInput) -> Iterator[Finding]:
 def disk_room(rule_input: RuleInput) -> Iterator[Finding]:
     """The other nodes of the tier stay below 80% disk usage with the data of an evacuated node.
 
-    Its largest shard must fit on one of them. With forced awareness, only its zone counts. CSS has the same limit; at
-    85%, the evacuation would stall. The rule blocks `drain`, warns for `in_place` and `auto`, and does not apply to
-    `surge`.
+    For each index, only the nodes that match its tier and allocation filters count. The largest shard must fit on one
+    of them. With forced awareness, only the node's zone counts. CSS has the same limit; at 85%, the evacuation would
+    stall. The rule blocks `drain`, warns for `in_place` and `auto`, and does not apply to `surge`.
     """
     if rule_input.strategy is Strategy.SURGE:
         return
@@ -132,18 +135,13 @@ def disk_room(rule_input: RuleInput) -> Iterator[Finding]:
             remedy="check its log and make its data path readable, so that GET _cat/allocation shows its disk",
         )
         return
-    settings = get_settings_during_move(rule_input)
-    attribute = rule_input.zone_attribute
-    forced = parse_list_setting(settings.get_effective_value(get_forced_awareness_key(attribute)))
-    pools: dict[object, _DiskPool] = {}
-    for node in data:
-        for pool in {_get_pool_key(node, attribute, forced), _get_pool_key(node, attribute, ())}:
-            pools.setdefault(pool, _DiskPool()).add(node)
+    pools = _DiskPools(rule_input, data)
     stopping = {node.name for node in rule_input.nodes_to_stop}
     for node in data:
         if node.name not in stopping:
             continue
-        problem = _find_space_problem(rule_input, node, pools[_get_pool_key(node, attribute, forced)])
+        problems = (_find_space_problem(node, sizes, pool) for pool, sizes in pools.iter_destinations(node))
+        problem = next(filter(None, problems), None)
         if problem is not None:
             yield report(
                 node.name,
@@ -153,21 +151,64 @@ def disk_room(rule_input: RuleInput) -> Iterator[Finding]:
             )
 
 
-def _get_pool_key(node: ObservedNode, attribute: str, forced: Collection[str]) -> object:
-    tiers = frozenset(role for role in node.roles if role == "data" or role.startswith("data_"))
-    zone = node.attributes.get(attribute)
-    return tiers, zone if zone in forced else None
+class _DiskPools:
+    """The groups of nodes that can receive a node's shard copies."""
+
+    def __init__(self, rule_input: RuleInput, data: Iterable[ObservedNode]) -> None:
+        self._observation = rule_input.observation
+        self._data = {node.name: node for node in data}
+        self._all = frozenset(self._data)
+        self._eligible = find_eligible_nodes(self._observation)
+        self._cached = _list_cached_indices(self._observation)
+        self._attribute = rule_input.zone_attribute
+        key = get_forced_awareness_key(self._attribute)
+        self._forced = parse_list_setting(get_settings_during_move(rule_input).get_effective_value(key))
+        self._pools: dict[tuple[frozenset[str], str | None], _DiskPool] = {}
+
+    def iter_destinations(self, node: ObservedNode) -> Iterator[tuple[_DiskPool, list[int | None]]]:
+        """Yield each pool with the sizes of the node's copies that must move into it, and then all of them together."""
+        sizes: dict[frozenset[str], list[int | None]] = {}
+        for copy in self._observation.get_node_copies(node.name):
+            names = self._eligible.get(copy.index, self._all)
+            if copy.index not in self._cached and self._has_free_node(copy, names):
+                sizes.setdefault(names, []).append(_estimate_copy_bytes(self._observation, copy))
+        for names, own in sizes.items():
+            yield self._get_pool(names, node), own
+        if len(sizes) > 1:
+            yield self._get_pool(frozenset().union(*sizes), node), [size for own in sizes.values() for size in own]
+
+    def _has_free_node(self, copy: ShardCopy, names: frozenset[str]) -> bool:
+        group = self._observation.groups[copy.group]
+        return len(names) > len(group) or not names <= {other.node for other in group}
+
+    def _get_pool(self, names: frozenset[str], source: ObservedNode) -> _DiskPool:
+        zone = source.attributes.get(self._attribute)
+        key = names, zone if zone in self._forced else None
+        if key not in self._pools:
+            pool = self._pools[key] = _DiskPool()
+            for node in (self._data[name] for name in names & self._all):
+                if key[1] in {None, node.attributes.get(self._attribute)}:
+                    pool.add(node)
+        return self._pools[key]
 
 
-def _find_space_problem(rule_input: RuleInput, node: ObservedNode, pool: _DiskPool) -> str | None:
-    sizes = [
-        _estimate_copy_bytes(rule_input.observation, copy) for copy in rule_input.observation.get_node_copies(node.name)
-    ]
+def _list_cached_indices(observation: Observation) -> frozenset[str]:
+    """Return the mounted indices that use only a node's cache, whatever size they report."""
+    return frozenset(
+        index.name
+        for index in observation.indices
+        if index.settings.get("index.store.type") == "remote_snapshot"
+        or index.settings.get("index.store.snapshot.partial") == "true"
+    )
+
+
+def _find_space_problem(node: ObservedNode, sizes: list[int | None], pool: _DiskPool) -> str | None:
     known = [size for size in sizes if size is not None]
     # If a copy's size is unknown, use the node's disk usage as an upper bound.
     need = sum(known) if len(known) == len(sizes) else max(node.disk_used_bytes or 0, sum(known))
-    total = pool.total - (node.disk_total_bytes or 0)
-    used = pool.used - (node.disk_used_bytes or 0) + need
+    total, used = pool.total, pool.used + need
+    if node.name in pool.names:
+        total, used = total - (node.disk_total_bytes or 0), used - (node.disk_used_bytes or 0)
     if not total:
         return None  # the dry run finds out whether the only node of a tier can be evacuated
     if used / total > _DISK_USED_MAX:
@@ -198,7 +239,7 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
     rule then blocks if a replica could not be reassigned, or if the node would exceed the flood stage. On a single data
     node, it blocks above the high watermark if the target version starts to enforce that watermark there. It
     warns if the disk already prevents writes or new indices, because Kibana and Dashboards then cannot start after an
-    upgrade.
+    upgrade. A node in a tier that the task does not touch only causes a warning.
     """
     settings = rule_input.observation.settings
     settings = replace(settings, transient={}) if rule_input.downtime else settings
@@ -219,8 +260,7 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
             after = _check_disk_after_restart(rule_input, node, settings)
             yield from (finding for finding in after if existing is None or finding.severity is Severity.BLOCK)
             continue
-        returns = rule_input.node is None or (rule_input.node.name == node.name and rule_input.strategy.keeps_data)
-        yield (blocks if returns else warns)(
+        yield (blocks if _must_accept_replicas(rule_input, node.name) else warns)(
             node.name,
             reason="the disk is above the low watermark, so the node accepts no replicas"
             if free is not None and needed is not None
@@ -229,6 +269,15 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
             remedy=f"add a data node; or, if the disk is large enough, raise {WATERMARK_LOW} and the higher "
             "watermarks; or delete unneeded indices",
         )
+
+
+def _must_accept_replicas(rule_input: RuleInput, name: str) -> bool:
+    """Return whether the task depends on this node's disk. It does not if it stops only nodes of other tiers."""
+    if rule_input.node is not None:
+        return rule_input.node.name == name and rule_input.strategy.keeps_data
+    find_member = rule_input.observation.find_node
+    tiers = {node.name: get_tier_rank(node, find_member(node.name)) for node in rule_input.cluster.nodes}
+    return name not in tiers or any(tiers[node.name] == tiers[name] for node in rule_input.nodes_to_stop)
 
 
 def _is_above_watermark(node: ObservedNode, watermark: _Watermark, settings: ClusterSettings) -> bool:

@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from shardlift.messages.formatting import format_names, pluralize
 from shardlift.model import EngineKind, Finding, Node
 from shardlift.planning.plan.votes import count_stoppable_masters
+from shardlift.planning.role_holders import COORDINATING, find_service_holders, find_tier_holders
+from shardlift.planning.role_usage import find_role_usage
 from shardlift.planning.roles import TIERS, get_expected_masters, get_tier_rank, is_master_eligible
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
@@ -90,8 +92,9 @@ def _report_too_many_nodes_down(rule_input: RuleInput, subject: str, evidence: s
 def tier_order(rule_input: RuleInput) -> Iterator[Finding]:
     """Colder tiers go first: frozen, cold, warm, hot, other data, no data.
 
-    Lifecycle policies move data to colder nodes, and a shard cannot relocate to an older node. Master-eligible nodes
-    follow all others, again by tier. Nodes under repair go first, and the elected master goes last.
+    Lifecycle policies move data to colder nodes, and a shard cannot relocate to an older node. A node with several
+    tier roles belongs to the warmest, unless an attribute such as `box_type: warm` names its tier. Master-eligible
+    nodes follow all others, again by tier. Nodes under repair go first, and the elected master goes last.
     """
     observation = rule_input.observation
     placed = {
@@ -199,24 +202,48 @@ def no_shared_shards(rule_input: RuleInput) -> Iterator[Finding]:
 def tier_stays(rule_input: RuleInput) -> Iterator[Finding]:
     """No batch contains all nodes of a data tier.
 
-    A tier with one node causes a warning, because its data is unavailable during the restart, or must be relocated to
-    another tier.
+    A tier is a role such as `data_warm`, or a node attribute with the value `hot`, `warm`, `cold` or `frozen`. A tier
+    with one node causes a warning, because its data is unavailable during the restart, or must be relocated to another
+    tier.
     """
-    members = rule_input.observation.members
-    nodes_by_role: dict[str, set[str]] = {}
-    for member in rule_input.observation.nodes:
-        for role in member.roles:
-            if role == "data" or role.startswith("data_"):
-                nodes_by_role.setdefault(role, set()).add(member.name)
+    tiers = find_tier_holders(rule_input)
     for batch in _iter_batches(rule_input):
-        roles = {role for node in batch.healthy_nodes if node.name in members for role in members[node.name].roles}
-        for role in sorted(roles & nodes_by_role.keys()):
-            if nodes_by_role[role] <= batch.names:
-                report = warns if len(batch.nodes) == 1 else blocks
-                yield report(
+        for tier, names in tiers.items():
+            if names <= batch.names:
+                yield (warns if len(batch.nodes) == 1 else blocks)(
                     str(batch),
-                    reason=f"no node with the role {role} would be running at that point",
-                    evidence=f"nodes with this role: {format_names(sorted(nodes_by_role[role]))}",
-                    remedy=f"add a node with the role {role}"
+                    reason=f"no node with {tier} would be running at that point",
+                    evidence=f"nodes of this tier: {format_names(sorted(names))}",
+                    remedy=f"add a node with {tier}"
                     + (", or put these nodes into different batches" if len(batch.nodes) > 1 else ""),
+                )
+
+
+@rule(RuleStage.BATCHES, mode=RestartMode.ROLLING)
+def role_stays(rule_input: RuleInput) -> Iterator[Finding]:
+    """No batch contains all nodes with a role such as `ingest`, or all coordinating-only nodes.
+
+    The other roles are `ml`, `transform`, `remote_cluster_client`, and OpenSearch's `search` and `warm`. Shardlift
+    splits such a batch. If only one node has a role that the cluster uses, the rule warns and reports what fails while
+    that node is down. Without an ingest node, every write that uses a pipeline fails, whichever node receives it.
+    """
+    services = find_service_holders(rule_input)
+    for batch in _iter_batches(rule_input):
+        for role, names in services.items():
+            if not names <= batch.names or names <= batch.down:
+                continue
+            kind = f"{role} node" if role == COORDINATING else f"node with the role {role}"
+            if len(names) > 1:
+                yield blocks(
+                    str(batch),
+                    reason=f"no {kind} would be running at that point",
+                    evidence=f"the batch contains all of them: {format_names(sorted(names))}",
+                    remedy="put these nodes into different batches",
+                )
+            elif usage := find_role_usage(rule_input.observation, role):
+                yield warns(
+                    min(names),
+                    reason=f"this is the only {kind}; while it is down, {usage.effect}",
+                    evidence=usage.evidence,
+                    remedy=f"add a second {kind}, or {usage.workaround}",
                 )

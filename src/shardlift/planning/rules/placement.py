@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from dataclasses import replace
+from collections.abc import Callable, Collection, Iterator, Sequence
 
 from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import request
@@ -24,19 +23,12 @@ from shardlift.planning.advice.remedy_requests import (
     format_settings_reset,
     format_settings_update,
 )
+from shardlift.planning.allocation.eligibility import find_eligible_nodes, has_lifecycle_policy
 from shardlift.planning.allocation.limits import parse_list_setting
 from shardlift.planning.roles import get_expected_data_nodes
 from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
 
-_SHARDS_MAX = "cluster.max_shards_per_node"
-_SHARDS_MAX_DEFAULT = 1000
-_CLUSTER_SHARDS_MAX = "cluster.routing.allocation.total_shards_limit"  # OpenSearch only
-_INDEX_SHARDS = 2  # one primary and its replica
-_MIGRATION_SHARDS = 10  # a migration of saved objects creates several indices
-_NEW_SHARDS_MIN = 100  # headroom for one night's rollovers
-_LIMIT_GROUP = "index.shard_limit.group"
-_FIRST_SHARDS_MAX = Version(7, 0, 0)  # 6.8 only logs a message when the limit is exceeded
 _FIRST_DANGLING = Version(7, 9, 0)
 _COPIES_LEFT_MIN = 2  # the loss of one more node then loses no data
 _WARM = Version(3, 0, 0)
@@ -49,6 +41,9 @@ def copies_fit(rule_input: RuleInput) -> Iterator[Finding]:
     Two copies cannot share a node. A spare node counts. For `auto_expand_replicas`, only the lower bound counts.
     Replacements and zone changes have no other strategy, so two copies on the other nodes are enough for them. The
     engine rebuilds the rest when the node rejoins.
+
+    An index is exempt if its tier or filters keep it off all evacuated nodes. If they leave too few nodes for a
+    replica, `drain_can_end` warns instead.
     """
     room = count_evacuation_targets(rule_input)
     for index in list_overreplicated_indices(rule_input):
@@ -62,7 +57,11 @@ def copies_fit(rule_input: RuleInput) -> Iterator[Finding]:
                 f"with {pluralize(len(get_expected_data_nodes(rule_input)), 'data node')}"
             ),
             remedy=f"add a data node{rule_input.suggest_strategy(Strategy.IN_PLACE)}"
-            + (advise(", or {}", format_replica_removal(index, room - 1)) if room > 0 else ""),
+            + (
+                advise(", or {}", format_replica_removal(index, room - 1))
+                if room > 0 and not has_lifecycle_policy(index)
+                else ""
+            ),
         )
 
 
@@ -76,7 +75,38 @@ def list_overreplicated_indices(rule_input: RuleInput) -> list[ObservedIndex]:
         rule_input.kind is not TaskKind.UPGRADING and room >= _COPIES_LEFT_MIN
     ):
         return []
-    return [index for index in rule_input.observation.indices if index.primaries and get_min_replicas(index) + 1 > room]
+    indices = [index for index in rule_input.observation.indices if index.primaries and get_min_replicas(index) >= room]
+    evacuated = get_expected_data_nodes(rule_input).intersection(node.name for node in rule_input.nodes_to_stop)
+    return list_short_indices(rule_input, indices, evacuated, lambda index: get_min_replicas(index) + 1)
+
+
+def list_short_indices(
+    rule_input: RuleInput,
+    indices: Sequence[ObservedIndex],
+    stopping: Collection[str],
+    get_copies: Callable[[ObservedIndex], int],
+) -> list[ObservedIndex]:
+    """Return the indices that lack one of the required copies while one of the `stopping` nodes is down.
+
+    Only an evacuation replaces a copy, and only on another node that can hold the index. A missing data node is assumed
+    to be such a node, because its attributes are unknown.
+    """
+    if not indices:
+        return []
+    observation = rule_input.observation
+    eligible = find_eligible_nodes(observation)
+    missing = get_expected_data_nodes(rule_input) - observation.members.keys()
+    held = {copy.index for name in stopping for copy in observation.get_node_copies(name)}
+    spares = rule_input.spare_names
+
+    def is_short(index: ObservedIndex) -> bool:
+        nodes = (eligible[index.name] | missing) - spares
+        if index.name not in held and nodes.isdisjoint(stopping):
+            return False
+        room = len(nodes) - (rule_input.strategy is not Strategy.SURGE)
+        return not rule_input.strategy.needs_evacuation or get_copies(index) > room
+
+    return [index for index in indices if is_short(index)]
 
 
 def count_evacuation_targets(rule_input: RuleInput) -> int:
@@ -159,92 +189,6 @@ def closed_indices_replicated(rule_input: RuleInput) -> Iterator[Finding]:
                     format_index_deletion(index.name),
                 ),
             )
-
-
-@rule(RuleStage.PLAN)
-def shard_limit_room(rule_input: RuleInput) -> Iterator[Finding]:
-    """The cluster stays within `cluster.max_shards_per_node` while one node is down.
-
-    Above that limit, no index can be created, so rollovers fail and clients lose writes. Elasticsearch 6.8 only logs a
-    message, so there the rule warns, unless the limit would still be exceeded after the upgrade. With `--downtime`, all
-    nodes count, but a transient limit does not. The rule also warns if the limit leaves no room for a new index after
-    the task, or fewer than 10 shards for the migration of Kibana or Dashboards.
-    """
-    settings = (
-        replace(rule_input.observation.settings, transient={})
-        if rule_input.downtime
-        else rule_input.observation.settings
-    )
-    target = rule_input.image
-    all_nodes = len(get_expected_data_nodes(rule_input))
-    nodes = all_nodes if rule_input.downtime else count_evacuation_targets(rule_input)
-    if nodes < 1:
-        return  # reported by data_nodes_minimum
-    value = settings.get_effective_value(_SHARDS_MAX) or str(_SHARDS_MAX_DEFAULT)
-    shards = sum(
-        index.primaries * (index.replicas + 1)
-        for index in rule_input.observation.indices
-        if not index.closed and index.settings.get(_LIMIT_GROUP) != "frozen"  # those have a limit of their own
-    )
-    if value.startswith("-") or (value.isdecimal() and int(value) * nodes >= shards):
-        yield from _find_exhausted_limit(rule_input, shards)
-        return
-    enforced = all(
-        node.engine is EngineKind.OPENSEARCH or node.version >= _FIRST_SHARDS_MAX
-        for node in rule_input.observation.nodes
-    )
-    lasting = not value.isdecimal() or int(value) * all_nodes < shards
-    enforced |= lasting and (target.engine is EngineKind.OPENSEARCH or target.version >= _FIRST_SHARDS_MAX)
-    report = blocks if enforced else warns
-    cleared = " without the transient value" * (
-        rule_input.downtime and _SHARDS_MAX in rule_input.observation.settings.transient
-    )
-    enough = format_settings_update(settings, {_SHARDS_MAX: _suggest_limit(shards, nodes)})
-    yield report(
-        reason=f"{'after the restart' if rule_input.downtime else 'while a node is down'}, the cluster exceeds its "
-        "shard limit, and no index can be created",
-        evidence=f"{shards} shards of open indices on {nodes} data nodes, {_SHARDS_MAX} is {value}{cleared}",
-        remedy=advise("{}, which leaves room for new indices; or add a data node; or delete unneeded indices", enough),
-    )
-
-
-def _suggest_limit(shards: int, nodes: int) -> int:
-    return -(-(shards + max(shards // 10, _NEW_SHARDS_MIN)) // nodes)
-
-
-def _find_exhausted_limit(rule_input: RuleInput, shards: int) -> Iterator[Finding]:
-    """Warn if the shard limit leaves too little headroom after the task.
-
-    Transient limits are ignored for a full-cluster restart, which clears them.
-    """
-    observation = rule_input.observation
-    target = rule_input.image
-    if target.engine is EngineKind.ELASTICSEARCH and target.version < _FIRST_SHARDS_MAX:
-        return
-    after = replace(observation.settings, transient={}) if rule_input.downtime else observation.settings
-    values = {
-        _SHARDS_MAX: after.get_effective_value(_SHARDS_MAX) or str(_SHARDS_MAX_DEFAULT),
-        _CLUSTER_SHARDS_MAX: after.get_effective_value(_CLUSTER_SHARDS_MAX) or "-1",
-    }
-    nodes = {_SHARDS_MAX: len(get_expected_data_nodes(rule_input)), _CLUSTER_SHARDS_MAX: 1}
-    totals = {key: int(value) * nodes[key] for key, value in values.items() if value.isdecimal()}
-    needed = (
-        _MIGRATION_SHARDS if any(index.name.startswith(".kibana") for index in observation.indices) else _INDEX_SHARDS
-    )
-    if not totals or min(totals.values()) >= shards + needed:
-        return
-    key = min(totals, key=totals.__getitem__)
-    cleared = " without the transient value" if rule_input.downtime and key in observation.settings.transient else ""
-    # One request raises both limits, because OpenSearch rejects a node limit above the cluster limit.
-    raised = {
-        setting: limit for setting in totals if (limit := _suggest_limit(shards, nodes[setting])) > int(values[setting])
-    }
-    yield warns(
-        reason="the shard limit leaves too little room for new indices; applications such as Kibana and Dashboards "
-        "may fail to start",
-        evidence=f"{shards} of {totals[key]} shards are in use, {key} is {values[key]}{cleared}",
-        remedy=advise("{}; or delete unneeded indices", format_settings_update(after, raised)),
-    )
 
 
 @rule(RuleStage.PLAN)

@@ -13,11 +13,15 @@ from shardlift.model import (
     ClusterSettings,
     Finding,
     ForcedZones,
-    ObservedIndex,
-    ObservedNode,
+    Observation,
     get_forced_awareness_key,
 )
 from shardlift.planning.advice.remedy_requests import format_replica_removal
+from shardlift.planning.allocation.eligibility import (
+    count_allocatable_copies,
+    find_eligible_nodes,
+    has_lifecycle_policy,
+)
 from shardlift.planning.allocation.limits import parse_list_setting
 from shardlift.planning.roles import get_expected_data_nodes
 from shardlift.planning.rules.placement import get_min_replicas
@@ -71,24 +75,26 @@ def should_enable_awareness(rule_input: RuleInput) -> bool:
     return _can_enable_awareness(rule_input) and _find_awareness_problem(rule_input) is None
 
 
-def find_zone_spread_problem(
-    nodes: Iterable[ObservedNode], indices: Iterable[ObservedIndex], attribute: str
-) -> str | None:
+def find_zone_spread_problem(observation: Observation, attribute: str) -> str | None:
     """Return the reason why the engine cannot spread shard copies over the nodes' zones, or None."""
-    data = [node for node in nodes if node.is_data_node]
+    data = [node for node in observation.nodes if node.is_data_node]
     zones = Counter(node.attributes[attribute] for node in data if attribute in node.attributes)
     if len(zones) <= 1:
         return f"data nodes are only in {format_names(sorted(zones)) or 'no zone'}"
     without = [node.name for node in data if attribute not in node.attributes]
     if without:
         return f"{format_names(without)} would receive no shards without a zone"
-    for index in indices:
+    eligible = find_eligible_nodes(observation)
+    by_zone = {
+        names: Counter(observation.members[name].attributes.get(attribute, "") for name in names)
+        for names in set(eligible.values())
+    }
+    for index in observation.indices:
         copies = get_min_replicas(index) + 1
-        if index.primaries and _count_allocatable_copies(copies, zones, ()) < min(copies, len(data)):
-            return (
-                f"only {_count_allocatable_copies(copies, zones, ())} of {copies} copies "
-                f"of each shard of {index.name} can be allocated"
-            )
+        names = eligible[index.name]
+        room = count_allocatable_copies(copies, by_zone[names], zones)
+        if index.primaries and room < min(copies, len(names)):
+            return f"only {room} of {copies} copies of each shard of {index.name} can be allocated"
     return None
 
 
@@ -102,11 +108,11 @@ def _find_awareness_problem(rule_input: RuleInput) -> str | None:
     """Return the reason why shard copies could not be spread over the nodes' new zones, or None."""
     attribute = rule_input.zone_attribute
     zones = rule_input.to_zones
-    later = (
+    later = tuple(
         replace(node, attributes={**node.attributes, attribute: zones[node.name]}) if node.name in zones else node
         for node in rule_input.observation.nodes
     )
-    return find_zone_spread_problem(later, rule_input.observation.indices, attribute)
+    return find_zone_spread_problem(replace(rule_input.observation, nodes=later), attribute)
 
 
 def _warn_about_awareness(rule_input: RuleInput) -> Finding:
@@ -131,8 +137,9 @@ def zone_ceiling(rule_input: RuleInput) -> Iterator[Finding]:
     """After a zone change, every shard copy can be allocated.
 
     With awareness, a zone holds at most ceil(copies / zones) copies of a shard, and forced zones count even without
-    nodes. The rule warns if the task changes the forced zones or enables awareness. If another tool manages these
-    settings, update it with the new values. It also warns that a node keeps its other awareness attributes.
+    nodes. Only the nodes that match an index's tier and filters can hold it. The rule warns if the task changes the
+    forced zones or enables awareness. If another tool manages these settings, update it with the new values. It also
+    warns that a node keeps its other awareness attributes.
 
     With the OpenSearch setting `awareness.balance`, a new index's number of copies must be a multiple of the number of
     forced zones. The rule blocks if an index like the current ones could not be created after the task.
@@ -151,18 +158,29 @@ def zone_ceiling(rule_input: RuleInput) -> Iterator[Finding]:
     after = _count_nodes_by_zone(rule_input, rule_input.to_zones)
     change = plan_forced_zones(rule_input)
     final = forced if change is None else change.get_final_zones(forced, after)
+    eligible = find_eligible_nodes(rule_input.observation)
+    missing = get_expected_data_nodes(rule_input) - rule_input.observation.members.keys()
+    by_zone = {
+        names: [_count_nodes_by_zone(rule_input, moves, names | missing) for moves in ({}, rule_input.to_zones)]
+        for names in set(eligible.values())
+    }
     for index in rule_input.observation.indices:
         copies = get_min_replicas(index) + 1
-        room = _count_allocatable_copies(copies, after, final)
-        if not index.primaries or room >= min(copies, _count_allocatable_copies(copies, before, forced)):
+        own_before, own_after = by_zone[eligible[index.name]]
+        room = count_allocatable_copies(copies, own_after, (*after, *final))
+        if not index.primaries or room >= min(copies, count_allocatable_copies(copies, own_before, (*before, *forced))):
             continue
         zones = len(after.keys() | {*final})
+        remedy = "move to a zone with enough nodes"
         yield blocks(
             index.name,
             reason=f"after the move, only {room} of {copies} copies of each shard can be allocated",
             evidence=f"each of {zones} zones (including forced ones) holds {-(-copies // zones)} of {copies} copies; "
-            f"data nodes will be in {format_names(sorted(after))}",
-            remedy=advise("move to a zone with enough nodes, or {}", format_replica_removal(index, max(room - 1, 0))),
+            f"{'data nodes' if own_after == after else 'the nodes that can hold it'} will be in "
+            f"{format_names(sorted(own_after))}",
+            remedy=remedy
+            if has_lifecycle_policy(index)
+            else advise("{}, or {}", remedy, format_replica_removal(index, max(room - 1, 0))),
         )
     yield from _check_auto_expanded_indices(rule_input, after, final)
     if change is not None:
@@ -187,7 +205,7 @@ def _check_auto_expanded_indices(
     `nodes` counts data nodes per zone after the move.
     """
     names = [index.name for index in rule_input.observation.indices if index.is_auto_expanded_to_all]
-    room = _count_allocatable_copies(nodes.total(), nodes, forced)
+    room = count_allocatable_copies(nodes.total(), nodes, forced)
     if (
         names
         and room < nodes.total()
@@ -214,17 +232,14 @@ def _check_other_awareness_attributes(rule_input: RuleInput) -> Iterator[Finding
             )
 
 
-def _count_nodes_by_zone(rule_input: RuleInput, to_zones: Mapping[str, str]) -> Counter[str]:
-    """Count the data nodes in each zone. A missing node is counted in its last known zone."""
+def _count_nodes_by_zone(
+    rule_input: RuleInput, to_zones: Mapping[str, str], names: Iterable[str] | None = None
+) -> Counter[str]:
+    """Count these nodes, or all data nodes, in each zone. A missing node is counted in its last known zone."""
     zone = {node.name: node.zone for node in rule_input.cluster.nodes}
     attribute = rule_input.zone_attribute
     zone |= {
         node.name: node.attributes[attribute] for node in rule_input.observation.nodes if node.attributes.get(attribute)
     }
-    return Counter(to_zones.get(name, zone[name]) for name in get_expected_data_nodes(rule_input) if name in zone)
-
-
-def _count_allocatable_copies(copies: int, nodes: Mapping[str, int], forced: Iterable[str]) -> int:
-    """Return how many copies of one shard can be allocated under zone awareness."""
-    ceiling = -(-copies // max(len(nodes.keys() | {*forced}), 1))
-    return sum(min(count, ceiling) for count in nodes.values())
+    counted = get_expected_data_nodes(rule_input) if names is None else names
+    return Counter(to_zones.get(name, zone[name]) for name in counted if name in zone)

@@ -1,0 +1,71 @@
+"""The nodes that can hold each index, according to their roles and the index's allocation filters and tiers."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+
+from shardlift.model import ClusterSettings, Observation, ObservedIndex
+from shardlift.model.cluster_objects import ILM_POLICY
+from shardlift.planning.allocation.deciders import is_eligible_node
+from shardlift.planning.allocation.state import build_allocation_state
+
+_PLACEMENT_SETTINGS = (
+    *(f"index.routing.allocation.{kind}." for kind in ("require", "include", "exclude")),
+    "index.store.type",
+    "index.store.snapshot.partial",
+)
+_SHRINK_PIN = "index.routing.allocation.require._id"
+
+
+def find_eligible_nodes(observation: Observation) -> Mapping[str, frozenset[str]]:
+    """Return the names of the responding nodes that can hold each index, by index name.
+
+    Temporary restrictions do not count: cluster-wide filters, and a lifecycle policy's pin for a shrink.
+    """
+    if not observation.nodes:
+        return {index.name: frozenset() for index in observation.indices}
+    indices = remove_shrink_pins(observation.indices)
+    placements = [
+        tuple(item for item in index.settings.items() if item[0].startswith(_PLACEMENT_SETTINGS)) for index in indices
+    ]
+    samples = dict(zip(placements, indices, strict=True))  # thousands of indices have only a few placements
+    bare = replace(observation, indices=tuple(samples.values()), shards=(), settings=ClusterSettings())
+    state = build_allocation_state(bare, (), observation.nodes[0].release)
+    eligible = {
+        placement: frozenset(
+            name
+            for name, node in state.nodes.items()
+            if is_eligible_node(state, state.indices[index.name].constraints, node)
+        )
+        for placement, index in samples.items()
+    }
+    return {index.name: eligible[placement] for index, placement in zip(indices, placements, strict=True)}
+
+
+def has_lifecycle_policy(index: ObservedIndex) -> bool:
+    return bool(index.settings.get(ILM_POLICY))
+
+
+def has_shrink_pin(index: ObservedIndex) -> bool:
+    """Return whether a lifecycle policy has pinned the index to one node, until it has shrunk the index."""
+    return has_lifecycle_policy(index) and bool(index.settings.get(_SHRINK_PIN))
+
+
+def remove_shrink_pins(indices: Iterable[ObservedIndex]) -> tuple[ObservedIndex, ...]:
+    """Return the indices without the pins of lifecycle policies, because a task waits for those to end."""
+    return tuple(
+        replace(index, settings={**index.settings, _SHRINK_PIN: ""}) if has_shrink_pin(index) else index
+        for index in indices
+    )
+
+
+def count_allocatable_copies(copies: int, nodes: Counter[str], other_zones: Iterable[str]) -> int:
+    """Return how many copies of one shard can be allocated under zone awareness.
+
+    `nodes`: the number of eligible nodes in each zone.
+    `other_zones`: the forced zones, and those of other data nodes. They lower each zone's share too.
+    """
+    ceiling = -(-copies // max(len(nodes.keys() | {*other_zones}), 1))
+    return sum(min(count, ceiling) for count in nodes.values())
