@@ -8,12 +8,12 @@ from collections.abc import Callable
 from datetime import datetime
 from functools import partial
 
-from shardlift.model import Cluster, ClusterStatus, Image, InstanceType, Node, Strategy
+from shardlift.model import Cluster, ClusterStatus, EngineKind, Image, InstanceType, Node, Strategy
 from shardlift.simulator.builder import build_world, make_sim_image
 from shardlift.simulator.entities import IndexSpec
 from shardlift.simulator.world import SimWorld
 from shardlift.timing.clock import Clock
-from trials.scenario import ScenarioIndex, TrialScenario
+from trials.scenario import ScenarioIndex, TrialScenario, flip_coin, has_policy
 
 PROJECT = "trial"
 
@@ -21,6 +21,17 @@ PROJECT = "trial"
 OLD = make_sim_image("2.19.4")
 TARGET = make_sim_image("3.4.0")
 IMAGES = (OLD, TARGET)
+_ILM_IMAGES = tuple(make_sim_image(version, EngineKind.ELASTICSEARCH) for version in ("8.19.4", "9.1.4"))
+
+
+def has_ilm(seed: int) -> bool:
+    """Return whether the trial runs Elasticsearch for its policy. ISM would be idle for most of an upgrade."""
+    return has_policy(seed) and flip_coin(random.Random(seed ^ 0xE5), 2 / 3)  # noqa: S311  (seeded for reproducibility)
+
+
+def choose_images(seed: int) -> tuple[Image, ...]:
+    """Return the images from which and to which a trial upgrades."""
+    return _ILM_IMAGES if has_ilm(seed) else IMAGES
 
 
 def build_cluster_record(scenario: TrialScenario, now: Callable[[], datetime], image: Image = OLD) -> Cluster:
@@ -33,7 +44,7 @@ def build_cluster_record(scenario: TrialScenario, now: Callable[[], datetime], i
             cluster_id=cluster_id,
             name=f"node-{at}",
             instance_type=_get_instance_type(spec.roles),
-            roles=spec.roles,
+            roles=_translate_roles(spec.roles, image.engine),
             zone=spec.zone,
             address=f"127.77.0.{at}",
             http_port=9200,
@@ -94,6 +105,11 @@ def _build_index_settings(index: ScenarioIndex) -> dict[str, str]:
     settings = {} if index.expand == "false" else {"index.auto_expand_replicas": index.expand}
     settings |= {"index.routing.allocation.exclude._name": index.not_on} if index.not_on else {}
     return settings | ({"index.replication.type": "SEGMENT"} if index.segments else {})
+
+
+def _translate_roles(roles: tuple[str, ...], engine: EngineKind) -> tuple[str, ...]:
+    is_elasticsearch = engine is EngineKind.ELASTICSEARCH
+    return tuple("master" if is_elasticsearch and role == "cluster_manager" else role for role in roles)
 
 
 def _get_instance_type(roles: tuple[str, ...]) -> InstanceType:

@@ -9,8 +9,7 @@ from shardlift.model import Strategy
 from shardlift.service.service import Service
 from shardlift.simulator.interceptors import Interceptor
 from shardlift.simulator.reverting_driver import RevertingDriver
-from trials.cluster import OLD, TARGET
-from trials.scenario import Rest, generate_scenario, has_ailments, has_delays, has_only_delays
+from trials.scenario import Rest, generate_scenario, has_ailments, has_delays, has_only_delays, has_only_policy
 from trials.trial import Trial
 
 FIRST_REVERT_SEED = 3_000_000
@@ -29,12 +28,13 @@ class RevertTrial(Trial):
         scenario = replace(generate_scenario(seed), move=None, must_succeed=False)
         if scenario.strategy is Strategy.SURGE:
             scenario = replace(scenario, strategy=Strategy.AUTO)
-        self._predictable = has_only_delays(seed) or bool(seed % 2 and not (has_ailments(seed) or has_delays(seed)))
+        self._is_only_delayed = has_only_delays(seed) or has_only_policy(seed)
+        self._predictable = self._is_only_delayed or bool(seed % 2 and not (has_ailments(seed) or has_delays(seed)))
         if self._predictable:
             scenario = replace(scenario, faults=(), rest=Rest())
         super().__init__(scenario, home, template)
         self._broken = self.rng.choice(list(self.world.nodes.values()))
-        self._broken.fails_with, self._fails_early = TARGET.id, self.rng.random() < 3 / 4
+        self._broken.fails_with, self._fails_early = self.images[-1].id, self.rng.random() < 3 / 4
         self.world.on_event = self._handle_event
         self._reverted = False
         when = "before" if self._fails_early else "after"
@@ -55,7 +55,7 @@ class RevertTrial(Trial):
 
     async def _run_scenario(self, service: Service) -> str:
         outcome = await super()._run_scenario(service)
-        if has_only_delays(self.scenario.seed) and (self.retries > 1 or outcome not in {"SUCCESS", "refused"}):
+        if self._is_only_delayed and (self.retries > 1 or outcome not in {"SUCCESS", "refused"}):
             self.invariants.report_violation(f"delays make the task {outcome} after {self.retries} failures")
         return f"{outcome} after a revert" if self._reverted else outcome
 
@@ -72,10 +72,12 @@ class RevertTrial(Trial):
         still have the target version.
         """
         node = self._broken
-        self._reverted = node.up and node.image_id == OLD.id
+        self._reverted = node.up and node.image_id == self.images[0].id
         if not self._predictable or self._reverted:
             return
-        if self._fails_early and any(other.up and other.image_id == OLD.id for other in self.world.nodes.values()):
+        if self._fails_early and any(
+            other.up and other.image_id == self.images[0].id for other in self.world.nodes.values()
+        ):
             self.invariants.report_violation(f"{node.name} is down, although its old version could start")
-        elif node.image_id != TARGET.id:
+        elif node.image_id != self.images[-1].id:
             self.invariants.report_violation(f"{node.name} is left with an old version that cannot start")

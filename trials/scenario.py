@@ -30,6 +30,7 @@ _FIRST_AILMENT_SEED = 500_000
 _FIRST_DELAY_SEED = 250_000  # in each half of a kind's seeds
 _FIRST_BLOCKED_STOP_SEED = 100_000  # in the seeds of each kind
 _FIRST_RETURNING_NODE_SEED = 125_000
+_POLICY_PERIOD, _FIRST_POLICY_SEED = 25_000, 20_000  # the last fifth of each range above
 _ABSENCE_S = (3.0, 120.0)
 _EXTRA_MASTER = "trial-spare-master"
 _MOVES = (
@@ -244,6 +245,16 @@ def has_only_returning_node(seed: int) -> bool:
     return _FIRST_RETURNING_NODE_SEED <= seed < _FIRST_DELAY_SEED
 
 
+def has_policy(seed: int) -> bool:
+    """Return whether the trial also has the log indices of `trials.policies`."""
+    return seed % _POLICY_PERIOD >= _FIRST_POLICY_SEED
+
+
+def has_only_policy(seed: int) -> bool:
+    """Return whether the policy is the trial's only disturbance, so that it must succeed."""
+    return has_policy(seed) and seed % _SEEDS_PER_KIND < _FIRST_BLOCKED_STOP_SEED and seed % 3 != 0
+
+
 def generate_scenario(seed: int) -> TrialScenario:
     """Generate the scenario for a seed. The result for a given seed must never change."""
     rng = random.Random(seed)  # noqa: S311  (seeded for reproducibility)
@@ -276,7 +287,7 @@ def generate_scenario(seed: int) -> TrialScenario:
     scenario = replace(scenario, faults=_add_index_fault(seed, names, _add_extra_fault(seed, names, scenario.faults)))
     has_only_mild_ailments = has_ailments(seed) and not has_delays(seed) and seed < _SEEDS_PER_KIND and seed % 2 == 0
     has_only_blocked_stops = has_blocked_stops(seed) and seed < _SEEDS_PER_KIND and seed % 2 == 0
-    if has_only_mild_ailments or has_only_delays(seed) or has_only_blocked_stops:
+    if has_only_mild_ailments or has_only_delays(seed) or has_only_blocked_stops or has_only_policy(seed):
         scenario = replace(scenario, faults=(), kills=(), rest=Rest(), abort_at_s=None, must_succeed=True)
     scenario = _convert_to_zone_migration(scenario) if moves else scenario
     if has_only_returning_node(seed):

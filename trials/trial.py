@@ -31,11 +31,12 @@ from shardlift.store.sync_connection import NullConnectionHooks, SynchronousConn
 from shardlift.store.tables import cluster
 from trials.ailments import AilmentInjector
 from trials.blocked_stops import StopBlocker
-from trials.cluster import IMAGES, OLD, PROJECT, TARGET, build_cluster_record, build_simulated_cluster
+from trials.cluster import PROJECT, build_cluster_record, build_simulated_cluster, choose_images
 from trials.delays import DelayInjector
 from trials.faults import inject_faults
 from trials.interceptors import TrialInterceptor
 from trials.invariants import Invariants
+from trials.policies import LogSeries
 from trials.process import SimulatedProcess, create_process_task
 from trials.scenario import (
     TrialScenario,
@@ -44,12 +45,14 @@ from trials.scenario import (
     has_delays,
     has_only_delays,
     has_only_returning_node,
+    has_policy,
 )
 from trials.snapshot_offers import SnapshotOfferChecker
 from trials.virtual_time import VirtualClock
 
 _TRIAL_TIMEOUT_S = 2 * 3600.0
 _SLOW_TIME_FACTOR = 5  # for the time limit of a trial in which most requests are slow
+_POLICY_TIME_FACTOR = 8  # a merge or a pinned index may delay each node
 _POLL_INTERVAL_S = 10.0
 _REQUEST_S = 1.0  # a prompt first request ends before any ailment begins
 _REPAIR_S = 20.0
@@ -92,13 +95,13 @@ class Trial:
     """One run of a scenario.
 
     `home`: an existing directory for the trial's files.
-    `images`: the available images. The cluster starts with the first.
+    `images`: the available images. The cluster starts with the first. By default, the seed selects them.
     """
 
     interceptor_type = TrialInterceptor
 
-    def __init__(self, scenario: TrialScenario, home: Path, template: Path, images: tuple[Image, ...] = IMAGES) -> None:
-        self.images = images
+    def __init__(self, scenario: TrialScenario, home: Path, template: Path, images: tuple[Image, ...] = ()) -> None:
+        self.images = images = images or choose_images(scenario.seed)
         self.scenario = scenario
         self.rng = random.Random(scenario.seed ^ 0x5EED)  # noqa: S311  (seeded for reproducibility)
         self.path = home / f"trial-{scenario.seed}.db"
@@ -106,7 +109,7 @@ class Trial:
         self.clock = VirtualClock()
         self.cluster = build_cluster_record(scenario, self.clock.now, images[0])
         self.world: SimWorld = build_simulated_cluster(scenario, self.cluster, self.clock)
-        self.invariants = Invariants(self.world, self.clock, self.path, str((OLD if scenario.move else TARGET).version))
+        self.invariants = Invariants(self.world, self.clock, self.path, str(images[0 if scenario.move else -1].version))
         self.invariants.expected = {(layer, key): value for layer, key, value in scenario.settings}
         self.invariants.moves.must_cancel = has_only_returning_node(scenario.seed)
         self.world.on_event = self.invariants.handle_event
@@ -133,6 +136,10 @@ class Trial:
         if has_blocked_stops(scenario.seed):
             self._stop_blocker = StopBlocker(self, scenario.seed, self._run_in_background)
         self.time_factor = _SLOW_TIME_FACTOR if has_delays(scenario.seed) else 1
+        self.series = None
+        if has_policy(scenario.seed):
+            self.series = LogSeries(self.world, scenario, lambda: self.invariants)
+            self.time_factor *= _POLICY_TIME_FACTOR
         self.violation_event = asyncio.Event()
         self.invariants.on_violation = self.violation_event.set
 
@@ -188,6 +195,8 @@ class Trial:
         service = Service(database, SimBackend(self.world, self.images), self.settings, self.clock, "person")
         await service.store.add_project(PROJECT, "trial", self.clock.now())
         await service.store.add_cluster(self.cluster)
+        if self.series is not None:
+            await self.series.start()
         if has_ailments(seed := self.scenario.seed):
             injector = AilmentInjector(self, service, self.cluster, seed, mild=self.scenario.must_succeed)
             self._run_in_background(injector.run())
@@ -205,20 +214,26 @@ class Trial:
             if not self.invariants.violations:
                 for violation in await snapshot_offers.find_violations(service, self.cluster, self.images[-1]):
                     self.invariants.report_violation(violation)
+            if self.series is not None and not self.invariants.violations:
+                await self._stop_processes()
+                await self.series.check_completion()
             return self._build_result(outcome)
         except Exception as error:  # noqa: BLE001  (reported as this trial's result; other trials continue)
             self.invariants.report_violation(f"{type(error).__name__}: {error}")
             return self._build_result("broken")
         finally:
-            self._is_watched = False
-            for task in self._background:
-                task.cancel()
-            await asyncio.gather(*self._background, return_exceptions=True)
-            for process in self.processes:
-                await process.close()
+            await self._stop_processes()
             await database.close()
             for path in self.path.parent.glob(f"{self.path.name}*"):
                 path.unlink()
+
+    async def _stop_processes(self) -> None:
+        self._is_watched = False
+        for task in self._background:
+            task.cancel()
+        await asyncio.gather(*self._background, return_exceptions=True)
+        while self.processes:
+            await self.processes.pop(0).close()
 
     async def _run_scenario(self, service: Service) -> str:
         """Submit the task, monitor it until it ends, and return the outcome."""
@@ -248,7 +263,10 @@ class Trial:
         try:
             task = await self._create_task(service)
         except RefusedError as error:
-            self.invariants.log_event(f"refused: {'; '.join(str(finding) for finding in error.findings)}")
+            reason = "; ".join(str(finding) for finding in error.findings)
+            self.invariants.log_event(f"refused: {reason}")
+            if self.series is not None:
+                self.series.check_refusal(reason)
             return None
         self.invariants.record_plan(task.plan)
         return task
@@ -263,7 +281,7 @@ class Trial:
         return await service.upgrade(
             UpgradeRequest(
                 cluster_id=self.cluster.id,
-                image=TARGET.id,
+                image=self.images[-1].id,
                 strategy=scenario.strategy,
                 batch_size=scenario.batch_size,
                 policy=self._build_policy(),
@@ -287,6 +305,8 @@ class Trial:
             if task.status is TaskStatus.FAILED and not task.aborting:
                 self.retries += 1
                 self.invariants.log_event(f"FAILED: {task.fail_message}")
+                if self.series is not None:
+                    self.series.check_failed_task(task)
                 if self.scenario.must_succeed:
                     self.invariants.report_violation(f"the task fails instead of waiting: {task.fail_message}")
                 await self._repair_cluster(service)
@@ -389,6 +409,8 @@ class Trial:
         now = f"{row.node} {row.order} {row.name}" if row else task.waiting_for or ""
         if now and now != latest:
             self.invariants.log_event(f"-- {now}")
+        if self.series is not None:
+            self.series.check_advice(task.waiting_for or "")
         return now or latest
 
     def _build_result(self, outcome: str) -> TrialResult:

@@ -69,6 +69,8 @@ class TriggeredFaultTrial(Trial, ABC):
     def _handle_failure(self, what: str, reason: str) -> None:
         """Record that a request was refused or has failed."""
         self.invariants.log_event(f"FAILED {what}: {reason}")
+        if self.series is not None:
+            self.series.check_refusal(reason)
 
     def _handle_step_end(self, event: StepEvent) -> str:
         """Return the event name for the end of a sub-step."""

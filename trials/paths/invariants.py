@@ -17,6 +17,7 @@ from shardlift.store.codec import decode_plan, decode_policy
 from trials.invariants import Invariants
 from trials.paths.hosts import DOWNLOAD, REHEARSE, HostStagingState
 from trials.paths.scenario import PathRequestMode, PathScenario
+from trials.policies import SERIES
 from trials.process import SimulatedProcess
 from trials.virtual_time import VirtualClock
 
@@ -173,5 +174,6 @@ class PathInvariants(Invariants):
         for name, index in indices.items():
             if index is None or not index.is_writable:
                 self.report_violation(f"{name} accepts no writes at the end")
-        if leftovers := sorted(self.world.indices.keys() - {entry.name for entry in indices.values() if entry}):
+        known = {entry.name for entry in indices.values() if entry}
+        if leftovers := sorted(name for name in self.world.indices.keys() - known if SERIES not in name):
             self.report_violation(f"half-built indices are left: {', '.join(leftovers)}")

@@ -8,6 +8,7 @@ from enum import StrEnum
 
 from shardlift.model import EngineKind, Image, Strategy
 from shardlift.simulator.builder import make_sim_image
+from trials.cluster import has_ilm
 from trials.scenario import (
     OUTAGE,
     OUTAGE_S,
@@ -21,6 +22,8 @@ from trials.scenario import (
     has_ailments,
     has_delays,
     has_only_delays,
+    has_only_policy,
+    has_policy,
 )
 
 FIRST_SEED = 1_000_000
@@ -116,10 +119,12 @@ class PathScenario(TrialScenario):
 def generate_path_scenario(seed: int) -> PathScenario:
     """Generate the scenario for a seed. Out of ten seeds, one has no faults and two have only database outages."""
     rng = random.Random(seed)  # noqa: S311  (seeded for reproducibility)
-    no_faults = seed % 10 == 0 or has_only_delays(seed)
+    no_faults = seed % 10 == 0 or has_only_delays(seed) or has_only_policy(seed)
     delayed = seed % 10 in {1, 2} and not no_faults
     all_faults = not (no_faults or delayed)
     images = rng.choice(_PATHS)
+    if has_policy(seed):
+        images = _PATHS[-1] if has_ilm(seed) else _TWO_HOPS
     mode = rng.choice((PathRequestMode.PATH, PathRequestMode.PATH, PathRequestMode.QUEUE, PathRequestMode.SINGLY))
     batches = flip_coin(rng, 0.15)
     hops = len(images) - 1

@@ -35,7 +35,8 @@ def prepare_cluster(world: SimWorld, scenario: RebuildScenario) -> None:
     """Make the indices old, and start ILM and the engine's disk monitor."""
     for node in world.nodes.values():
         node.disk_bytes, node.filler_bytes = _DISK_BYTES, _DISK_BYTES // 5
-    world.surroundings.policies = dict(_POLICIES)
+    world.surroundings.rollover_bytes = min(world.surroundings.rollover_bytes, MIB)  # the disks are small
+    world.surroundings.policies |= _POLICIES
     for kind, spec in zip(scenario.kinds, scenario.indices, strict=True):
         index = world.indices[spec.name]
         index.created_on = Version(7, 17, 28)

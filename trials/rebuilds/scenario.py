@@ -20,6 +20,7 @@ from trials.scenario import (
     flip_coin,
     has_ailments,
     has_delays,
+    has_only_policy,
 )
 
 FIRST_REBUILD_SEED = 5_000_000
@@ -89,7 +90,7 @@ def generate_rebuild_scenario(seed: int) -> RebuildScenario:
     """Generate the scenario for a seed. One in ten has no faults."""
     rng = random.Random(seed)  # noqa: S311  (seeded for reproducibility)
     kinds = rng.sample(list(IndexKind), rng.randint(1, 3))
-    count = rng.randint(1, 4) if seed % 10 else 0
+    count = rng.randint(1, 4) if seed % 10 and not has_only_policy(seed) else 0
     mishaps = [_generate_fault(rng) for _ in range(count)]
     if count and flip_coin(rng, 0.4):  # it makes the swap wait
         snapshot = ScenarioFault(0.0, "snapshot", for_s=rng.uniform(60, 300))
@@ -104,6 +105,7 @@ def generate_rebuild_scenario(seed: int) -> RebuildScenario:
         strategy=Strategy.IN_PLACE,
         writes_every_s=1.0,
         rest=Rest(0.01, 0.01, 0.01) if count and flip_coin(rng, 0.2) else Rest(),
+        must_succeed=has_only_policy(seed),
         kinds=tuple(kinds),
         due_s=rng.choice((rng.uniform(0, 120), rng.uniform(0, 120), 10 * 86_400)),
         follows_advice=flip_coin(rng, 0.5),

@@ -129,6 +129,8 @@ class RebuildTrial(TriggeredFaultTrial):
         if operation.error is not None:
             self.retries += 1
             self._handle_failure("the rebuild", operation.error.explanation)
+            if self.scenario.must_succeed:
+                self.invariants.report_violation(f"the rebuild fails instead of waiting: {operation.error.explanation}")
             if "put the original back" in operation.error.explanation:
                 self._put_originals_back()
 
@@ -152,6 +154,8 @@ class RebuildTrial(TriggeredFaultTrial):
         """Let clients write, ILM poll and a cron job roll its series over, once a day."""
         self.invariants.log_event(f"-- the next {_LATER_DAYS} days")
         self.world.advance()
+        if self.series is not None:
+            self.series.end_rollovers()
         for day in range(_LATER_DAYS):
             self.clock.jump_s += DAY_S
             self.world.write()

@@ -11,7 +11,6 @@ from shardlift.model import Cluster, Plan, RollbackData, Task, TaskKind, TaskSta
 from shardlift.simulator.entities import ShardId, SimNode
 from shardlift.simulator.world import SimWorld
 from shardlift.store.codec import decode_plan, from_json
-from trials.cluster import OLD
 from trials.invariants import Invariants
 from trials.process import SimulatedProcess
 from trials.recovery.scenario import RecoveryScenario, RequestedAction
@@ -38,7 +37,7 @@ class RecoveryInvariants(Invariants):
     """
 
     def __init__(self, scenario: RecoveryScenario, world: SimWorld, clock: VirtualClock, database: Path) -> None:
-        super().__init__(world, clock, database, str(OLD.version))
+        super().__init__(world, clock, database, str(scenario.source.version))
         self.expected = {(layer, key): value for layer, key, value in scenario.settings}
         self.task_id, self.action, self.status = "", scenario.wishes[0], TaskStatus.SUCCESS
         self.plan = Plan("", scenario.strategy, "", ())
@@ -86,7 +85,8 @@ class RecoveryInvariants(Invariants):
         self.record_plan(self.plan)
         self._pids = {node.pid for node in self.world.nodes.values() if node.pid}
         self._first_stop, self._returned, self._started = True, False, set()
-        self.target = str((OLD if self.plan.image_id == OLD.id else self._scenario.target).version)
+        source = self._scenario.source
+        self.target = str((source if self.plan.image_id == source.id else self._scenario.target).version)
         if self.action not in self.requested and not self.plan.automatic:
             self.report_violation(f"a {self.action} begins, but nobody has asked for it")
         if self.action is RequestedAction.ROLLBACK:
@@ -202,7 +202,11 @@ class RecoveryInvariants(Invariants):
             self.report_violation(f"{name} gets the new version, but the kept data of the nodes is of different stops")
         for node in self.world.nodes.values():
             rollback_data = node.kept.get(self.kept or "")
-            if rollback_data is None or rollback_data.tree is None or rollback_data.image_id != OLD.id:
+            if (
+                rollback_data is None
+                or rollback_data.tree is None
+                or rollback_data.image_id != self._scenario.source.id
+            ):
                 self.report_violation(f"{name} gets the new version before {node.name} is kept")
 
     def _check_node_rollback(self, node: SimNode) -> None:
@@ -221,7 +225,7 @@ class RecoveryInvariants(Invariants):
         nodes = self.world.nodes.values()
         if not self._returned and len(self._pids) == len(nodes):
             return
-        if newer := [node.name for node in nodes if node.image_id != OLD.id]:
+        if newer := [node.name for node in nodes if node.image_id != self._scenario.source.id]:
             self.report_violation(f"{name} is started, but {', '.join(newer)} has not returned")
 
     def _has_writes_since_save(self, node: SimNode) -> bool:
@@ -246,7 +250,7 @@ class RecoveryInvariants(Invariants):
 
     def _check_canary_empty(self) -> None:
         canary = self._empty_canary
-        if canary is None or self.unguarded or canary.image_id == OLD.id:
+        if canary is None or self.unguarded or canary.image_id == self._scenario.source.id:
             return
         if (
             self.world.get_allocated_copies(canary.name)

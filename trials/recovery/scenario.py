@@ -6,9 +6,9 @@ import random
 from dataclasses import dataclass
 from enum import StrEnum
 
-from shardlift.model import ALLOCATION_ENABLE, REBALANCE, Image, Strategy, SubStep
+from shardlift.model import ALLOCATION_ENABLE, REBALANCE, EngineKind, Image, Strategy, SubStep
 from shardlift.simulator.builder import make_sim_image
-from trials.cluster import TARGET
+from trials.cluster import OLD, TARGET, choose_images, has_ilm
 from trials.paths.scenario import FIRST_SEED as FIRST_PATH_SEED
 from trials.scenario import (
     OUTAGE,
@@ -20,6 +20,7 @@ from trials.scenario import (
     TrialScenario,
     TriggeredFault,
     has_only_delays,
+    has_only_policy,
 )
 
 FIRST_SEED = 2_000_000
@@ -32,6 +33,7 @@ _WITH_POLICY = 5
 _MIB = 2**20
 # After an upgrade within a major version, old and new nodes can form a cluster without errors.
 _TARGETS = (TARGET, make_sim_image("2.19.5"))
+_ILM_PATCH = make_sim_image("8.19.5", EngineKind.ELASTICSEARCH)
 _BOTH = ("cluster_manager", "data", "ingest")
 _DATA = ("data", "ingest")
 _MASTER = ("cluster_manager",)
@@ -125,6 +127,7 @@ class RecoveryScenario(TrialScenario):
 
     target: Image
     wishes: tuple[RequestedAction, ...]
+    source: Image = OLD
     mishaps: tuple[TriggeredFault, ...] = ()
     broken: str = ""
     gives_up: bool = False
@@ -154,7 +157,9 @@ def generate_recovery_scenario(seed: int) -> RecoveryScenario:
     first = rng.choices((RequestedAction.UPGRADE, RequestedAction.REJECTION, RequestedAction.RESTART), (7, 2, 1))[0]
     actions = (first, *(rng.choice(_FOLLOW_UP_ACTIONS) if first is RequestedAction.UPGRADE else ()))
     rejects = first is RequestedAction.REJECTION
-    no_faults = rng.random() < 1 / 10 or has_only_delays(seed)
+    must_succeed = has_only_delays(seed) or has_only_policy(seed)
+    no_faults = rng.random() < 1 / 10 or must_succeed
+    source, target = choose_images(seed)
     shape = rng.choice(_ROLLING if rejects else _SMALL)
     nodes = tuple(ScenarioNode(roles, "zone-a", rng.choice((2.0, 4.0, 8.0))) for roles in shape)
     names = [f"node-{at}" for at in range(1, len(nodes) + 1)]
@@ -189,11 +194,12 @@ def generate_recovery_scenario(seed: int) -> RecoveryScenario:
         writes_every_s=rng.choice((0.25, 1.0)),
         rest=Rest(0.01, 0.01, 0.01, 0.03) if not no_faults and rng.random() < 1 / 4 else Rest(),
         settings=(rng.choice(_SETTINGS),) if rng.random() < 1 / 3 else (),
-        target=rng.choice(_TARGETS),
+        source=source,
+        target=rng.choice((target, _ILM_PATCH) if has_ilm(seed) else _TARGETS),
         wishes=actions,
-        mishaps=make_step_crashes(rng.choice(tasks)) if no_faults and seed % 2 else mishaps,
-        broken="" if has_only_delays(seed) else broken,
-        must_succeed=has_only_delays(seed),
+        mishaps=make_step_crashes(rng.choice(tasks)) if no_faults and not must_succeed and seed % 2 else mishaps,
+        broken="" if must_succeed else broken,
+        must_succeed=must_succeed,
         gives_up=rng.random() < 1 / 2,
         meddles=rng.random() < 1 / 4,
         hooked=rng.random() < 1 / 2,

@@ -14,9 +14,9 @@ from shardlift.service.service import Service
 from shardlift.simulator import snapshots
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import HookStore
-from trials.cluster import OLD
 from trials.faults import PIN, inject_fault
 from trials.interceptors import TrialInterceptor
+from trials.policies import SERIES
 from trials.recovery.invariants import RecoveryInvariants
 from trials.recovery.scenario import RecoveryScenario, RequestedAction
 from trials.scenario import ScenarioFault
@@ -59,7 +59,7 @@ class RecoveryTrial(TriggeredFaultTrial):
     interceptor_type = _SlowInterceptor
 
     def __init__(self, scenario: RecoveryScenario, home: Path, template: Path) -> None:
-        super().__init__(scenario, home, template, (OLD, scenario.target), scenario.mishaps)
+        super().__init__(scenario, home, template, (scenario.source, scenario.target), scenario.mishaps)
         self.settings = self.settings.model_copy(update=_TIMEOUTS)
         self.invariants = RecoveryInvariants(scenario, self.world, self.clock, self.path)
         self.invariants.on_violation = self.violation_event.set
@@ -211,6 +211,8 @@ class RecoveryTrial(TriggeredFaultTrial):
         invariants = self.invariants
         scenario = self.scenario
         self.retries += 1
+        if self.series is not None:
+            self.series.check_failed_task(task)
         self._handle_failure(f"the {invariants.action}", task.fail_message or "")
         if scenario.must_succeed:
             invariants.report_violation(f"the {invariants.action} fails instead of waiting: {task.fail_message}")
@@ -243,10 +245,9 @@ class RecoveryTrial(TriggeredFaultTrial):
         for node in self.world.nodes.values():
             for rollback_data in node.kept.values():
                 rollback_data.damaged = False
-        for index in [
-            candidate for candidate in self.world.indices.values() if PIN in candidate.settings
-        ]:  # a rollback restores the pin
-            self.world.put_index_setting(index.name, PIN, None)
+        for index in list(self.world.indices.values()):
+            if PIN in index.settings and SERIES not in index.name:  # a rollback restores the pin of a fault
+                self.world.put_index_setting(index.name, PIN, None)
         self.invariants.log_event("a person repairs the hosts")
         if start and any(node.pid is None for node in self.world.nodes.values()):
             await inject_fault(self, ScenarioFault(0.0, "a person starts"))

@@ -1,0 +1,168 @@
+"""A series of log indices whose lifecycle policy keeps working, for trials of every kind, and its invariants."""
+
+from __future__ import annotations
+
+import random
+import re
+from collections.abc import Callable
+
+from shardlift.model import EngineKind, IndexBody, StepStatus, Strategy, Task
+from shardlift.model.cluster_objects import ILM_POLICY, ROLLOVER_ALIAS, Body, PolicyStep
+from shardlift.simulator import lifecycle
+from shardlift.simulator.entities import MIB
+from shardlift.simulator.index_creation import SHARDS, create_index, find_write_index, roll_over
+from shardlift.simulator.world import SimWorld
+from trials.invariants import Invariants
+from trials.scenario import TrialScenario, flip_coin, has_only_policy
+
+SERIES = "events"
+"""The name of the write alias and of the policy, and a part of each index name."""
+
+_TIER = "box_type"
+_POLL_S = 10.0
+_ROLLOVER_S = (45, 120, 300)
+_MERGES_S = (5.0, 20.0, 60.0)
+_LONG_MERGES_S = (900.0, 2500.0, 5000.0)
+_SETTLING_S = 4 * max(_LONG_MERGES_S)
+_PIN_REMOVAL = re.compile(rf'{SERIES}\S*/_settings .*require\._(id|name)": ?null')
+
+
+class LogSeries:
+    """Runs the policy, writes its steps to the transcript, and checks that Shardlift leaves it working.
+
+    The first indices are in the middle of their policy when the request arrives. `get_invariants` returns the trial's
+    checker, which a subclass of the trial may still replace.
+    """
+
+    def __init__(self, world: SimWorld, scenario: TrialScenario, get_invariants: Callable[[], Invariants]) -> None:
+        self._world = world
+        self._get_invariants = get_invariants
+        self._is_only_disturbance = has_only_policy(scenario.seed)
+        self._rng = rng = random.Random(scenario.seed ^ 0x11FE)  # noqa: S311  (seeded for reproducibility)
+        self._is_ism = next(iter(world.nodes.values())).engine is EngineKind.OPENSEARCH
+        self._logged: dict[str, PolicyStep | None] = {}
+        data_nodes = [node.name for node in world.nodes.values() if node.is_data_node]
+        has_tiers = self._assign_tiers(data_nodes, scenario.strategy)
+        settings = {SHARDS: rng.choice((2, 3)), "index.number_of_replicas": min(len(data_nodes) - 1, 1)}
+        settings |= {f"index.routing.allocation.exclude.{_TIER}": "warm"} if has_tiers else {}
+        settings |= (
+            {lifecycle.ISM_ROLLOVER_ALIAS: SERIES} if self._is_ism else {ILM_POLICY: SERIES, ROLLOVER_ALIAS: SERIES}
+        )
+        surroundings = world.surroundings
+        template = {"settings": settings, "mappings": {"dynamic": "true"}}
+        surroundings.templates[SERIES] = {"index_patterns": [f"{SERIES}-*"], "priority": 1, "template": template}
+        surroundings.rollover_bytes = rng.choice((1, 20, 100)) * MIB
+        surroundings.merge_durations_s = rng.choices(_MERGES_S, k=20)
+        if flip_coin(rng, 0.4):
+            surroundings.merge_durations_s[rng.randrange(3)] = rng.choice(_LONG_MERGES_S)
+        self._phases = self._generate_phases(has_tiers=has_tiers)
+
+    def _assign_tiers(self, names: list[str], strategy: Strategy) -> bool:
+        """Divide the nodes into two tiers that are large enough for the strategy. In a small cluster, they overlap."""
+        outside = min(len(names) - (2 if strategy is Strategy.IN_PLACE else 3), len(names) // 2)
+        for at in range(outside):
+            self._world.attributes[names[at]] = {_TIER: "hot"}
+            self._world.attributes[names[-1 - at]] = {_TIER: "warm"}
+        return outside > 0
+
+    def _generate_phases(self, *, has_tiers: bool) -> Body:
+        rng = self._rng
+        warm: dict[str, Body] = {"forcemerge": {"max_num_segments": 1}}
+        warm |= {"allocate": {"exclude": {_TIER: "hot"}}} if has_tiers else {}
+        warm |= {"shrink": {"number_of_shards": 1}} if flip_coin(rng, 0.75) else {}
+        return {
+            "hot": {"actions": {"rollover": {"max_age": f"{rng.choice(_ROLLOVER_S)}s"}}},
+            "warm": {"min_age": f"{rng.randint(0, 30)}s", "actions": warm},
+            "delete": {"min_age": f"{rng.randint(60, 120)}s", "actions": {"delete": {}}},
+        }
+
+    async def start(self) -> None:
+        """Create three indices, and let the policy work on the two older ones for a while."""
+        world = self._world
+        surroundings = world.surroundings
+        durations = ", ".join(f"{seconds:.0f}" for seconds in surroundings.merge_durations_s[:3])
+        self._get_invariants().log_event(f"policy: {self._phases}; merges take {durations} s; {world.attributes}")
+        first = create_index(world, IndexBody(f"{SERIES}-000001"))
+        first.aliases[SERIES], first.used = {"is_write_index": True}, True
+        if self._is_ism:
+            surroundings.ism_policies[first.name] = SERIES
+        surroundings.policies[SERIES] = self._phases
+        lifecycle.start_polling(world, _POLL_S)
+        world.after_event = self._advance_policy
+        for _ in range(2):
+            await world.clock.sleep(self._rng.uniform(2, 80 if self._is_ism else 20))
+            world.advance()
+            if (index := find_write_index(world, SERIES)) is not None:
+                index.copy_bytes = surroundings.rollover_bytes
+                roll_over(world, SERIES)
+        await world.clock.sleep(self._rng.uniform(2, 30))
+
+    def end_rollovers(self) -> None:
+        self._phases["hot"]["actions"]["rollover"]["max_age"] = "999d"
+
+    def _advance_policy(self) -> None:
+        world = self._world
+        lifecycle.run_policies(world)
+        steps = {name: world.surroundings.steps.get(name) for name in world.indices if SERIES in name}
+        if steps == self._logged:
+            return
+        invariants = self._get_invariants()
+        for name, step in steps.items():
+            invariants.created.setdefault(name, world.now_s)
+            if step is not None and step != self._logged.get(name):
+                pins = [value for key, value in world.indices[name].settings.items() if ".require." in key]
+                invariants.log_event(" ".join(("policy:", name, step.phase, step.action, step.name, *pins)))
+        self._logged = steps
+
+    # Invariants
+
+    def check_refusal(self, reason: str) -> None:
+        """Check why a request was refused. Other properties of the cluster may cause that."""
+        self.check_advice(reason)
+        if self._is_only_disturbance and (SERIES in reason or "forcemerge" in reason):
+            self._get_invariants().report_violation(f"the policy makes Shardlift refuse a request: {reason}")
+
+    def check_failed_task(self, task: Task) -> None:
+        reason = "; ".join(row.desc for row in task.steps if row.status is StepStatus.FAILED)
+        self._get_invariants().log_event(f"the reason: {reason}")
+        self.check_advice(reason)
+
+    def check_advice(self, text: str) -> None:
+        if _PIN_REMOVAL.search(text):
+            self._get_invariants().report_violation(f"Shardlift advises removing the policy's pin: {text}")
+
+    async def check_completion(self) -> None:
+        """End the rollovers, and check that the policy deletes every other index without an operator's help.
+
+        That requires all nodes, and only one version.
+        """
+        world = self._world
+        world.advance()
+        if not all(node.up for node in world.nodes.values()) or len({n.release for n in world.nodes.values()}) > 1:
+            return
+        world.set_write_interval(0)
+        self.end_rollovers()
+        until_s = world.now_s + _SETTLING_S
+        while (unfinished := self._list_unfinished()) and world.now_s < until_s:
+            await world.clock.sleep(10 * _POLL_S)
+            world.advance()
+        failed_steps = world.surroundings.failed_steps
+        if failed := [f"{name} ({step})" for name, step in failed_steps.items() if SERIES in name]:
+            self._get_invariants().report_violation(f"the policy is in the error step: {', '.join(failed)}")
+        elif unfinished:
+            self._get_invariants().report_violation(f"the policy is stuck: {', '.join(unfinished)}")
+
+    def _list_unfinished(self) -> list[str]:
+        """Describe the indices that the policy has yet to delete.
+
+        ISM waits in vain for a merge that was interrupted, which a limited wait cannot always prevent.
+        """
+        world = self._world
+        write_index = find_write_index(world, SERIES)
+        merges = world.surroundings.merges.values()
+        exempt = {merge.index for merge in merges if self._is_ism and any(part.is_lost for part in merge.parts)}
+        return [
+            f"{name} ({step.name})"
+            for name, step in world.surroundings.steps.items()
+            if SERIES in name and name not in exempt and world.indices[name] is not write_index
+        ]
