@@ -105,6 +105,7 @@ class RebuildTrial(TriggeredFaultTrial):
             await self._sleep(_POLL_INTERVAL_S)
             await self._wait_for_cleanup(service)
             is_calm = not self._running_faults
+            self.cluster = await service.load_cluster(self.cluster.id)  # its credentials may have been replaced
             plan = await self._send_request("plan", lambda own: own.reindexing.plan(self.cluster, IMAGES[1]))
             if plan is not None and (self._follow_advice(plan) or not (is_calm or plan.rebuilds)):
                 plan = None
