@@ -43,7 +43,10 @@ class LogSeries:
         self._logged: dict[str, PolicyStep | None] = {}
         data_nodes = [node.name for node in world.nodes.values() if node.is_data_node]
         has_tiers = self._assign_tiers(data_nodes, scenario.strategy)
-        settings = {SHARDS: rng.choice((2, 3)), "index.number_of_replicas": min(len(data_nodes) - 1, 1)}
+        settings: dict[str, object] = {
+            SHARDS: rng.choice((2, 3)),
+            "index.number_of_replicas": min(len(data_nodes) - 1, 1),
+        }
         settings |= {f"index.routing.allocation.exclude.{_TIER}": "warm"} if has_tiers else {}
         settings |= (
             {lifecycle.ISM_ROLLOVER_ALIAS: SERIES} if self._is_ism else {ILM_POLICY: SERIES, ROLLOVER_ALIAS: SERIES}
