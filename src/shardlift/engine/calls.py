@@ -144,7 +144,7 @@ _STATS_FIELDS = (
     "indices.indexing.index_total",
     "indices.indexing.index_time_in_millis",
 )
-# Operations that fail if a node restarts. Resize covers shrink, split and clone; 6.8 has a separate name for shrink.
+# Operations that a restart interrupts. Resize covers shrink, split and clone; 6.8 has a separate name for shrink.
 _RESTART_SENSITIVE_ACTIONS = ("*reindex*", "*byquery*", "*forcemerge*", "*resize*", "*shrink*")
 
 

@@ -28,7 +28,7 @@ from shardlift.model import (
     Version,
     VotingConfig,
 )
-from shardlift.model.observation import UnresponsiveNode
+from shardlift.model.observation import NEW_COPY_REASONS, UnresponsiveNode
 from shardlift.model.readiness import DataMount
 
 Json = Any
@@ -322,6 +322,7 @@ def _parse_shard_copy(index: str, shard: int, entry: Json, names: Mapping[str, s
     state = CopyState(entry["state"])
     node = entry.get("node")
     target = entry.get("relocating_node")
+    reason = entry.get("unassigned_info", {}).get("reason")
     return ShardCopy(
         index=index,
         shard=shard,
@@ -329,8 +330,9 @@ def _parse_shard_copy(index: str, shard: int, entry: Json, names: Mapping[str, s
         state=state,
         node=names.get(node, node) if node else None,
         relocating_to=names.get(target, target) if target and state is CopyState.RELOCATING else None,
-        unassigned_reason=entry.get("unassigned_info", {}).get("reason") if state is CopyState.UNASSIGNED else None,
+        unassigned_reason=reason if state is CopyState.UNASSIGNED else None,
         search_only=bool(entry.get("searchOnly")),
+        is_new=reason in NEW_COPY_REASONS,
     )
 
 
@@ -453,11 +455,15 @@ def count_running_snapshots(body: Json) -> int:
     return len(body.get("snapshots", ()))
 
 
+_FORCE_MERGE = "indices:admin/forcemerge"
+
+
 def parse_running_tasks(body: Json) -> tuple[str, ...] | None:
     """Return the top-level tasks in `_tasks?group_by=none`, or None if a node did not respond.
 
     Kibana's poll for due tasks is omitted, because Kibana repeats it every three seconds. Its migrations use a
     versioned index name, so they are included. A canceled task is omitted too, because it may stay listed forever.
+    So is a force merge, which a restart does not break.
     """
     if body.get("node_failures"):
         return None
@@ -466,9 +472,15 @@ def parse_running_tasks(body: Json) -> tuple[str, ...] | None:
         for task in body.get("tasks", ())
         if "parent_task_id" not in task
         and not task.get("cancelled")
+        and not task["action"].startswith(_FORCE_MERGE)
         and not task.get("description", "").startswith("update-by-query [.kibana_task_manager]")
     )
     return tuple(sorted(f"{task['action']} (task {task['node']}:{task['id']})" for task in top_level))
+
+
+def parse_merging_nodes(body: Json) -> frozenset[str]:
+    """Return the IDs of the nodes in `_tasks?group_by=none` that merge, and do not only coordinate a force merge."""
+    return frozenset(task["node"] for task in body.get("tasks", ()) if task["action"] == f"{_FORCE_MERGE}[n]")
 
 
 def parse_dangling_indices(body: Json) -> tuple[str, ...] | None:

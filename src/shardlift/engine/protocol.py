@@ -32,6 +32,7 @@ from shardlift.model.backups import Mount
 from shardlift.model.cluster_objects import Body, ClusterObjects, ObjectKind, PolicyStep
 from shardlift.model.comparison import IndexMetadata, Query
 from shardlift.model.index_roles import IndexRoles
+from shardlift.model.lifecycle import PolicyStatus
 from shardlift.model.observation import Members
 from shardlift.model.read_filters import ReadFilters
 from shardlift.model.reindexing import HITS_MAX, DocumentKey, FieldGroup, IndexedValues
@@ -439,6 +440,9 @@ class Engine(Protocol):
 
     async def clear_voting_exclusions(self) -> None:
         """Remove all voting exclusions, without waiting until the nodes have left."""
+
+    async def fetch_policy_status(self, engine: EngineKind) -> PolicyStatus:
+        """Return the status of ILM or ISM. Call this only if the cluster has indices that they may manage."""
 
     async def fetch_active_features(self) -> frozenset[str]:
         """Return the Elasticsearch features (`ml`, `transform`) that have running jobs and are not in upgrade mode."""

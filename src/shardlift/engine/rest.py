@@ -19,6 +19,7 @@ from shardlift.engine.authentication import find_api_prefix
 from shardlift.engine.calls import Call
 from shardlift.engine.cluster_objects import RestObjects
 from shardlift.engine.indices import RestIndices
+from shardlift.engine.lifecycle import fetch_policy_status
 from shardlift.engine.outcomes import PENDING_FACTOR
 from shardlift.engine.plugin_lists import complete_plugins, find_known_plugins
 from shardlift.engine.protocol import Engine
@@ -48,6 +49,7 @@ from shardlift.model import (
     VotingConfig,
 )
 from shardlift.model.abandoned_history import AbandonedHistory
+from shardlift.model.lifecycle import PolicyStatus
 from shardlift.model.observation import Members
 from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
@@ -130,6 +132,7 @@ class RestEngine(RestSnapshots, Engine):
         if not (nodes := members.responding):
             raise UnresponsiveMemberError(members.unresponsive_names)
         stats = stats or {}
+        operations, merging_ids = work or (None, frozenset[str]())
         ids = {name: node_id for node_id, name in node_names.items()}
         indices = await asyncio.to_thread(_parse_response, state_call, parsers.parse_indices, metadata)
         sizes = await asyncio.to_thread(_parse_response, calls.STATS_WITH_SIZES, parsers.parse_shard_sizes, stats)
@@ -151,7 +154,8 @@ class RestEngine(RestSnapshots, Engine):
             voting=_parse_response(state_call, parsers.parse_voting_config, metadata),
             running_snapshots=running,
             snapshotted_indices=None,
-            running_operations=work,
+            running_operations=operations,
+            merging_nodes=frozenset(node_names[node_id] for node_id in merging_ids & node_names.keys()),
             dangling=dangling,
             shutdown_nodes=frozenset(
                 node_names[node_id]
@@ -182,12 +186,20 @@ class RestEngine(RestSnapshots, Engine):
             sends_credentials=self._transport.sends_credentials,
         )
 
-    async def _fetch_running_work(self) -> tuple[str, ...] | None:
-        """Return the running operations. Descriptions contain whole scripts, so they are only requested if needed."""
-        work = await self._fetch(calls.RUNNING_WORK, parsers.parse_running_tasks)
+    async def _fetch_running_work(self) -> tuple[tuple[str, ...] | None, frozenset[str]]:
+        """Return the running operations, and the IDs of the nodes that run a force merge.
+
+        Descriptions contain whole scripts, so they are only requested if needed.
+        """
+        work, merging = await self._fetch(
+            calls.RUNNING_WORK, lambda body: (parsers.parse_running_tasks(body), parsers.parse_merging_nodes(body))
+        )
         if any("update/byquery" in task or "write/reindex" in task for task in work or ()):
-            return await self._fetch(calls.RUNNING_WORK_DETAILS, parsers.parse_running_tasks)
-        return work
+            work = await self._fetch(calls.RUNNING_WORK_DETAILS, parsers.parse_running_tasks)
+        return work, merging
+
+    async def fetch_policy_status(self, engine: EngineKind) -> PolicyStatus:
+        return await fetch_policy_status(self._fetch, engine)
 
     async def fetch_members(self) -> Members:
         return (await self._fetch_members())[0]

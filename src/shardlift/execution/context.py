@@ -164,6 +164,7 @@ class StepContext:
     `upgraded_batches`: the names of the nodes that this task has upgraded, by batch.
     `starts_first`: the nodes that must start before the others in a full-cluster restart.
     `is_restart`: the task only restarts nodes.
+    `has_policies`: the check found indices that a lifecycle policy may manage.
     `rejected_task_id`: for a rejection, the ID of the upgrade whose canary is reverted.
     `waits_for_absent_nodes`: false during the cleanup after a task, which must not depend on a node that is down.
     `adjust_rate`: call it on every poll during relocations, passing whether any copies are moving.
@@ -199,6 +200,7 @@ class StepContext:
     upgraded_batches: tuple[frozenset[str], ...] = ()
     starts_first: tuple[str, ...] = ()
     is_restart: bool = False
+    has_policies: bool = False
     rejected_task_id: str | None = None
     waits_for_absent_nodes: bool = True
     adjust_rate: Callable[[bool], Awaitable[None]] = _skip_rate_adjustment

@@ -8,10 +8,11 @@ transaction. Until then, its progress marks the work as done, so that a restarte
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from datetime import datetime
 
 from shardlift.model import WORK_DONE_AT, StepRow, StepStatus, SubStep, Task, Wait, WaitKind
+from shardlift.model.lifecycle import POLICY_ERRORS, PolicyError
 from shardlift.store.journal import Journal
 
 Rows = dict[tuple[str, int], StepRow]
@@ -41,6 +42,7 @@ class LastStep:
     node: str | None = None
     done_at: str = ""
     waiting_for: str = ""
+    policy_errors: tuple[PolicyError, ...] = ()
 
     @classmethod
     def from_task(cls, journal: Journal, task: Task) -> LastStep:
@@ -53,7 +55,8 @@ class LastStep:
     @property
     def result(self) -> tuple[str, Mapping[str, object]] | None:
         """The node and the evidence to record when the sub-step ends, or None if it is not open."""
-        return None if self.node is None else (self.node, {WORK_DONE_AT: self.done_at})
+        errors = {POLICY_ERRORS: [asdict(error) for error in self.policy_errors]} if self.policy_errors else {}
+        return None if self.node is None else (self.node, {WORK_DONE_AT: self.done_at, **errors})
 
     async def mark_work_done(self, node: str, at: datetime) -> None:
         """Record that the last sub-step's work is done, but leave its status as RUNNING."""

@@ -16,6 +16,7 @@ from shardlift.execution.downtime.rollback import create_rollback_task
 from shardlift.execution.last_step import LastStep
 from shardlift.execution.nodes.new_hosts import write_forced_zones
 from shardlift.execution.nodes.spare_nodes import decommission_all_spares, describe_remaining_spares
+from shardlift.execution.policy_errors import fetch_new_policy_errors
 from shardlift.execution.procedures.procedure import Procedure
 from shardlift.execution.rejection.transition import start_canary_rejection
 from shardlift.execution.task_run import StopRun
@@ -24,6 +25,7 @@ from shardlift.messages.cleanup import describe_cleanup_retry
 from shardlift.messages.formatting import format_names
 from shardlift.model import SubStep, TaskKind, TaskStatus, WaitKind, describe_partial_progress, is_window_open
 from shardlift.model.task import describe_failure
+from shardlift.planning.advice.policies import advise_policy_retries
 from shardlift.planning.roles import is_master_eligible
 from shardlift.store.rollback_journal import RollbackJournal
 
@@ -57,6 +59,7 @@ class TaskFinisher:
         )
         await self._run.record_recoveries()
         notes += await self._procedure.finish()
+        notes += await self._report_policy_errors()
         await self._run.upgrade_periods.record_task_end(succeeded=True)
         await context.journal.end_task(
             self._task.id,
@@ -109,6 +112,7 @@ class TaskFinisher:
         await self._context.snapshots.finish(self._task.id)
         await self._procedure.abort()
         notes = *await self.remove_spare_nodes(), *await self._restore_cluster(timeout_s=0)
+        notes += await self._report_policy_errors()
         for name in active_nodes:
             await self._context.journal.record_node_revert(self._task.id, name)
         done = self._run.list_finished_nodes()
@@ -135,6 +139,11 @@ class TaskFinisher:
         if suspended.wait.kind is WaitKind.WINDOW and is_window_open(windows, self._context.clock.now()):
             await journal.mark_active(task_id)  # the windows were changed in the meantime
         return TaskStatus.RUNNING
+
+    async def _report_policy_errors(self) -> tuple[str, ...]:
+        errors = await fetch_new_policy_errors(self._context.engine, self._context.image.engine, self._task.plan)
+        self.last_step.policy_errors = errors
+        return (advise_policy_retries(errors),) if errors else ()
 
     async def _record_final_status(self, status: TaskStatus, *details: str) -> TaskStatus:
         await self._run.upgrade_periods.record_task_end(succeeded=False)

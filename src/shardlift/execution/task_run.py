@@ -236,5 +236,6 @@ class TaskRun:
             approval_wait=row.waits if row.waits is not None and row.waits.kind is WaitKind.APPROVAL else None,
             starts_first=self.task.plan.starts_first or (),
             is_restart=self.task.kind is TaskKind.REBOOTING,
+            has_policies=self.task.plan.policies is not None,
             upgraded_batches=self._batches[: self._batch_index[plan.name]],
         )

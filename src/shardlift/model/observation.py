@@ -14,6 +14,7 @@ from enum import StrEnum
 from functools import cached_property
 
 from shardlift.model.image import EngineKind, Version
+from shardlift.model.lifecycle import PolicyStatus
 from shardlift.model.readiness import Readiness
 from shardlift.model.snapshot import ObservedRepository
 
@@ -22,6 +23,9 @@ LARGE_CLUSTER_NODES = 12
 
 OPENSEARCH_LEADER = "index.plugins.replication.follower.leader_index"
 """The setting that marks a follower index on OpenSearch."""
+
+NEW_COPY_REASONS = frozenset({"INDEX_CREATED", "REPLICA_ADDED"})
+"""The engine's reasons for a shard copy that has never been started."""
 
 _LEASE_SHARE = 0.05
 _CONTAINER_ID = re.compile(r"[0-9a-f]{12}")
@@ -236,6 +240,7 @@ class ShardCopy:
     `relocating_to`: the target node while the state is RELOCATING.
     `unassigned_reason`: the engine's reason code, such as `NODE_LEFT` or `INDEX_CREATED`.
     `search_only`: a search replica, which OpenSearch never promotes.
+    `is_new`: the copy is unassigned or initializing, and has never been started.
     """
 
     index: str
@@ -247,6 +252,7 @@ class ShardCopy:
     size_bytes: int | None = None
     unassigned_reason: str | None = None
     search_only: bool = False
+    is_new: bool = False
 
     @property
     def group(self) -> tuple[str, int]:
@@ -399,8 +405,11 @@ class Observation:
     `running_snapshots`: the number of snapshots in progress.
     `snapshotted_indices`: the indices in at least one successful snapshot.
     `backups`: the latest known snapshot of each index.
-    `running_operations`: running operations that a restart would break (reindex, update by query, force merge, shrink,
-    ...).
+    `running_operations`: running operations that a restart would break (reindex, update by query, shrink, ...).
+    `merging_nodes`: the nodes that are running a force merge.
+    `policies`: the status of the lifecycle policies, which only a check reads.
+    `delayed_indices`: in a check, the indices that appear as they will be after their policy's work. Each has the
+    setting with which the policy has pinned it, or an empty string.
     `dangling`: indices found on a disk but not in the cluster state.
     `shutdown_nodes`: nodes registered for shutdown (Elasticsearch's `_nodes/shutdown`).
     `active_features`: the features (`ml`, `transform`) with running jobs that upgrade mode has not paused.
@@ -432,6 +441,9 @@ class Observation:
     missing_privileges: tuple[str, ...] | None = None
     unresponsive: tuple[str, ...] = ()
     rollback_backups: RollbackBackups | None = None
+    merging_nodes: frozenset[str] = frozenset()
+    policies: PolicyStatus = field(default_factory=PolicyStatus)
+    delayed_indices: Mapping[str, str] = field(default_factory=dict)
 
     # These lookup tables are built lazily and shared by all rules, because a large cluster has 100,000 shard copies.
 

@@ -13,6 +13,7 @@ from itertools import chain
 
 from shardlift.model.cluster import Strategy
 from shardlift.model.finding import Finding
+from shardlift.model.lifecycle import PolicyStatus
 from shardlift.model.rule_options import RuleOptions
 from shardlift.model.stages import has_stage_problem
 
@@ -256,6 +257,7 @@ class Plan:
     `backup`: the snapshots from before an upgrade. It is None without indices, and in plans stored by older releases.
     `removable_settings`: the cluster settings that an upgrade removes if the target version archives them.
     `rule_options`: the options for the rules that the task runs. Rollbacks and rejections use the defaults.
+    `policies`: the status of the lifecycle policies before the task, or None if no index had one.
     """
 
     cluster_id: str
@@ -280,6 +282,7 @@ class Plan:
     backup: PriorSnapshots | None = None
     removable_settings: tuple[str, ...] = ()
     rule_options: RuleOptions = field(default_factory=RuleOptions)
+    policies: PolicyStatus | None = None
 
     @property
     def nodes(self) -> tuple[NodePlan, ...]:

@@ -20,8 +20,9 @@ stopping node, so `find_last_copies` reports the shard.
 
 Assumptions, and what ensures them:
 1. All other nodes are running: `nodes_present`, `unavailable_budget`, and the last check before SIGTERM.
-2. Other nodes keep their copies and votes: rebalancing is off, the task's moves are done, the cluster is stable.
-3. The next batch starts only after this one has rejoined and the cluster is stable: the "Cluster rejoin" sub-step.
+2. Other nodes keep their copies and votes: rebalancing is off, and the task's moves are done. A lifecycle policy may
+   still move a copy, so the last check before SIGTERM uses `find_endangered_shards`.
+3. The next batch starts only after this one has rejoined and recovered its copies: the "Cluster rejoin" sub-step.
 
 Proof for shard copies:
 Consider a shard with a copy on a stopping node. If `find_last_copies` does not report it, another node has a started
@@ -42,7 +43,7 @@ a crash partway through affects safety.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TypeVar
 
 from shardlift.messages.formatting import pluralize
@@ -68,6 +69,12 @@ def find_last_copies(copies: Collection[ShardCopy], stopping: Collection[str]) -
         if copy.is_serving and copy.node is not None and copy.group in started_on:
             started_on[copy.group].append(copy.node)
     return frozenset(shard for shard, nodes in started_on.items() if is_last_copy_lost(nodes, stopping.__contains__))
+
+
+def find_endangered_shards(copies: Collection[ShardCopy], stopping: Collection[str]) -> frozenset[Shard]:
+    """Like `find_last_copies`, but count a copy that is relocating to a stopping node as if it had arrived."""
+    arrived = [replace(copy, node=copy.relocating_to) if copy.relocating_to in stopping else copy for copy in copies]
+    return find_last_copies(arrived, stopping)
 
 
 def format_shard_names(shards: Iterable[Shard]) -> list[str]:

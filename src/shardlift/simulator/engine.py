@@ -11,6 +11,7 @@ from shardlift.engine.state_recovery import ClusterStateGuard
 from shardlift.errors import EngineError, UnresponsiveMemberError
 from shardlift.model import (
     ClusterSettings,
+    EngineKind,
     Explanation,
     Health,
     Move,
@@ -28,6 +29,7 @@ from shardlift.model import (
 )
 from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.backups import Mount, find_mounted_indices
+from shardlift.model.lifecycle import PolicyError, PolicyStatus
 from shardlift.model.observation import Members
 from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
@@ -108,7 +110,8 @@ class _BaseSimEngine(Engine):
                 voting=get_voting_config(world),
                 running_snapshots=int(bool(world.snapshotting)),
                 snapshotted_indices=None,
-                running_operations=(*force_merges.list_merge_tasks(world), *resizing.list_resize_tasks(world)),
+                running_operations=tuple(resizing.list_resize_tasks(world)),
+                merging_nodes=force_merges.find_merging_nodes(world),
                 dangling=(),
                 active_features=frozenset(world.jobs - world.upgrade_modes),
                 readiness=_READY if readiness else None,
@@ -239,6 +242,15 @@ class _BaseSimEngine(Engine):
 
     async def clear_voting_exclusions(self) -> None:
         await self._calls.change("clear_voting_exclusions", "", membership.clear_exclusions)
+
+    async def fetch_policy_status(self, engine: EngineKind) -> PolicyStatus:
+        is_ism = engine is EngineKind.OPENSEARCH
+        async with self._calls.read("policies") as world:
+            steps = world.surroundings.steps
+            errors = tuple(PolicyError(name, step.action, is_ism) for name, step in steps.items() if step.has_failed)
+            return PolicyStatus(
+                is_ism and bool(world.surroundings.ism_policies), errors, world.surroundings.is_ilm_stopped
+            )
 
     async def fetch_active_features(self) -> frozenset[str]:
         async with self._calls.read("jobs") as world:

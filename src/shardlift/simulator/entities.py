@@ -9,6 +9,7 @@ from typing import Any
 
 from shardlift.model import CopyState, EngineKind, ShardCopy, Version
 from shardlift.model.cluster_objects import PolicyStep
+from shardlift.model.observation import NEW_COPY_REASONS
 from shardlift.model.reindexing import FLOOD_BLOCK, WRITE_BLOCK
 
 ShardId = tuple[str, int]
@@ -187,6 +188,7 @@ class SimShardCopy:
     `documents`: the number of operations that it contains.
     `aid`: its allocation ID.
     `number`: its position in the routing table.
+    `is_starting_first`: it is initializing, and has never been started.
     `observed`, `observed_with_size`: its cached `ShardCopy`, without and with the size.
     """
 
@@ -200,6 +202,7 @@ class SimShardCopy:
     target: str | None = None
     delayed_until_s: float = 0.0
     reason: str | None = None
+    is_starting_first: bool = False
     number: int = field(init=False, default=0)
     observed: ShardCopy | None = field(init=False, default=None)
     observed_with_size: ShardCopy | None = field(init=False, default=None)
@@ -211,6 +214,10 @@ class SimShardCopy:
     @property
     def is_active(self) -> bool:
         return self.state in (CopyState.STARTED, CopyState.RELOCATING)
+
+    @property
+    def is_new(self) -> bool:
+        return self.is_starting_first or self.reason in NEW_COPY_REASONS
 
     @property
     def label(self) -> str:

@@ -33,13 +33,10 @@ def has_coordinator(cluster: SimClusterState, merge: SimForceMerge) -> bool:
     return merge.coordinator in cluster.nodes and cluster.nodes[merge.coordinator].pid == merge.pid
 
 
-def list_merge_tasks(cluster: SimClusterState) -> list[str]:
-    """Return the top-level tasks of the running merges."""
-    return [
-        f"indices:admin/forcemerge (task {merge.task})"
-        for merge in cluster.surroundings.merges.values()
-        if has_coordinator(cluster, merge) and list_merging_nodes(cluster, merge)
-    ]
+def find_merging_nodes(cluster: SimClusterState) -> frozenset[str]:
+    """Return the nodes that are working on any merge."""
+    merges = cluster.surroundings.merges.values()
+    return frozenset(name for merge in merges for name in list_merging_nodes(cluster, merge))
 
 
 def _is_lost(cluster: SimClusterState, index: str, part: SimMergePart) -> bool:

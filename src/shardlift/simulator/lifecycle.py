@@ -22,6 +22,7 @@ from shardlift.model.cluster_objects import (
     Body,
     PolicyStep,
 )
+from shardlift.model.lifecycle import ISM_CONFIG_INDEX
 from shardlift.simulator import policy_steps
 from shardlift.simulator.entities import RESIZE_SOURCE, IndexSpec, SimIndex
 from shardlift.simulator.index_creation import find_write_index, make_refusal, roll_over
@@ -77,12 +78,19 @@ def get_policy(world: SimWorld, index: SimIndex) -> str:
     return world.surroundings.ism_policies.get(index.name) or index.settings.get(ILM_POLICY, "")
 
 
+def manage_with_ism(world: SimWorld, name: str, policy: str) -> None:
+    """Give an index an ISM policy. This creates ISM's configuration index, by which Shardlift recognizes ISM."""
+    world.surroundings.ism_policies[name] = policy
+    if ISM_CONFIG_INDEX not in world.indices:
+        world.create_index(IndexSpec(ISM_CONFIG_INDEX, primaries=1, replicas=1, copy_bytes=1))
+
+
 def pin_for_shrink(world: SimWorld, name: str, node: str, *, is_ism: bool = False) -> None:
     """Give an index a policy that shrinks it, and that has just pinned it to the node. A poll continues from there."""
     index, surroundings = world.indices[name], world.surroundings
     surroundings.policies["shrink"] = {"warm": {"actions": {"shrink": {"number_of_shards": 1}}}}
     if is_ism:
-        surroundings.ism_policies[name] = "shrink"
+        manage_with_ism(world, name, "shrink")
     else:
         index.settings[ILM_POLICY] = "shrink"
     step = policy_steps.ISM_PINNED_STEP if is_ism else policy_steps.ILM_PINNED_STEP

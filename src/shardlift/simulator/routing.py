@@ -57,6 +57,7 @@ class RoutingTable:
     ) -> None:
         """Update the state and location of a shard copy. `reason` explains why it is unassigned."""
         self._remove_from_lookup_tables(copy)
+        copy.is_starting_first = state is CopyState.INITIALIZING and copy.is_new
         copy.state = state
         copy.node = node
         copy.target = target
@@ -162,4 +163,5 @@ def _build_shard_copy(copy: SimShardCopy, size_bytes: int | None) -> ShardCopy:
         relocating_to=copy.target,
         size_bytes=size_bytes,
         unassigned_reason=copy.reason,
+        is_new=copy.is_new,
     )

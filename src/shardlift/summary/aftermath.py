@@ -20,6 +20,7 @@ from shardlift.planning.rules.read_only_indices import list_read_only_indices
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import Changes, Step, Summary, WayBack
 from shardlift.summary.phase import Phase
+from shardlift.summary.policies import iter_policy_steps
 from shardlift.summary.whole_upgrade import WholeUpgrade
 from shardlift.summary.wording import (
     as_message,
@@ -91,6 +92,8 @@ def _iter_remaining_steps(upgrade: WholeUpgrade) -> Iterator[Step]:
                 yield replace(step, title=text("Before you approve: {}", step.title))
             elif finding.afterward and not (left and str(left) in finding.afterward):
                 yield _build_step(finding, finding.afterward)
+    for task in upgrade.tasks[:-1]:  # the last one reports them in its own note
+        yield from iter_policy_steps(task)
     for result in upgrade.rebuilds:
         if result.warning:
             yield Step(text("The rebuild of {} has a warning", result.index), as_message(to_sentence(result.warning)))

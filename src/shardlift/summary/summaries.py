@@ -26,6 +26,7 @@ from shardlift.summary.kibana import add_kibana_reminder
 from shardlift.summary.leftovers import add_leftover_settings_step
 from shardlift.summary.logins import format_login_test_reminder
 from shardlift.summary.phase import Phase
+from shardlift.summary.policies import add_idle_policies
 from shardlift.summary.recovery_options import describe_point_of_no_return
 from shardlift.summary.rollback_data import list_rollback_options
 from shardlift.summary.state_loader import attach_recovery_task, find_target_image
@@ -71,7 +72,7 @@ async def summarize_task_or_upgrade_path(
     """
     summary = await _select_summary(service, cluster_state, records, may_act=may_act, may_rebuild=may_rebuild)
     summary = describe_canary_problem(add_kibana_reminder(summary, cluster_state), cluster_state)
-    summary = add_leftover_settings_step(summary, cluster_state)
+    summary = add_idle_policies(add_leftover_settings_step(summary, cluster_state), cluster_state)
     summary = add_aftermath(summary, cluster_state, await load_whole_upgrade(service, cluster_state))
     if cluster_state.is_interrupted:
         summary = _add_connection_steps(summarize_unattended_task(cluster_state, summary.actions), cluster_state)

@@ -29,7 +29,9 @@ from shardlift.model.deprecation_log import DeprecationLog
 from shardlift.model.discovery import DiscoveryConfig
 from shardlift.model.home_files import HomeChanges, HomeFile
 from shardlift.model.host_programs import MissingPrograms
+from shardlift.model.lifecycle import PolicyStatus
 from shardlift.model.readiness import DataMount
+from shardlift.planning.lifecycle_work import ILM_PIN
 from shardlift.planning.rules.rule_input import RuleInput
 from tests.support.clusters.observations import (
     AWARENESS,
@@ -188,6 +190,8 @@ BLOCKS: dict[str, RuleInput] = {
 WARNS: dict[str, RuleInput] = {
     "members_known": make_rule_input(nodes=(*make_observation().nodes, make_observed_node("stranger-9-1"))),
     "dead_node_is_down": make_rule_input(IN_PLACE, discards_data=True, selected_nodes=frozenset(NAMES[:1])),
+    "no_pinned_indices": make_rule_input(delayed_indices={"books": ILM_PIN}),
+    "policies_keep_running": make_rule_input(policies=PolicyStatus(uses_ism=True)),
     "no_open_searches": make_rule_input(readiness=Readiness(open_searches={NAMES[0]: 3})),
     "no_deprecated_requests": make_rule_input(
         deprecation_logs={NAMES[0]: DeprecationLog(problem="the log has an unknown layout", remedy="read it")}

@@ -47,6 +47,9 @@ _AGENT, _COMPOSE = "long/hosts/test_agent.py::", "long/compose/"
 _REBUILD = "long/engines/test_reindexing.py::test_remedies_fix_name_conflict_and_leftover_write_block"
 _SERIES = "long/engines/test_twins.py::test_advice_keeps_an_unusual_series_on_its_names"
 _REAL_ILM = "long/engines/test_lifecycle_calls.py::test_advice_starts_ilm_and_removes_a_policy"
+_FAILED_POLICY = (
+    "long/engines/test_busy_log_cluster.py::test_printed_requests_retry_a_failed_policy_and_release_a_pinned_index"
+)
 _UNDO, _SIMULATED = "unit/reindex/test_undo.py::", "it runs only on the simulator"
 _ARCHIVED = f"{_REAL}test_printed_requests_remove_archived_cluster_settings"
 _RESTORES, _NO_ISM = "long/engines/test_application_restores.py::", "ISM, of which no build is available"
@@ -129,6 +132,8 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
         1, "it needs the plugin k-NN, which fits no release of ours"
     ),
     "removed_settings._advise_static_setting_removal": VerifiedRemedy(3),
+    "policies.advise_on_pin": VerifiedRemedy(4, _FAILED_POLICY, but=_NO_ISM),
+    "policies.advise_policy_retries": VerifiedRemedy(2, _FAILED_POLICY, but=_NO_ISM),
     "replica_balance.check_replica_balance": VerifiedRemedy(1),
     "rule_input.format_index_setting_request": VerifiedRemedy(1, _UPGRADED),
     "rule_input.format_cluster_setting_request": VerifiedRemedy(1, _RUNBOOK),

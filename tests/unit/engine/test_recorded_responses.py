@@ -35,6 +35,7 @@ ISM_CLASSES = {
     "cluster_objects.parse_ism_assignments": "ExplainResponse",
     "cluster_objects.build_ism_assignment_call": "RestAddPolicyAction, RestRemovePolicyAction",
     "cluster_objects.parse_ism_failure": "ISMStatusResponse",
+    "lifecycle.parse_ism_errors": "ManagedIndexMetaData",
 }
 # Calls and parsers for features that only one engine has.
 ENGINE_SPECIFIC = {
@@ -46,6 +47,7 @@ ENGINE_SPECIFIC = {
         *("readiness.DATE_FORMATS", "readiness.parse_date_formats"),
         *("restores.PRIVILEGES", "restores.parse_missing_privileges"),
         *("index_roles.ROLES", "index_roles.parse_index_roles", "cluster_objects.build_move_to_step_call"),
+        *("lifecycle.ILM_EXPLAIN", "lifecycle.parse_ilm_errors"),
         *("read_filters.PRIVILEGES", "read_filters.parse_privilege_filters"),
         "read_filters._interpret_error",  # long/engines/test_filtered_accounts.py runs it on OpenSearch
     },
@@ -75,6 +77,10 @@ ENGINE_SPECIFIC = {
 CLASSES = {
     "calls.build_legacy_voting_exclusion_call": "RestAddVotingConfigExclusionAction, from 7.0 to 7.7",
     "cluster_objects.build_move_to_step_call": "RestMoveToStepAction; long/engines/test_lifecycle_calls.py runs it",
+    **dict.fromkeys(
+        ("lifecycle.ILM_EXPLAIN", "lifecycle.parse_ilm_errors"),
+        "ExplainLifecycleResponse; long/engines/test_busy_log_cluster.py runs it",
+    ),
     "calls.build_modify_data_stream_call": "DataStreamAction",
     "readiness.parse_deprecations": "DeprecationInfoAction.Response",
     "readiness._parse_deprecation": "DeprecationIssue",

@@ -31,10 +31,12 @@ from shardlift.model import (
     Strategy,
     TaskKind,
 )
+from shardlift.model.lifecycle import PolicyStatus
 from shardlift.model.requests import Intent, extract_options
 from shardlift.model.rule_options import RuleOptions
 from shardlift.planning.advice.blocked_copies import report_rejected_moves, report_unverified_moves
 from shardlift.planning.advice.connection import CONNECTION_PHRASES, advise_connection
+from shardlift.planning.lifecycle_work import find_managed_indices
 from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.rollback_data import find_storage_problems
 from shardlift.planning.rules.rule_input import RuleInput
@@ -164,10 +166,14 @@ async def _observe_and_plan(
         )
         plan, forecast, findings = await run_in_thread_if_large(observation, plan_and_forecast, rule_input)
         if plan is not None:
-            plan = replace(plan, zones=intent.zones)
+            plan = replace(plan, zones=intent.zones, policies=_get_policy_baseline(observation))
         if plan is not None and forecast is not None:
             findings += await _dry_run_first_relocations(engine, rule_input, forecast)
     return rule_input, plan, forecast, findings
+
+
+def _get_policy_baseline(observation: Observation) -> PolicyStatus | None:
+    return observation.policies if find_managed_indices(observation) else None
 
 
 async def _find_rollback_data_problems(hosts: Hosts, rule_input: RuleInput, intent: Intent) -> Mapping[str, str] | None:
@@ -249,7 +255,8 @@ async def _dry_run_first_relocations(engine: Engine, rule_input: RuleInput, fore
     """
     # The engine refuses to move a copy that is already relocating, which the dry run counts on its target.
     relocating = {copy.group for copy in rule_input.observation.shards if copy.relocating_to}
-    moves = tuple(move for move in forecast.first_moves if move.group not in relocating)
+    delayed = rule_input.observation.delayed_indices
+    moves = tuple(move for move in forecast.first_moves if move.group not in relocating and move.index not in delayed)
     if not moves:
         return ()
     try:

@@ -9,8 +9,10 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind, Observation
 from shardlift.model.abandoned_history import AbandonedHistory
+from shardlift.model.lifecycle import PolicyStatus
 from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
+from shardlift.planning.lifecycle_work import anticipate_lifecycle_work, find_managed_indices
 from shardlift.planning.new_copies import exclude_new_indices, should_observe_again
 from shardlift.timing.clock import Clock
 
@@ -31,7 +33,7 @@ async def observe_cluster_for_check(
     """Collect the cluster state that the rules need.
 
     Indices that are still being created are ignored. Some clusters create an index every few seconds, so a check would
-    often see one in that transient state.
+    often see one in that transient state. The work of lifecycle policies is treated as finished.
     """
     read = partial(
         engine.observe,
@@ -46,10 +48,21 @@ async def observe_cluster_for_check(
         if observation.unresponsive:
             await clock.sleep(_RETRY_DELAY_S)
             observation = await read()
-    if not should_observe_again(observation):
+    observation = anticipate_lifecycle_work(observation)
+    if should_observe_again(observation):
+        await clock.sleep(_RETRY_DELAY_S)
+        observation = exclude_new_indices(observation, anticipate_lifecycle_work(await read()))
+    return await _add_policy_status(engine, observation)
+
+
+async def _add_policy_status(engine: Engine, observation: Observation) -> Observation:
+    if not find_managed_indices(observation):
         return observation
-    await clock.sleep(_RETRY_DELAY_S)
-    return exclude_new_indices(observation, await read())
+    try:
+        status = await engine.fetch_policy_status(observation.nodes[0].engine)
+    except EngineError:
+        status = PolicyStatus(errors=None)
+    return replace(observation, policies=status)
 
 
 async def add_missing_privileges(engine: Engine, observation: Observation) -> Observation:

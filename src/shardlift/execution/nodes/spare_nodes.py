@@ -21,9 +21,9 @@ from shardlift.execution.nodes.absent_nodes import wait_for_absent_nodes
 from shardlift.execution.nodes.process_exit import make_engine_exit_error
 from shardlift.execution.nodes.stop_check import observe_responding_cluster
 from shardlift.execution.nodes.temporary_master import wait_for_quorum_with_spare, wait_for_quorum_without_spare
-from shardlift.execution.shards.evacuation import evacuate_node
 from shardlift.execution.shards.explicit_moves import move_unreplicated_shards
 from shardlift.execution.shards.recovery_rate import run_with_raised_recovery_limit
+from shardlift.execution.shards.shrinks import evacuate_between_shrinks
 from shardlift.execution.undo_log import VOTING, UndoLog
 from shardlift.hosts.guards import StopGuard
 from shardlift.messages.formatting import pluralize
@@ -143,7 +143,7 @@ async def decommission_spare(ctx: StepContext, spare: Node) -> None:
     if await ctx.hosts.find_process(spare) is not None:
         await _start_spare(ctx, spare)
         if is_data_node(spare, None):
-            await evacuate_node(spare_ctx)
+            await evacuate_between_shrinks(spare_ctx)
         else:
             await wait_for_quorum_without_spare(spare_ctx, spare.name)
         await _exclude_spare_from_voting(spare_ctx)

@@ -19,7 +19,7 @@ from shardlift.model import ALLOCATION_ENABLE, Node, Observation, ObservedNode
 from shardlift.planning.discovery import parse_host, parse_ip
 from shardlift.planning.rules.availability import report_last_started_copies
 from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.planning.safety import build_electorate, find_last_copies, format_shard_names
+from shardlift.planning.safety import build_electorate, find_endangered_shards, format_shard_names
 
 FRESH_READ_S = 0.4
 """If the routing table takes longer, the cluster may have changed meanwhile, and cheaper reads check it again."""
@@ -52,12 +52,12 @@ async def find_stop_blocker(ctx: StepContext) -> StepFailedError | None:
             remedy="check the voting configuration with GET "
             "_cluster/state?filter_path=metadata.cluster_coordination; when it includes all nodes, try again",
         )
-    # An index created since the safety check may have its only copy on the node.
+    # Since the safety check, an index may have been created on the node, or have started to move there.
     start_s = ctx.clock.elapsed_s()
-    last_copies = find_last_copies(await ctx.engine.fetch_shards(), ctx.down_nodes)
+    last_copies = find_endangered_shards(await ctx.engine.fetch_shards(), ctx.down_nodes)
     is_stale = ctx.clock.elapsed_s() - start_s > FRESH_READ_S
     for name in sorted(ctx.down_nodes & everyone.details.keys()) if is_stale else ():
-        last_copies |= find_last_copies(await ctx.engine.fetch_shards_on_node(name), ctx.down_nodes)
+        last_copies |= find_endangered_shards(await ctx.engine.fetch_shards_on_node(name), ctx.down_nodes)
     if unreplicated := format_shard_names(last_copies):
         finding = report_last_started_copies(ctx.node.name, unreplicated, (await ctx.engine.observe()).indices)
         return StepFailedError(

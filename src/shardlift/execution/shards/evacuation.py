@@ -16,9 +16,11 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
+from functools import partial
 
 from shardlift.execution.context import StepContext, StepFailedError, StepResult
 from shardlift.execution.nodes.absent_nodes import list_absent_nodes, list_refused_nodes
+from shardlift.execution.nodes.lifecycle_wait import LifecycleWait
 from shardlift.execution.shards.explicit_moves import (
     build_partial_evacuation_result,
     make_stalled_evacuation_error,
@@ -96,7 +98,7 @@ class _Progress:
         self.reason = ""
 
 
-async def evacuate_node(ctx: StepContext) -> StepResult:
+async def evacuate_node(ctx: StepContext, lifecycle: LifecycleWait) -> StepResult:
     """Relocate shard copies off the node as planned: none, only the last started copies, or all."""
     await ctx.undo_log.reapply_settings()
     if ctx.plan.repair:
@@ -106,7 +108,7 @@ async def evacuate_node(ctx: StepContext) -> StepResult:
         return await run_with_raised_recovery_limit(ctx, move_unreplicated_shards)
     if not ctx.plan.drained:
         return build_partial_evacuation_result(ctx, 0)
-    return await run_with_raised_recovery_limit(ctx, _drain_node)
+    return await run_with_raised_recovery_limit(ctx, partial(_drain_node, lifecycle=lifecycle))
 
 
 async def _wait_for_incoming_copies(ctx: StepContext) -> None:
@@ -135,7 +137,7 @@ async def _wait_for_incoming_copies(ctx: StepContext) -> None:
     )
 
 
-async def _drain_node(ctx: StepContext) -> StepResult:
+async def _drain_node(ctx: StepContext, lifecycle: LifecycleWait) -> StepResult:
     await wait_until_moves_are_safe(ctx, groups=())
     if ctx.node.name in list_refused_nodes(ctx, await ctx.engine.fetch_members()):
         return _NOT_IN_CLUSTER
@@ -143,6 +145,7 @@ async def _drain_node(ctx: StepContext) -> StepResult:
     copies_before = Counter(copy.group for copy in await fetch_node_shards(ctx))
     deadline = Deadline(ctx.settings.drain_timeout_s, ctx.clock.elapsed_s)
     moved = await move_all_copies(ctx, deadline)
+    await lifecycle.wait()  # the exclusion would break a shrink on the node
     progress = _Progress(set(moved), set(copies_before), StallTimers(ctx), StallTimers(ctx), RelocationAttempts(ctx))
     async for _ in ctx.poll_until_timeout(deadline):
         await ctx.raise_if_aborted("while shards were being relocated off the node")

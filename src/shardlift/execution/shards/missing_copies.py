@@ -24,17 +24,18 @@ class UnassignedShardExplainer:
     """Retries the allocation of unassigned shard copies and explains why it fails.
 
     After five failed attempts, the engine stops allocating a copy until a retry is requested. The `remedy` attribute
-    holds the suggested fix for the most recently explained failure.
+    holds the suggested fix for the most recently explained failure, and `is_throttled` whether that copy is queued.
     """
 
     def __init__(self, ctx: StepContext) -> None:
         self._ctx = ctx
         self._retry_at_s = -math.inf
         self.remedy: str | None = None
+        self.is_throttled = False
 
     async def retry_and_explain_allocation(self, observation: Observation, copies: tuple[ShardCopy, ...]) -> str:
         """Retry failed allocations, and return the engine's explanation for one of the unassigned copies."""
-        ctx, self.remedy = self._ctx, None
+        ctx, self.remedy, self.is_throttled = self._ctx, None, False
         if not copies:
             return "the state of its copies has just changed"
         if ctx.clock.elapsed_s() >= self._retry_at_s:
@@ -54,7 +55,7 @@ class UnassignedShardExplainer:
 
     async def _describe_reason(self, observation: Observation, explanation: Explanation) -> str:
         if explanation.can_move in _TRANSIENT_DECISIONS:
-            self.remedy = None
+            self.remedy, self.is_throttled = None, explanation.can_move == "throttled"
             return f" (not yet; the engine's decision is {explanation.can_move})"
         objection = _find_blocking_decision(explanation, self._ctx.node.name)
         if objection is None:

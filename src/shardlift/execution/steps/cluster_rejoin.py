@@ -26,6 +26,7 @@ from shardlift.execution.nodes.missing_member import (
 from shardlift.execution.nodes.process_exit import make_engine_exit_error
 from shardlift.execution.nodes.security_wait import wait_for_security_plugin
 from shardlift.execution.shards.missing_copies import UnassignedShardExplainer
+from shardlift.execution.shards.recovery_progress import RecoveryProgress
 from shardlift.execution.undo_log import VOTING
 from shardlift.hosts.protocol import Provisioner
 from shardlift.messages.formatting import format_names, pluralize
@@ -45,6 +46,7 @@ from shardlift.model import (
 from shardlift.model.observation import Members
 from shardlift.model.task import APPROVED_AT
 from shardlift.model.wait import CANARY_PROCESS
+from shardlift.planning.lifecycle_work import is_recovering
 from shardlift.planning.rules.unassigned import find_unexpected_unassigned_copies, is_replica_awaiting_rejoin
 
 _LONG_POLL_S = 2.0
@@ -194,12 +196,14 @@ async def require_node_matches_plan(ctx: StepContext, member: ObservedNode) -> N
 
 
 async def _wait_until_stable(ctx: StepContext, progress: Mapping[str, object], notes: list[str]) -> Health:
-    """Wait for green health, or for yellow if mixed versions explain every unassigned shard copy.
+    """Wait for green health, or for yellow if mixed versions or lifecycle policies explain every missing shard copy.
+
+    Relocations delay only a zone change, which causes them. The next node waits for those that concern it.
 
     All members must respond, except in a repair, a rejection or an abort, which only add that gap to `notes`.
     `progress` is included in each report. Raises StepFailedError after `rejoin_timeout_s` without progress.
     """
-    recoveries = _ShardRecoveryProgress(ctx)
+    recoveries = RecoveryProgress(ctx)
     explainer = UnassignedShardExplainer(ctx)
     attendance = _AbsentNodeTracker(ctx)
     read_at_s = -math.inf
@@ -218,9 +222,9 @@ async def _wait_until_stable(ctx: StepContext, progress: Mapping[str, object], n
                 reason, remedy = obstacle, "check that node's load and log"
                 if attendance.awaited:
                     await ctx.report({**progress, **describe_absence(ctx, attendance.awaited)})
-                    recoveries, is_last = _ShardRecoveryProgress(ctx), False
+                    recoveries, is_last = RecoveryProgress(ctx), False
                     continue
-            elif health.is_stable:
+            elif await recoveries.have_finished(health):
                 if health.status is Health.GREEN:
                     notes += attendance.absence_notes
                     return health.status
@@ -230,13 +234,14 @@ async def _wait_until_stable(ctx: StepContext, progress: Mapping[str, object], n
                 observation = await ctx.engine.observe()
                 unexplained = attendance.omit_replicas_of_refused_nodes(observation)
                 read_at_s = start_s + POLL_IDLE_FACTOR * (ctx.clock.elapsed_s() - start_s)
-                if health.status is Health.YELLOW and not unexplained:
+                if health.status is Health.YELLOW and not unexplained and not is_recovering(observation):
                     notes += attendance.absence_notes
                     return health.status
                 reason, remedy = (
                     await explainer.retry_and_explain_allocation(observation, unexplained),
                     explainer.remedy,
                 )
+                await recoveries.update_queue(health, is_queued=explainer.is_throttled)
             else:
                 reason, remedy = (
                     f"{pluralize(health.initializing, 'copy', 'copies')} initializing, {health.relocating} relocating",
@@ -324,35 +329,6 @@ class _AbsentNodeTracker:
         ):
             return ""
         return "; or, if the cluster refuses its old version, abort the task: a new upgrade repairs that node first"
-
-
-class _ShardRecoveryProgress:
-    """Tracks whether shard recovery is still making progress.
-
-    Recovering terabytes of data can take hours, so the timeout applies to the time without progress rather than to the
-    total duration.
-    """
-
-    def __init__(self, ctx: StepContext) -> None:
-        self._ctx = ctx
-        self._last_state: object = None
-        self._moved_s = ctx.clock.elapsed_s()
-        self._read_at_s = 0.0
-
-    @property
-    def is_stalled(self) -> bool:
-        return self._ctx.clock.elapsed_s() - self._moved_s >= self._ctx.settings.rejoin_timeout_s
-
-    async def update(self, health: ObservedHealth) -> None:
-        start_s = self._ctx.clock.elapsed_s()
-        if start_s < self._read_at_s and not self.is_stalled:
-            return
-        copied = sum(recovery.bytes for recovery in await self._ctx.engine.fetch_active_recoveries())
-        now_s = self._ctx.clock.elapsed_s()
-        self._read_at_s = start_s + POLL_IDLE_FACTOR * (now_s - start_s)
-        if self._last_state != (state := (health.initializing, health.relocating, copied)):
-            self._last_state = state
-            self._moved_s = now_s
 
 
 async def restore_client_traffic(ctx: StepContext) -> str | None:

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from shardlift.execution.context import StepContext, StepResult
+from shardlift.execution.nodes.lifecycle_wait import LifecycleWait
 from shardlift.execution.nodes.spare_nodes import (
     add_temporary_master,
     create_spare_context,
     ensure_spare_node,
     prefer_relocation_target,
 )
-from shardlift.execution.shards.evacuation import evacuate_node
 from shardlift.execution.shards.explicit_moves import move_unreplicated_shards
 from shardlift.execution.shards.recovery_rate import run_with_raised_recovery_limit
+from shardlift.execution.shards.shrinks import evacuate_between_shrinks
 from shardlift.model import SubStep
 
 
@@ -24,8 +25,10 @@ async def migrate_node_data(ctx: StepContext) -> StepResult:
     twice: it only moves the remaining copies, and finds its spare node in the undo log.
     """
     if ctx.plan.spare is None:
-        return await evacuate_node(ctx)
+        return await evacuate_between_shrinks(ctx)
     await ctx.undo_log.reapply_settings()
+    if not ctx.upgraded_batches:  # ISM becomes idle once the first spare node has joined
+        await LifecycleWait(ctx).wait()
     start_s = ctx.clock.elapsed_s()
     if "spare" in ctx.get_evidence(SubStep.NODE_REPLACEMENT):
         # The half-upgraded node was started externally. It already has the spare node's data directory, and keeps it.
@@ -39,7 +42,7 @@ async def migrate_node_data(ctx: StepContext) -> StepResult:
     spare = await ensure_spare_node(ctx, ctx.plan.spare)
     # Recorded separately, because the ETA uses evacuation times and later nodes do not wait for this boot.
     boot_s = ctx.clock.elapsed_s() - start_s
-    result = await evacuate_node(prefer_relocation_target(ctx, ctx.plan.fills or spare.name))
+    result = await evacuate_between_shrinks(prefer_relocation_target(ctx, ctx.plan.fills or spare.name))
     if ctx.plan.takes_over:
         # The spare node stops to hand over its data directory, so its unreplicated shards must move too.
         spare_ctx = create_spare_context(ctx, spare, also_down=frozenset({ctx.node.name}))

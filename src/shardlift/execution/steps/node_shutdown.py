@@ -8,13 +8,19 @@ from shardlift.execution.context import StepContext, StepFailedError, StepResult
 from shardlift.execution.host_work import get_host_operations
 from shardlift.execution.nodes.absent_nodes import OutdatedChecksError, list_absent_nodes
 from shardlift.execution.nodes.spare_nodes import add_temporary_master
-from shardlift.execution.nodes.stop_check import FRESH_READ_S, UnreachableMemberError, find_stop_blocker
+from shardlift.execution.nodes.stop_check import (
+    FRESH_READ_S,
+    UnreachableMemberError,
+    find_stop_blocker,
+    observe_responding_cluster,
+)
 from shardlift.execution.nodes.versions import require_same_version
 from shardlift.execution.shards.late_copies import LateCopies, relocate_new_shards
 from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.ssh.scripts import load_script
+from shardlift.planning.lifecycle_work import find_managed_indices, find_pinned_indices
 from shardlift.planning.rules.unassigned import is_waiting_for_node
-from shardlift.planning.safety import find_last_copies
+from shardlift.planning.safety import find_endangered_shards, find_last_copies
 
 # A node that is only briefly unresponsive does not count as down.
 _GRACE_PERIOD_S = 10.0
@@ -83,6 +89,8 @@ async def _require_safe_to_stop(ctx: StepContext) -> float:
         if late.leaving:
             await ctx.raise_if_aborted("before the node was stopped")
             await ctx.report({"waiting_for": late.wait_reason})
+        elif problem.findings:
+            await _raise_if_policy_is_working(ctx)
         may_be_slow = isinstance(problem, UnreachableMemberError)
         if may_be_slow:
             await ctx.raise_if_aborted("before the node was stopped")
@@ -104,6 +112,24 @@ async def _raise_if_node_has_left(ctx: StepContext) -> None:
     shards = await ctx.engine.fetch_shards()
     last_copies = find_last_copies(shards, ctx.down_nodes)
     if any(copy.group in last_copies and is_waiting_for_node(copy) for copy in shards):
+        raise OutdatedChecksError
+
+
+async def _raise_if_policy_is_working(ctx: StepContext) -> None:
+    """Raise OutdatedChecksError if a shard lacks a copy elsewhere because it is new, pinned or moving to the node.
+
+    The earlier sub-steps wait for that work, without the allocation hold that keeps a new replica from starting.
+    """
+    if not ctx.has_policies:
+        return
+    observation = await observe_responding_cluster(ctx)
+    endangered = find_endangered_shards(observation.shards, ctx.down_nodes)
+    pinned, managed = find_pinned_indices(observation), find_managed_indices(observation)
+    if any(
+        copy.index in pinned or (copy.is_new and copy.index in managed) or copy.relocating_to in ctx.down_nodes
+        for shard in endangered
+        for copy in observation.groups[shard]
+    ):
         raise OutdatedChecksError
 
 

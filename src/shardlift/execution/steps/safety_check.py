@@ -4,17 +4,18 @@ from __future__ import annotations
 
 from shardlift.execution.context import POLL_IDLE_FACTOR, StepContext, StepFailedError, StepResult
 from shardlift.execution.nodes.absent_nodes import list_absent_nodes, wait_for_absent_nodes
+from shardlift.execution.nodes.lifecycle_wait import LifecycleWait
 from shardlift.execution.nodes.stop_check import fetch_stop_rule_input
 from shardlift.execution.shards.late_copies import relocate_new_shards
 from shardlift.messages.formatting import pluralize
-from shardlift.model import Finding, Health, Observation, Severity
+from shardlift.model import Finding, Health, Observation, Severity, SubStep
 from shardlift.model.observation import Members
 from shardlift.model.task import HAS_JOBS
 from shardlift.planning.rules.registry import check_node
 from shardlift.planning.safety import find_last_copies
 
-# Findings of these rules can clear without intervention, such as shards pinned for a shrink. A red cluster gets less
-# time than the others.
+# Findings of these rules can clear without intervention, such as shards pinned for a manual shrink. A red cluster gets
+# less time than the others.
 _TRANSIENT_RULES = frozenset(
     {
         "cluster_healthy",
@@ -39,17 +40,21 @@ async def run_safety_check(ctx: StepContext) -> StepResult:
     """Evaluate every node rule on a fresh observation, and record the node's identity.
 
     If only transient conditions such as a snapshot block the stop, or if a node has left the cluster, the sub-step
-    waits for a limited time. Any other finding of severity `block` fails the task.
+    waits for a limited time. Any other finding of severity `block` fails the task. The work of lifecycle policies has
+    limits of its own.
 
     Checks first: whether our cluster settings are still in effect. May run twice: apart from these settings, it only
     moves the last copies of new indices. A resumed task repeats it, because the earlier result may be outdated.
     """
     notes = await ctx.undo_log.reapply_settings()
+    # A repeated check may find the node out of the load balancer, and an evacuation has already waited for the pins.
+    is_first = "ephemeral_id" not in ctx.get_evidence(SubStep.SAFETY_CHECK)
+    lifecycle = LifecycleWait(ctx, waits_for_pins=is_first and not ctx.plan.drained, waits_for_merges=is_first)
     passed = None
-    while passed is None:  # a node that has returned gets the whole timeout for its recovery
-        passed = await _poll_safety_checks(ctx)
+    while passed is None:  # the other waits have their own limits, and the whole timeout follows them
+        passed = await _poll_safety_checks(ctx, lifecycle)
     state, findings = passed
-    notes = *notes, *(str(finding) for finding in findings)
+    notes = *notes, *lifecycle.notes, *(str(finding) for finding in findings)
     noted = f" Note: {'; '.join(notes)}." if notes else ""
     outcome = (
         f"All checks passed: the cluster is {state.health.status}, and its master is {state.elected_master}.{noted}"
@@ -62,10 +67,12 @@ async def run_safety_check(ctx: StepContext) -> StepResult:
     return StepResult(outcome, {**identity, HAS_JOBS: bool(state.active_features)})
 
 
-async def _poll_safety_checks(ctx: StepContext) -> tuple[Observation, tuple[Finding, ...]] | None:
+async def _poll_safety_checks(
+    ctx: StepContext, lifecycle: LifecycleWait
+) -> tuple[Observation, tuple[Finding, ...]] | None:
     """Poll until no rule blocks, and return that observation with its warnings.
 
-    Returns None after a wait for an absent node. Raises StepFailedError or SharedShardError.
+    Returns None after a wait for an absent node or for a policy. Raises StepFailedError or SharedShardError.
     """
     blocking: tuple[Finding, ...] = ()
     next_check_s = ctx.clock.elapsed_s()
@@ -79,14 +86,18 @@ async def _poll_safety_checks(ctx: StepContext) -> tuple[Observation, tuple[Find
         state = inputs.observation
         findings = check_node(inputs)
         blocking = tuple(finding for finding in findings if finding.severity is Severity.BLOCK)
-        if not blocking:
-            return state, findings
-        if _depends_on_absent_node(ctx, state):
+        if blocking and _depends_on_absent_node(ctx, state):
             await wait_for_absent_nodes(ctx)
             return None
         if _can_stop_alone(ctx, state, blocking):
             raise SharedShardError
         now_s = ctx.clock.elapsed_s()
+        if _may_wait_for_policies(state, blocking) and (work := await lifecycle.find_reason(state)):
+            await ctx.report({"waiting_for": work})
+            await _pause(ctx, max(POLL_IDLE_FACTOR * (now_s - start_s), lifecycle.pause_s))
+            return None
+        if not blocking:
+            return state, findings
         red_since_s = None if state.health.status is not Health.RED else red_since_s or now_s
         stays_red = red_since_s is not None and start_s - red_since_s >= ctx.settings.drain_stalled_s
         reason = None if stays_red else await _find_wait_reason(ctx, blocking)
@@ -99,6 +110,17 @@ async def _poll_safety_checks(ctx: StepContext) -> tuple[Observation, tuple[Find
         findings=blocking,
         remedy=blocking[0].remedy,
     )
+
+
+def _may_wait_for_policies(state: Observation, blocking: tuple[Finding, ...]) -> bool:
+    """Return whether the stop can become safe by waiting. Otherwise the task must report its problem now."""
+    rules = {finding.rule for finding in blocking}
+    return state.health.status is not Health.RED and rules <= _TRANSIENT_RULES | {_LAST_COPY}
+
+
+async def _pause(ctx: StepContext, pause_s: float) -> None:
+    async for _ in ctx.poll_until_timeout(pause_s):
+        await ctx.raise_if_aborted("before the node was stopped")
 
 
 def _depends_on_absent_node(ctx: StepContext, state: Observation) -> bool:

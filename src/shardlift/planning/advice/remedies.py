@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from shardlift.messages.quoting import request
+from shardlift.messages.quoting import quote_name, request
 from shardlift.messages.remedy import advise, join_remedies
 from shardlift.model import ALLOCATION_ENABLE, AWARENESS_ATTRIBUTES, ObservedIndex, Strategy, TaskKind
+from shardlift.model.cluster_objects import ILM_POLICY
+from shardlift.planning.advice.policies import advise_on_pin
 from shardlift.planning.advice.remedy_requests import (
     format_index_deletion,
     format_index_update,
@@ -15,9 +17,12 @@ from shardlift.planning.advice.remedy_requests import (
 )
 from shardlift.planning.allocation.filters import AllocationFilter, list_tier_settings, parse_allocation_filters
 from shardlift.planning.allocation.limits import parse_limit_setting
+from shardlift.planning.lifecycle_work import find_pinned_indices
 from shardlift.planning.rules.rule_input import RuleInput
 
 _CAPACITY_DECIDERS = frozenset({"data_role", "data_tier", "disk_threshold", "no_node"})
+# The `allocate` and `migrate` actions of a policy write the index settings that these deciders read.
+_POLICY_DECIDERS = frozenset({"filter", "shards_limit", "data_tier"})
 _INDEX_LIMIT = "index.routing.allocation.total_shards_per_node"
 _CLUSTER_LIMIT = "cluster.routing.allocation.total_shards_per_node"
 _RESTORE_REMINDER = "; note the current values, and restore them after the task"
@@ -28,6 +33,12 @@ def suggest_allocation_remedy(rule_input: RuleInput, name: str, decider: str) ->
     index = next((candidate for candidate in rule_input.observation.indices if candidate.name == name), None)
     if index is not None and index.is_searchable_snapshot and decider in _CAPACITY_DECIDERS:
         return _suggest_mounted_index_remedy(rule_input, name)
+    pin = find_pinned_indices(rule_input.observation).get(name)
+    if index is not None and pin is not None and pin in index.settings:
+        return advise_on_pin(name, pin)
+    if index is not None and (policy := index.settings.get(ILM_POLICY)) and decider in _POLICY_DECIDERS:
+        remedy = _REMEDIES[decider](rule_input, name, None)  # without the index's own settings
+        return remedy + f"; the lifecycle policy {quote_name(policy)} manages the allocation settings of the index"
     if suggest := _REMEDIES.get(decider):
         return suggest(rule_input, name, index)
     aware_of = rule_input.observation.settings.get_effective_value(AWARENESS_ATTRIBUTES)
@@ -89,7 +100,7 @@ def _suggest_filter_remedy(rule_input: RuleInput, name: str, index: ObservedInde
         *([format_settings_reset(settings, dict.fromkeys(gone, ""))] if gone else []),
         *([format_settings_update(settings, kept)] if kept else []),
     ]
-    suggestion = "relax the allocation filters to match more nodes"
+    suggestion = "relax the allocation filters to match more nodes" if index else "add a node that meets the filters"
     return (
         advise("{}, or {}{}", suggestion, join_remedies(" and ", requests), _RESTORE_REMINDER)
         if requests

@@ -10,6 +10,7 @@ from shardlift.messages.remedy import advise
 from shardlift.model import ALLOCATION_ENABLE, Finding, Health, Observation, ObservedNode
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.remedy_requests import format_replica_update
+from shardlift.planning.lifecycle_work import find_pinned_indices, is_recovering
 from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, warns
 from shardlift.planning.rules.scope import RuleStage, rule
 from shardlift.planning.rules.unassigned import (
@@ -25,18 +26,20 @@ _CPU_PERCENT_MAX = 90
 _LOAD_PER_PROCESSOR_MAX = 0.8
 # A busy cluster nearly always has a few pending tasks. More than this means that the master is falling behind.
 _PENDING_TASKS_MAX = 10
+_SHRINK_ACTIONS = ("indices:admin/resize", "indices:admin/shrink")
 
 
 @rule(RuleStage.PLAN | RuleStage.NODE)
 def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
     """The cluster is green, or yellow with an explanation for every unassigned replica.
 
-    Three explanations are accepted: no node of a compatible version can hold the replica, it is waiting for a node that
-    the task repairs, or `auto_expand_replicas` requests more copies than allocation awareness allows. In those cases,
-    waiting for green could take forever, while accepting any yellow status could stop the last copy of a shard. No copy
-    may be initializing, unless the node itself is under repair. Relocations only cause a warning, because the task
-    waits for them where it must. Red always blocks, because the missing primary may be on a disk that the task empties.
-    With `--downtime`, only red blocks.
+    Four explanations are accepted: no node of a compatible version can hold the replica, it is waiting for a node that
+    the task repairs, a lifecycle policy has pinned its index, or `auto_expand_replicas` requests more copies than
+    allocation awareness allows. In those cases, waiting for green could take forever, while accepting any yellow status
+    could stop the last copy of a shard. No copy may be initializing, unless the node itself is under repair. The task
+    waits where it must for relocations, and for the new copies of indices with a lifecycle policy, so neither blocks.
+    Red always blocks, because the missing primary may be on a disk that the task empties. With `--downtime`, only red
+    blocks.
     """
     health = rule_input.observation.health
     if health.status is Health.RED:
@@ -58,7 +61,7 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
             evidence=f"{health.relocating} relocating",
             remedy="no action is needed: the task disables rebalancing, and waits for these relocations",
         )
-    if health.initializing and not rule_input.is_repair:
+    if not rule_input.is_repair and is_recovering(rule_input.observation):
         report = warns if rule_input.nodes_to_repair else blocks
         yield report(
             reason="shards are initializing or relocating",
@@ -143,17 +146,27 @@ def no_running_snapshot(rule_input: RuleInput) -> Iterator[Finding]:
 
 @rule(RuleStage.PLAN | RuleStage.NODE)
 def no_running_work(rule_input: RuleInput) -> Iterator[Finding]:
-    """No reindex, update by query, delete by query, force merge, shrink, split or clone is running.
+    """No reindex, update by query, delete by query, shrink, split or clone is running.
 
-    Stopping its node would leave it incomplete. A running task waits up to `SHARDLIFT_SAFETY_TIMEOUT_S`. The rule
-    ignores the update by query with which Kibana polls for its own tasks.
+    Stopping its node would leave it incomplete. A running task waits up to `SHARDLIFT_SAFETY_TIMEOUT_S`. The check
+    accepts the shrink of a lifecycle policy, and ignores the update by query with which Kibana polls for its own tasks.
+    A force merge never blocks: the task waits that long for one on the node that is to stop, and then interrupts it.
     """
-    work = rule_input.observation.running_operations
+    observation = rule_input.observation
+    work = observation.running_operations
+    if rule_input.node is None and observation.merging_nodes:
+        yield informs(
+            reason="a force merge is running, which may delay the task",
+            evidence=f"on {format_names(sorted(observation.merging_nodes))}",
+            remedy="no action is needed: the task waits a limited time, and interrupting a merge loses no data",
+        )
+    if work and rule_input.node is None and find_pinned_indices(observation):
+        work = tuple(task for task in work if not task.startswith(_SHRINK_ACTIONS))
     if work is None:
         yield blocks(
             reason="Shardlift cannot determine whether a restart would interrupt a running operation",
             evidence="GET _tasks did not cover all nodes",
-            remedy="wait until GET _tasks?actions=*reindex*,*forcemerge* reports no node_failures, then try again",
+            remedy="wait until GET _tasks?actions=*reindex* reports no node_failures, then try again",
         )
     elif work:
         yield blocks(

@@ -11,6 +11,7 @@ from shardlift.model import ALLOCATION_ENABLE, AWARENESS_ATTRIBUTES, ClusterSett
 from shardlift.planning.advice.remedies import suggest_allocation_remedy
 from shardlift.planning.allocation.limits import parse_list_setting
 from shardlift.planning.allocation.rejoin_simulation import PlannedRejoin, UnassignableCopy, find_unassignable_copies
+from shardlift.planning.lifecycle_work import find_pinned_indices
 from shardlift.planning.rules.leftovers import iter_external_allocation_exclusions
 from shardlift.planning.rules.placement import zones_present
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
@@ -28,10 +29,10 @@ def copies_can_return(rule_input: RuleInput) -> Iterator[Finding]:
     """Each shard copy on a node to be stopped can be allocated again afterwards, to that node or another one.
 
     A green cluster can have copies that stay in place only because no other node accepts them, for example after a
-    shrink has pinned an index. The rule evaluates filters, tiers, both `total_shards_per_node` settings, awareness,
-    `allocation.enable`, watermarks and versions. It only warns if patch versions differ, which newer engines accept. A
-    running task waits up to `SHARDLIFT_SAFETY_TIMEOUT_S`. The rule also applies to `--downtime`, which would lose such
-    a replica too.
+    manual shrink has pinned an index. The rule evaluates filters, tiers, both `total_shards_per_node` settings,
+    awareness, `allocation.enable`, watermarks and versions. It only warns if patch versions differ, which newer engines
+    accept. A running task waits up to `SHARDLIFT_SAFETY_TIMEOUT_S`. The rule also applies to `--downtime`, which would
+    lose such a replica too. For an index that a lifecycle policy has pinned, see `no_pinned_indices`.
     """
     unassignable = list_unassignable_copies(rule_input)
     by_cause: dict[tuple[str, str], list[UnassignableCopy]] = {}
@@ -74,7 +75,8 @@ def list_unassignable_copies(rule_input: RuleInput) -> list[UnassignableCopy]:
         _iter_planned_rejoins(rule_input),
         skipped,
     )
-    return list(islice(unassignable, _COPIES_MAX))
+    pinned = find_pinned_indices(rule_input.observation).keys() - rule_input.observation.delayed_indices.keys()
+    return list(islice((copy for copy in unassignable if copy.index not in pinned), _COPIES_MAX))
 
 
 def suggest_reallocation_remedy(rule_input: RuleInput, index: str, decider: str, node: str) -> str | None:

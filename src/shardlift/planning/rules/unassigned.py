@@ -7,17 +7,22 @@ from collections.abc import Iterable
 from shardlift.model import CopyState, Observation, ShardCopy
 from shardlift.planning.allocation.deciders import awareness, is_eligible_node, node_version, same_shard
 from shardlift.planning.allocation.state import AllocationState, ReplicationGroup, build_allocation_state
+from shardlift.planning.lifecycle_work import find_pinned_indices, find_starting_copies
 
 _LEFT = "NODE_LEFT"
 
 
 def find_unexpected_unassigned_copies(observation: Observation) -> tuple[ShardCopy, ...]:
-    """Return the unassigned copies that neither mixed node versions nor `auto_expand_replicas` explain.
+    """Return the unassigned copies that mixed versions, `auto_expand_replicas` and lifecycle policies do not explain.
 
     A replica is never allocated to an older node than its primary (NodeVersionAllocationDecider). If the primary is on
-    an upgraded node, its replica waits for another suitable upgraded node. An unassigned primary is always returned.
+    an upgraded node, its replica waits for another suitable upgraded node. An unassigned primary is always returned,
+    unless it is new and about to start.
     """
     waiting = tuple(copy for copy in observation.shards if copy.state is CopyState.UNASSIGNED)
+    if waiting:
+        pinned, starting = find_pinned_indices(observation), find_starting_copies(observation)
+        waiting = tuple(copy for copy in waiting if copy not in starting and (copy.primary or copy.index not in pinned))
     releases = {node.release for node in observation.nodes}
     expanding = {index.name for index in observation.indices if index.has_auto_expand_replicas}
     groups = {copy.group for copy in waiting if len(releases) > 1 or copy.index in expanding}

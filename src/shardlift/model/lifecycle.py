@@ -1,0 +1,37 @@
+"""The state of a cluster's lifecycle policies: ILM on Elasticsearch, and Index State Management (ISM) on OpenSearch."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+ISM_CONFIG_INDEX = ".opendistro-ism-config"
+"""The index in which ISM stores its policies. The cluster state lists it even if the account may not read it."""
+POLICY_ERRORS = "policy_errors"
+"""The evidence key of a task's last sub-step that lists the `PolicyError`s which appeared during the task."""
+
+
+@dataclass(frozen=True, slots=True)
+class PolicyError:
+    """An index whose policy has failed, and waits for a retry. `step` is the failed step or action."""
+
+    index: str
+    step: str
+    is_ism: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class PolicyStatus:
+    """What the policies report about themselves.
+
+    `uses_ism`: the cluster has ISM policies.
+    `errors`: None if they could not be read.
+    `is_stopped`: an operator has stopped ILM.
+    """
+
+    uses_ism: bool = False
+    errors: tuple[PolicyError, ...] | None = ()
+    is_stopped: bool = False
+
+    @property
+    def failed_indices(self) -> frozenset[str]:
+        return frozenset(error.index for error in self.errors or ())

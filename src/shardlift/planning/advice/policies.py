@@ -1,0 +1,56 @@
+"""Advice about lifecycle policies. It never changes a setting of an index while a policy manages that setting."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from shardlift.messages.formatting import format_names
+from shardlift.messages.quoting import quote_name, request
+from shardlift.messages.remedy import advise, join_remedies
+from shardlift.model.lifecycle import PolicyError
+from shardlift.planning.advice.remedy_requests import format_index_update
+from shardlift.planning.lifecycle_work import ILM_PIN
+
+ISM_IS_IDLE = "ISM runs no policies while the nodes have different versions"
+_REQUESTS_MAX = 10
+
+
+def advise_on_pin(index: str, setting: str) -> str:
+    """Return the remedy for an index that its policy has pinned with this setting, and has not released."""
+    lost = "which then no longer deletes it"
+    if setting == ILM_PIN:
+        return advise(
+            "let its policy finish the shrink: fix the cause that {} shows, and repeat a failed step with {}; or take "
+            "the index out of its policy, {}: {}",
+            request("GET {}/_ilm/explain", index),
+            request("POST {}/_ilm/retry", index),
+            lost,
+            request("POST {}/_ilm/remove", index),
+        )
+    return advise(
+        "let its policy finish the shrink: fix the cause that {} shows; or, because {}, take the index "
+        "out of its policy, {}: {} and then {}",
+        request("GET _plugins/_ism/explain/{}", index),
+        ISM_IS_IDLE,
+        lost,
+        request("POST _plugins/_ism/remove/{}", index),
+        format_index_update([index], {setting: None}),
+    )
+
+
+def advise_policy_retries(errors: Sequence[PolicyError]) -> str:
+    """Describe failed policies, with one request for each index, because ILM refuses all if one has recovered."""
+    names = format_names([f"{quote_name(error.index)} ({error.step})" for error in errors])
+    retries = [
+        request("POST _plugins/_ism/retry/{}" if error.is_ism else "POST {}/_ilm/retry", error.index)
+        for error in errors[:_REQUESTS_MAX]
+    ]
+    explain = "GET _plugins/_ism/explain" if errors[0].is_ism else "GET */_ilm/explain"
+    more = ", and likewise for the others" if len(errors) > _REQUESTS_MAX else ""
+    return advise(
+        "the lifecycle policy failed for {}: fix the cause that {} shows, then retry with {}{}",
+        names,
+        explain,
+        join_remedies(" and ", retries),
+        more,
+    )
