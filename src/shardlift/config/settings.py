@@ -169,7 +169,8 @@ class Settings(BaseSettings):
     safety_timeout_s: float = Field(
         default=600,
         gt=0,
-        description="how long a task waits for a snapshot, a recovery, or a node that is slow or has left the cluster",
+        description="how long a task waits for a snapshot, a recovery, a force merge, or a node that is slow or has "
+        "left the cluster",
     )
     handover_timeout_s: float = Field(
         default=30, gt=0, description="timeout for electing a different master in sub-step 2"
