@@ -6,17 +6,16 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
-from shardlift.model import ClusterSettings, Observation, ObservedIndex
-from shardlift.model.cluster_objects import ILM_POLICY
+from shardlift.model import ClusterSettings, Observation
 from shardlift.planning.allocation.deciders import is_eligible_node
 from shardlift.planning.allocation.state import build_allocation_state
+from shardlift.planning.lifecycle_work import find_pinned_indices
 
 _PLACEMENT_SETTINGS = (
     *(f"index.routing.allocation.{kind}." for kind in ("require", "include", "exclude")),
     "index.store.type",
     "index.store.snapshot.partial",
 )
-_SHRINK_PIN = "index.routing.allocation.require._id"
 
 
 def find_eligible_nodes(observation: Observation) -> Mapping[str, frozenset[str]]:
@@ -26,11 +25,20 @@ def find_eligible_nodes(observation: Observation) -> Mapping[str, frozenset[str]
     """
     if not observation.nodes:
         return {index.name: frozenset() for index in observation.indices}
-    indices = remove_shrink_pins(observation.indices)
+    indices = observation.indices
+    pins = find_pinned_indices(observation)
     placements = [
-        tuple(item for item in index.settings.items() if item[0].startswith(_PLACEMENT_SETTINGS)) for index in indices
+        tuple(
+            (key, value)
+            for key, value in index.settings.items()
+            if key.startswith(_PLACEMENT_SETTINGS) and key != pins.get(index.name)
+        )
+        for index in indices
     ]
-    samples = dict(zip(placements, indices, strict=True))  # thousands of indices have only a few placements
+    samples = {  # thousands of indices have only a few placements
+        placement: replace(index, settings=dict(placement))
+        for placement, index in dict(zip(placements, indices, strict=True)).items()
+    }
     bare = replace(observation, indices=tuple(samples.values()), shards=(), settings=ClusterSettings())
     state = build_allocation_state(bare, (), observation.nodes[0].release)
     eligible = {
@@ -42,23 +50,6 @@ def find_eligible_nodes(observation: Observation) -> Mapping[str, frozenset[str]
         for placement, index in samples.items()
     }
     return {index.name: eligible[placement] for index, placement in zip(indices, placements, strict=True)}
-
-
-def has_lifecycle_policy(index: ObservedIndex) -> bool:
-    return bool(index.settings.get(ILM_POLICY))
-
-
-def has_shrink_pin(index: ObservedIndex) -> bool:
-    """Return whether a lifecycle policy has pinned the index to one node, until it has shrunk the index."""
-    return has_lifecycle_policy(index) and bool(index.settings.get(_SHRINK_PIN))
-
-
-def remove_shrink_pins(indices: Iterable[ObservedIndex]) -> tuple[ObservedIndex, ...]:
-    """Return the indices without the pins of lifecycle policies, because a task waits for those to end."""
-    return tuple(
-        replace(index, settings={**index.settings, _SHRINK_PIN: ""}) if has_shrink_pin(index) else index
-        for index in indices
-    )
 
 
 def count_allocatable_copies(copies: int, nodes: Counter[str], other_zones: Iterable[str]) -> int:

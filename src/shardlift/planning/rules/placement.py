@@ -23,8 +23,9 @@ from shardlift.planning.advice.remedy_requests import (
     format_settings_reset,
     format_settings_update,
 )
-from shardlift.planning.allocation.eligibility import find_eligible_nodes, has_lifecycle_policy
+from shardlift.planning.allocation.eligibility import find_eligible_nodes
 from shardlift.planning.allocation.limits import parse_list_setting
+from shardlift.planning.lifecycle_work import find_managed_indices
 from shardlift.planning.roles import get_expected_data_nodes
 from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
@@ -46,6 +47,7 @@ def copies_fit(rule_input: RuleInput) -> Iterator[Finding]:
     replica, `drain_can_end` warns instead.
     """
     room = count_evacuation_targets(rule_input)
+    managed = find_managed_indices(rule_input.observation)  # their policies may set the number of replicas
     for index in list_overreplicated_indices(rule_input):
         copies = get_min_replicas(index) + 1
         yield blocks(
@@ -59,7 +61,7 @@ def copies_fit(rule_input: RuleInput) -> Iterator[Finding]:
             remedy=f"add a data node{rule_input.suggest_strategy(Strategy.IN_PLACE)}"
             + (
                 advise(", or {}", format_replica_removal(index, room - 1))
-                if room > 0 and not has_lifecycle_policy(index)
+                if room > 0 and index.name not in managed
                 else ""
             ),
         )
