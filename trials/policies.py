@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from shardlift.model import EngineKind, IndexBody, StepStatus, Strategy, Task
 from shardlift.model.cluster_objects import ILM_POLICY, ROLLOVER_ALIAS, Body, PolicyStep
+from shardlift.model.lifecycle import ISM_CONFIG_INDEX
 from shardlift.simulator import lifecycle
 from shardlift.simulator.entities import MIB
 from shardlift.simulator.index_creation import SHARDS, create_index, find_write_index, roll_over
@@ -25,6 +26,11 @@ _MERGES_S = (5.0, 20.0, 60.0)
 _LONG_MERGES_S = (900.0, 2500.0, 5000.0)
 _SETTLING_S = 4 * max(_LONG_MERGES_S)
 _PIN_REMOVAL = re.compile(rf'{SERIES}\S*/_settings .*require\._(id|name)": ?null')
+
+
+def is_policy_index(name: str) -> bool:
+    """Return whether the index exists only because of the policy."""
+    return SERIES in name or ISM_CONFIG_INDEX.lstrip(".") in name
 
 
 class LogSeries:
@@ -88,7 +94,7 @@ class LogSeries:
         first = create_index(world, IndexBody(f"{SERIES}-000001"))
         first.aliases[SERIES], first.used = {"is_write_index": True}, True
         if self._is_ism:
-            surroundings.ism_policies[first.name] = SERIES
+            lifecycle.manage_with_ism(world, first.name, SERIES)
         surroundings.policies[SERIES] = self._phases
         lifecycle.start_polling(world, _POLL_S)
         world.after_event = self._advance_policy

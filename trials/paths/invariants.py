@@ -17,7 +17,7 @@ from shardlift.store.codec import decode_plan, decode_policy
 from trials.invariants import Invariants
 from trials.paths.hosts import DOWNLOAD, REHEARSE, HostStagingState
 from trials.paths.scenario import PathRequestMode, PathScenario
-from trials.policies import SERIES
+from trials.policies import is_policy_index
 from trials.process import SimulatedProcess
 from trials.virtual_time import VirtualClock
 
@@ -175,5 +175,5 @@ class PathInvariants(Invariants):
             if index is None or not index.is_writable:
                 self.report_violation(f"{name} accepts no writes at the end")
         known = {entry.name for entry in indices.values() if entry}
-        if leftovers := sorted(name for name in self.world.indices.keys() - known if SERIES not in name):
+        if leftovers := sorted(name for name in self.world.indices.keys() - known if not is_policy_index(name)):
             self.report_violation(f"half-built indices are left: {', '.join(leftovers)}")

@@ -82,7 +82,8 @@ def manage_with_ism(world: SimWorld, name: str, policy: str) -> None:
     """Give an index an ISM policy. This creates ISM's configuration index, by which Shardlift recognizes ISM."""
     world.surroundings.ism_policies[name] = policy
     if ISM_CONFIG_INDEX not in world.indices:
-        world.create_index(IndexSpec(ISM_CONFIG_INDEX, primaries=1, replicas=1, copy_bytes=1))
+        replicas = min(sum(node.is_data_node for node in world.nodes.values()) - 1, 1)
+        world.create_index(IndexSpec(ISM_CONFIG_INDEX, primaries=1, replicas=replicas, copy_bytes=1))
 
 
 def pin_for_shrink(world: SimWorld, name: str, node: str, *, is_ism: bool = False) -> None:
