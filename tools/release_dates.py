@@ -1,8 +1,9 @@
 """Add new engine releases to src/shardlift/releases/dates.toml: `release_dates.py CLONE`.
 
 CLONE is a Git clone of https://github.com/endoflife-date/release-data, which has the publication dates. The build dates
-come from the low-level REST client in the Maven repository, a small JAR file from the same build as the engine. The
-tool only adds dates, and never estimates one. It prints the releases that both sources seem to lack.
+come from small JAR files of the engine's build in the Maven repository: the low-level REST client, or the core library
+if that is missing. The tool only adds dates, and never estimates one. It prints the releases that both sources seem to
+lack.
 """
 
 from __future__ import annotations
@@ -33,9 +34,9 @@ def read_publication_dates(clone: Path, engine: EngineKind) -> dict[Version, dat
     return {Version.parse(name): date.fromisoformat(listed[name]["date"]) for name in listed if "-" not in name}
 
 
-def fetch_build_dates(maven: MavenContext, engine: EngineKind, known: Releases) -> dict[Version, date]:
-    """Return the build dates that `known` lacks, for the final releases that the repository lists."""
-    project = maven.project(f"org.{engine}.client", f"{engine}-rest-client")
+def fetch_build_dates(maven: MavenContext, group: str, artifact: str, known: Releases) -> dict[Version, date]:
+    """Return the build dates that `known` lacks, for the final releases of the artifact that the repository lists."""
+    project = maven.project(group, artifact)
     project.update()
     if not project.metadata.versions:
         raise SystemExit(f"the Maven repository lists no release of {project}")
@@ -48,7 +49,7 @@ def fetch_build_dates(maven: MavenContext, engine: EngineKind, known: Releases) 
         except (RuntimeError, OSError):
             built = None
         if built is None:
-            print(f"{engine} {version}: its JAR file is unavailable, or has no build date")
+            print(f"{artifact} {version}: its JAR file is unavailable, or has no build date")
         else:
             dates[version] = built
     return dates
@@ -86,8 +87,10 @@ def main() -> None:
     for engine in EngineKind:
         known = {Version.parse(name): dates for name, dates in tomllib.loads(text)[engine].items()}
         published = read_publication_dates(clone, engine)
-        built = fetch_build_dates(MavenContext(repo_cache=_CACHE), engine, known)
-        releases = add_dates(known, built=built, published=published)
+        releases = add_dates(known, published=published)
+        for group, artifact in ((f"org.{engine}.client", f"{engine}-rest-client"), (f"org.{engine}", f"{engine}-core")):
+            built = fetch_build_dates(MavenContext(repo_cache=_CACHE), group, artifact, releases)
+            releases = add_dates(releases, built=built)
         lines += format_table(engine, releases)
         print(f"{engine}, added:", *sorted(releases.keys() - known.keys()))
         print(f"{engine}, still missing:", *list_gaps(releases))

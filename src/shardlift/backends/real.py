@@ -21,7 +21,7 @@ from shardlift.hosts.this_machine import read_machine_id
 from shardlift.images.catalog import ImageCatalog
 from shardlift.model import Access, Cluster, Image, NewHost
 from shardlift.planning.advice.connection import advise_connection
-from shardlift.releases.references import resolve_release_reference
+from shardlift.releases.references import select_release
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import decrypt_connection_settings, encrypt_connection_settings
 
@@ -167,7 +167,7 @@ class RealBackend(ClusterBackend):
         if get_cluster_type(cluster.driver).is_provisioned:
             return self.get_image(named)
         running = (node.image_id for node in cluster.nodes)
-        return resolve_release_reference(named, self.list_images(), running) or self.get_image(named)
+        return select_release(named, self.list_images(), running) or self.get_image(named)
 
 
 def _replace_hostname(url: str, names: Mapping[str, str]) -> str:

@@ -24,6 +24,10 @@ _CONCLUSIVE = re.compile(
     r"\w*exception|(OpenSearch|Open Distro) Security not initialized",
     re.IGNORECASE,
 )
+# Elasticsearch 9 also returns status 429 for a timeout, such as that of a voting exclusion which it has applied.
+# That status is conclusive only for the errors above, for these, and if a proxy has sent it.
+_OVERLOADED = re.compile(r"\w{0,40}(rejected_?execution|circuit_?breaking|throttling)_?exception", re.IGNORECASE)
+_ENGINE_ERROR = re.compile(r"\w{1,100}exception", re.IGNORECASE)
 
 
 class ChangeRefusedError(EngineError):
@@ -49,6 +53,8 @@ class UnknownOutcomeError(EngineError):
 
 def is_conclusive(status: int, reason: str) -> bool:
     """Return whether an error response proves that its request will not be applied. `reason` starts with its type."""
+    if status == HTTPStatus.TOO_MANY_REQUESTS and _ENGINE_ERROR.match(reason):
+        return bool(_CONCLUSIVE.match(reason) or _OVERLOADED.match(reason))
     if status < HTTPStatus.INTERNAL_SERVER_ERROR:
         return status != HTTPStatus.REQUEST_TIMEOUT
     is_from_engine = status in {HTTPStatus.INTERNAL_SERVER_ERROR, HTTPStatus.SERVICE_UNAVAILABLE}

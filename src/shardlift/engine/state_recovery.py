@@ -1,18 +1,24 @@
 """Rejects the empty responses of a cluster whose state is not recovered yet.
 
 After a full-cluster restart, the master waits for the `gateway.*` conditions. Until then, the cluster lists its nodes
-but returns no settings, indices or shards, with status 200 (`ClusterStateUpdaters.hideStateIfNotRecovered`). Writes and
-repository requests fail with status 503, so they need no guard.
+but returns no settings, indices or shards, with status 200 (`ClusterStateUpdaters.hideStateIfNotRecovered`).
+Elasticsearch 9.5 instead refuses `_cluster/state` with status 503. Writes and repository requests always fail with that
+status, so they need no guard.
 """
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from http import HTTPStatus
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
+from shardlift.engine.failures import CLUSTER_BLOCK
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
 from shardlift.model import ClusterSettings, Observation, ObservedHealth, ShardCopy
+from shardlift.model.observation import Members
+
+T = TypeVar("T")
 
 NOT_RECOVERED = "the cluster state is not recovered yet"
 GATEWAY_REMEDY = "start all nodes, or wait for gateway.recover_after_time to pass, then try again"
@@ -21,8 +27,8 @@ GATEWAY_REMEDY = "start all nodes, or wait for gateway.recover_after_time to pas
 class ClusterStateGuard:
     """An `Engine` mixin that raises EngineError if the cluster state has not been recovered yet.
 
-    Such a cluster returns empty results, so an empty result triggers a health check. If that check passes, the original
-    request is repeated, because the state may have been recovered in the meantime.
+    Such a cluster returns empty results or a cluster block, so either triggers a health check. If that check passes,
+    the original request is repeated, because the state may have been recovered in the meantime.
     """
 
     @property
@@ -37,13 +43,25 @@ class ClusterStateGuard:
         return await self._unguarded_engine.fetch_settings(defaults=defaults)
 
     async def fetch_shards(self) -> tuple[ShardCopy, ...]:
-        if shards := await self._unguarded_engine.fetch_shards():
+        if shards := await self._explain_block(self._unguarded_engine.fetch_shards):
             return shards
         _require_recovered_state(await self._unguarded_engine.fetch_health())
         return await self._unguarded_engine.fetch_shards()
 
+    async def fetch_members(self) -> Members:
+        return await self._explain_block(self._unguarded_engine.fetch_members)
+
+    async def _explain_block(self, read: Callable[[], Awaitable[T]]) -> T:
+        try:
+            return await read()
+        except EngineError as error:
+            if CLUSTER_BLOCK not in error.types or error.status != HTTPStatus.SERVICE_UNAVAILABLE:
+                raise
+        _require_recovered_state(await self._unguarded_engine.fetch_health())
+        return await read()
+
     async def observe(self, **options: Any) -> Observation:
-        observation = await self._unguarded_engine.observe(**options)
+        observation = await self._explain_block(lambda: self._unguarded_engine.observe(**options))
         _require_recovered_state(observation.health)  # an observation reads the health first
         return observation
 

@@ -207,6 +207,8 @@ class Transport:
             if success:
                 raise CallError(f"{name} returned a response that is not JSON", may_be_applied=True) from None
             body = None
+        if success and call.fails_after_master_timeout and _is_from_node_without_master(body):
+            raise CallError(f"{name} has no master", HTTPStatus.SERVICE_UNAVAILABLE.value)
         reason = "" if success else format_engine_error(body, text)
         may_be_applied = not success and not is_conclusive(status, reason)
         is_expected = status in call.accepted_statuses and isinstance(body, Mapping)
@@ -275,6 +277,11 @@ class Transport:
         self._closed = True
         if self._session is not None:
             await self._session.close()
+
+
+def _is_from_node_without_master(state: Json) -> bool:
+    """Return whether a cluster state is a node's outdated copy. Recent Elasticsearch does not ask the master for it."""
+    return isinstance(state, Mapping) and state.get("master_node", "") is None
 
 
 def _normalize_base_url(url: str) -> str:

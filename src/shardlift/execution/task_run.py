@@ -27,7 +27,9 @@ _log = structlog.get_logger(__name__)
 _ENGINE_ATTEMPTS = 5
 _ENGINE_PAUSE_FIRST_S = 0.5
 _MEMBER_POLL_INTERVAL_S = 2.0
-_RETRY_RESET_S = 600.0  # after this much work, an error is unrelated to the previous one
+# After this much work, an error is unrelated to the previous one. That holds only within `drain_timeout_s`, because
+# each attempt restarts the sub-step's own timeouts.
+_RETRY_RESET_S = 600.0
 _COUNT_INTERVAL_S = 300.0  # a recovery can take hours, and only its byte count shows progress
 
 T = TypeVar("T")
@@ -86,6 +88,7 @@ class TaskRun:
         """
         clock = self.context.clock
         failed = 0
+        resets_until_s = clock.elapsed_s() + self.context.settings.drain_timeout_s
         while True:  # until success or too many failures
             if failed:
                 await self.access_wait.wait()
@@ -95,7 +98,7 @@ class TaskRun:
             except UnresponsiveMemberError:
                 raise
             except EngineError as error:
-                failed = 1 if clock.elapsed_s() - start_s > _RETRY_RESET_S else failed + 1
+                failed = 1 if start_s + _RETRY_RESET_S < clock.elapsed_s() < resets_until_s else failed + 1
                 if failed == _ENGINE_ATTEMPTS:
                     raise
                 _log.info("the cluster did not respond, retrying", task=self.task.id, error=error.message)
@@ -105,12 +108,13 @@ class TaskRun:
         """Repeat `work` while it needs an unresponsive member, until `safety_timeout_s` or an abort."""
         context = self.context
         deadline = None
+        resets_until_s = context.clock.elapsed_s() + context.settings.drain_timeout_s
         while True:
             start_s = context.clock.elapsed_s()
             try:
                 return await work()
             except UnresponsiveMemberError as error:
-                if deadline is None or context.clock.elapsed_s() - start_s > _RETRY_RESET_S:
+                if deadline is None or start_s + _RETRY_RESET_S < context.clock.elapsed_s() < resets_until_s:
                     deadline = Deadline(context.settings.safety_timeout_s, context.clock.elapsed_s)
                 if deadline.has_expired() or await self.is_aborting():
                     raise

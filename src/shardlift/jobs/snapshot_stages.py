@@ -12,6 +12,7 @@ from datetime import timedelta
 from shardlift.errors import BusyError, FencedError, RefusedError, ShardliftError
 from shardlift.jobs.context import RETRY_DELAY_S, JobContext, format_error_with_remedy
 from shardlift.jobs.snapshot_names import SnapshotStage, list_snapshot_names
+from shardlift.messages.quoting import request
 from shardlift.messages.remedy import advise
 from shardlift.model import Image, ObservedSnapshot, Severity, SnapshotState, Wait, WaitKind, get_next_window_start
 from shardlift.model.job import Job
@@ -27,6 +28,7 @@ from shardlift.store.snapshots import SnapshotStore
 _POLL_S = 2.0
 _SNAPSHOT_RULES = {indices_backed_up.id, way_back_exists.id}
 _MAX_AGE = timedelta(hours=1)
+_RUNNING_MAX = timedelta(days=2)
 _SNAPSHOT = "snapshot"  # the evidence key of the wait for a running snapshot, which holds its name
 
 
@@ -160,7 +162,14 @@ def _check_snapshot(ctx: JobContext, snapshot: ObservedSnapshot, image: Image) -
     """Return why the job cannot rely on the snapshot yet, or None if it is complete and usable."""
     name = snapshot.name
     if snapshot.state is SnapshotState.RUNNING:
-        return _make_snapshot_wait(ctx, name)
+        if ctx.get_time_from_now(0) - snapshot.started_at <= _RUNNING_MAX:
+            return _make_snapshot_wait(ctx, name)
+        reason = advise(
+            "its snapshot {} has been running for more than two days; remedy: check its progress with {}",
+            name,
+            request("GET _snapshot/_status"),
+        )
+        return ctx.make_blocked_hop_wait(image, reason, RETRY_DELAY_S)
     discounted = snapshot.verification is VerificationStatus.FAILED
     if snapshot.unsafe:
         reason = advise(

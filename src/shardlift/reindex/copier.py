@@ -8,7 +8,7 @@ from functools import partial
 
 import structlog
 
-from shardlift.errors import ShardliftError
+from shardlift.errors import EngineError, ShardliftError
 from shardlift.messages.formatting import pluralize
 from shardlift.model import Gates, IndexBody, ObservedNode
 from shardlift.model.changes import ClusterChange
@@ -17,6 +17,7 @@ from shardlift.planning.reindex.indexed_fields import get_hits_max
 from shardlift.planning.reindex.plan import RATE_INITIAL, compute_next_reindex_rate
 from shardlift.reindex.disk_watch import DiskWatch
 from shardlift.reindex.requests import POLL_INTERVAL_S, RebuildRequests, iter_poll_intervals
+from shardlift.timing.deadlines import Deadline
 
 ProgressCallback = Callable[[int, int], None]
 
@@ -25,6 +26,8 @@ _log = structlog.get_logger(__name__)
 _LOAD_CHECK_INTERVAL_S = 10.0
 _TRIES = 3
 _CANCEL_POLLS_MAX = 10
+_CANCEL_TIMEOUT_S = 600.0
+_STALL_TIMEOUT_S = 3600.0
 
 
 class DocumentCopier:
@@ -67,9 +70,18 @@ class DocumentCopier:
         )
 
     async def stop_copying(self, new: str) -> None:
-        """Cancel all reindex tasks that write to the index, because they would recreate it after its deletion."""
+        """Cancel all reindex tasks that write to the index, because they would recreate it after its deletion.
+
+        Raises a retryable EngineError if a task does not end.
+        """
         requests = self._requests
-        while task := await self._find_task(new):  # every task is eventually canceled
+        deadline = Deadline(_CANCEL_TIMEOUT_S, requests.clock.elapsed_s)
+        while task := await self._find_task(new):
+            if deadline.has_expired():
+                raise EngineError(
+                    f"the reindex task {task} still writes to {new}, {_CANCEL_TIMEOUT_S:.0f} s after its cancellation",
+                    remedy="check the log of the node that runs it; a restart of that node ends the task",
+                )
             await requests.retry(partial(self._cancel_task, task))
             for _ in range(_CANCEL_POLLS_MAX):  # for a request that it has already sent
                 await requests.clock.sleep(POLL_INTERVAL_S)
@@ -96,17 +108,28 @@ class DocumentCopier:
         return await self._requests.retry(lambda: self._requests.indices.find_reindex_task(new))
 
     async def _wait_for_reindex(self, task: str, disks: DiskWatch) -> str:
-        """Wait for a reindex task, throttling it and watching the disks. Returns its error, or an empty string."""
+        """Wait for a reindex task, throttling it and watching the disks. Returns its error, or an empty string.
+
+        Raises ShardliftError if it has stalled, because the old index rejects writes meanwhile.
+        """
         requests = self._requests
         pauses_s = iter_poll_intervals()
         load_due_s = disks_due_s = requests.clock.elapsed_s()
         fetch_settings = partial(requests.engine.fetch_settings, defaults=True)
         settings = None
-        while True:  # every reindex task ends eventually
+        copied, deadline = 0, Deadline(_STALL_TIMEOUT_S, requests.clock.elapsed_s)
+        while True:  # bounded by the documents and the deadline
             status = await requests.retry(lambda: requests.indices.fetch_reindex_task(task))
             self._report(status.copied, status.total)
             if not status.running:
                 return status.failure
+            if status.copied > copied:
+                copied, deadline = status.copied, Deadline(_STALL_TIMEOUT_S, requests.clock.elapsed_s)
+            elif deadline.has_expired():
+                raise ShardliftError(
+                    f"the reindex task {task} has copied no document for {_STALL_TIMEOUT_S:.0f} s",
+                    remedy="check the logs of the data nodes, then try again; the old index is unchanged",
+                )
             if (now_s := requests.clock.elapsed_s()) >= disks_due_s:
                 nodes = await requests.retry(requests.engine.fetch_nodes_with_load)
                 if settings is None or now_s >= load_due_s:

@@ -32,6 +32,7 @@ class KnownIssue:
     documents: str | None = None
     remote_cluster: bool = False
     each_upgrade: bool = False
+    loses_data: bool = False
 
     @property
     def conditions(self) -> tuple[str, ...]:

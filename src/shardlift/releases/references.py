@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable, Sequence
 from functools import cache
 
+from shardlift.errors import NotFoundError
 from shardlift.model import EngineKind, Image, Version
 from shardlift.model.values.releases import is_release_match
 from shardlift.releases.dates import list_known_releases
@@ -47,6 +48,24 @@ def resolve_release_reference(reference: str, images: Sequence[Image], running: 
     releases = (*add_known_releases(images), *filter(None, map(parse_release_reference, running)))
     matches = (image for image in releases if is_release_match(reference, image.reference))
     return max(matches, key=lambda image: image.version, default=None)
+
+
+def select_release(reference: str, images: Sequence[Image], running: Iterable[str]) -> Image | None:
+    """Resolve the target of an adopted cluster. Return None if it is not a version, such as an image ID.
+
+    Raises NotFoundError for an unknown partial version. Its full version number works, even if it is unknown too.
+    """
+    image = resolve_release_reference(reference, images, running)
+    if image is not None or (match := _REFERENCE.fullmatch(reference)) is None:
+        return image
+    engine, version = EngineKind(match[1]), match[2]
+    raise NotFoundError(
+        f"Shardlift knows no release of {reference}",
+        field="image",
+        value=reference,
+        remedy=f"the latest known release is {max(list_known_releases(engine))}; to use an unknown one, specify its "
+        f"full version number, such as {version}{'.0' * (2 - version.count('.'))}",
+    )
 
 
 @cache

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import json
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from shardlift.engine.explanations import parse_explanation
 from shardlift.engine.protocol import Engine
+from shardlift.errors import EngineError
 from shardlift.execution.executor import StepEvent
 from shardlift.model import (
     Cluster,
@@ -271,3 +274,46 @@ async def test_replica_that_never_starts_to_recover_fails_evacuation(lab: Simula
 
     row = await evacuate(lab, await lab.submit_upgrade(), add_replica, position=1)
     assert "a replica of books[0] did not start to recover" in row.desc
+
+
+async def run_until_stop(lab: SimulationLab, task: Task, disturb: Callable[[str], object]) -> StepRow:
+    """Run the task until its first node has stopped. `disturb` is called with the node's name before that sub-step."""
+    node = task.total[0]
+
+    def observe(event: StepEvent) -> None:
+        if event == StepEvent("begun", node, SubStep.NODE_SHUTDOWN):
+            disturb(node)
+        if event == StepEvent("begun", node, SubStep.NODE_REPLACEMENT):
+            raise Crash
+
+    with suppress(Crash):
+        await lab.run_tasks(observe)
+    return (await lab.reload_task(task)).get_node_steps(node)[SubStep.NODE_SHUTDOWN]
+
+
+async def test_rollover_during_allocation_hold_does_not_fail_in_place_stop(lab: SimulationLab) -> None:
+    task = await lab.submit_upgrade(Strategy.IN_PLACE)
+    row = await run_until_stop(lab, task, lambda _node: lab.world.create_index(IndexSpec("logs", 6, 1)))
+    assert row.status is StepStatus.SUCCESS, row.desc
+
+
+async def test_new_shards_do_not_extend_wait_before_stop_without_limit(lab: SimulationLab) -> None:
+    row = await run_until_stop(lab, await lab.submit_upgrade(Strategy.AUTO), lambda node: roll_over_onto(lab, node))
+    assert "last_started_copy" in row.desc
+    assert max(int(name[len("logs-") :]) for name in lab.world.indices if name.startswith("logs-")) < 1000
+
+
+@pytest.mark.lab(replicas=0, drain_timeout_s=2000)
+async def test_error_after_each_stall_does_not_restart_evacuation_forever(lab: SimulationLab) -> None:
+    task = await lab.submit_upgrade()
+    calls = ["", ""]
+
+    def fail_report_of_stall(_when: str, what: str, _where: str) -> None:
+        calls.append(what)
+        if calls[-2:] == ["explain", "observe"]:
+            raise EngineError("no node responded")
+
+    lab.interceptor.read_fault = fail_report_of_stall
+    async with asyncio.timeout(10_000):
+        row = await evacuate(lab, task, lambda _node: [lab.world.fill_disk(name) for name in task.total[1:]])
+    assert "no node responded" in row.desc

@@ -391,3 +391,21 @@ async def test_node_backup_is_kept_until_failed_canary_rejection_is_retried(lab:
     await lab.run_tasks()
     await assert_canary_reverted(lab, task)
     assert hosts.tidied == (task.id, failed.id)
+
+
+@pytest.mark.slow
+async def test_rejection_fails_if_other_node_stays_down_and_can_be_retried(lab: SimulationLab) -> None:
+    task = await start_canary_upgrade(lab)
+    canary, other = (lab.world.nodes[name] for name in task.total[:2])
+    await lab.service.reject(task.id)
+    await lab.crash_at_event("begun", canary.name, SubStep.NODE_SHUTDOWN)
+    lab.world.kill_node(other.name)
+    async with asyncio.timeout(3000):
+        failed = await lab.run_tasks()
+    assert other.name in str(failed.fail_message)
+    assert is_canary_excluded(lab, canary.name)
+    lab.world.start(other)
+    await lab.clock.sleep(120)
+    await lab.service.retry(failed.id)
+    await lab.run_tasks()
+    await assert_canary_reverted(lab, task)

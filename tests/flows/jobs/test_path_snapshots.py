@@ -149,3 +149,13 @@ async def test_each_approval_the_task_page_and_the_report_cover_all_hops(views) 
     for text in (report, await views.fetch_page_text(f"/tasks/{task.id}")):
         assert "index-0 is now rebuilt-8-index-0" in text
         assert all(name in text for name in lab.world.snapshots)
+
+
+async def test_snapshot_that_never_ends_asks_for_an_operator(lab) -> None:
+    await start_path(lab)
+    lab.world.indices["index-0"].copy_bytes *= 1_000_000
+    await lab.advance_jobs()
+    await lab.clock.sleep(3 * 86_400)
+    await lab.advance_jobs()
+    waits = (await lab.service.upgrade_paths.load_latest(lab.cluster)).waits
+    assert (waits.kind, waits.evidence.get("commands")) == (WaitKind.HOP_BLOCKED, ["GET _snapshot/_status"])

@@ -374,3 +374,12 @@ def test_each_flaw_disqualifies_snapshot(change: dict[str, object]) -> None:
     snapshot = ObservedSnapshot("last", SnapshotState.SUCCESS, (), None, None, 0, 0, "7.10.2")
     assert snapshot.can_restore_into(OLD.version)
     assert not replace(snapshot, **change).can_restore_into(OLD.version)
+
+
+@pytest.mark.lab(drain_timeout_s=20, safety_timeout_s=20)
+async def test_approval_does_not_wait_for_snapshot_without_limit(lab: SimulationLab, task: Task) -> None:
+    lab.world.indices["large"].copy_bytes *= 2
+    await start_snapshot(lab)
+    await lab.service.approve(task.id)
+    ended = await lab.run_tasks()
+    assert "no_running_snapshot" in str(ended.fail_message)

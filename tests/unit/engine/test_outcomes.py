@@ -127,3 +127,33 @@ async def test_change_that_a_full_disk_blocks_is_not_sent_to_other_nodes() -> No
         with pytest.raises(ChangeRefusedError):
             await send(endpoints, DELETE)
     assert count_requests(nodes, DELETE) == 1
+
+
+async def test_voting_exclusion_that_times_out_with_429_is_unknown() -> None:
+    error = {"type": "timeout_exception", "reason": "timed out waiting for voting config exclusions to take effect"}
+    async with serve_nodes(FakeNode(respond_with(FakeResponse(429, {"error": error})))) as endpoints:
+        with pytest.raises(UnknownOutcomeError):
+            await send(endpoints, calls.build_voting_exclusion_call("node_names", "n1"), timeout_s=0.2)
+
+
+@pytest.mark.parametrize(
+    "response",
+    [
+        FakeResponse(429, {"error": {"type": "circuit_breaking_exception", "reason": "Data too large"}}),
+        FakeResponse(429, {"error": {"type": "es_rejected_execution_exception"}}),
+        FakeResponse(429, {"error": {"type": "process_cluster_event_timeout_exception"}}),
+        FakeResponse(429, raw=b"Too Many Requests"),
+    ],
+    ids=["circuit breaker", "full queue", "dropped by the master", "proxy"],
+)
+async def test_change_that_was_rejected_with_429_is_sent_again(response: FakeResponse) -> None:
+    async with serve_nodes(FakeNode(respond_with(response)), FakeNode(respond_with(OK))) as endpoints:
+        assert await send(endpoints, DELETE) == {"ok": True}
+
+
+async def test_node_list_of_a_node_without_master_is_not_used() -> None:
+    outdated = {"master_node": None, "nodes": {"a": {"name": "n1"}, "b": {"name": "n2"}}}
+    current = {"master_node": "b", "nodes": {"b": {"name": "n2"}}}
+    nodes = (FakeNode(respond_with(FakeResponse(200, state))) for state in (outdated, current))
+    async with serve_nodes(*nodes) as endpoints:
+        assert await send(endpoints, calls.ELECTED) == current

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.errors import UsageError
+from shardlift.errors import NotFoundError, UsageError
 from shardlift.images.catalog import ImageCatalog
 from shardlift.model.values.releases import find_similar_releases, normalize_release
 from shardlift.releases.dates import list_known_releases
-from shardlift.releases.references import resolve_release_reference
+from shardlift.releases.references import resolve_release_reference, select_release
 
 
 @pytest.mark.parametrize(
@@ -94,3 +94,10 @@ def test_unknown_release_suggests_similar_releases() -> None:
     assert find_similar_releases("opensearch:2.20", known) == ["opensearch:2.19.4"]
     assert find_similar_releases("opensearch:4", known) == find_similar_releases("opensearch", known) == known[1:]
     assert find_similar_releases("kibana", known) == []
+
+
+def test_unknown_partial_version_suggests_a_full_version_that_works() -> None:
+    with pytest.raises(NotFoundError) as raised:
+        select_release("opensearch:3.999", (), ())
+    suggested = raised.value.remedy.rpartition(" ")[2]
+    assert select_release(f"opensearch:{suggested}", (), ()).reference == "opensearch:3.999.0"

@@ -7,12 +7,12 @@ from dataclasses import replace
 import pytest
 
 from shardlift.errors import UsageError
-from shardlift.model import Finding, Rehearsal, Severity, TaskKind
+from shardlift.model import EngineKind, Finding, Rehearsal, Severity, TaskKind, Version
 from shardlift.planning.rules import ignoring
 from shardlift.planning.rules.ignoring import apply_ignored_rules, list_ignored_findings
-from shardlift.planning.rules.registry import RULES, check_hosts, require_known_rules
+from shardlift.planning.rules.registry import RULES, check_hosts, check_plan, require_known_rules
 from shardlift.planning.rules.rule_input import RuleInput
-from tests.support.clusters.observations import HOST, NAMES, make_rule_input
+from tests.support.clusters.observations import HOST, NAMES, NEW, make_observed_node, make_rule_input
 from tests.support.planning.rule_cases import BLOCKS
 
 _RULES = {rule.id: rule for rule in RULES}
@@ -92,3 +92,18 @@ def test_option_accepts_several_rules_with_commas(shardlift) -> None:
         "check", "shop", "--ignore-rule", "known_faults, hosts_ready", "--ignore-rule", "target_starts"
     )
     assert "--ignore-rule known_faults --ignore-rule hosts_ready --ignore-rule target_starts" in out
+
+
+def find_known_issue_severities(rule_input: RuleInput) -> set[Severity]:
+    findings = check_plan(replace(rule_input, ignore_rules=("known_faults",)))
+    return {finding.severity for finding in findings if finding.rule == "known_faults"}
+
+
+def test_known_issue_with_failing_requests_can_be_ignored() -> None:
+    assert find_known_issue_severities(BLOCKS["known_faults"]) == {Severity.WARN}
+
+
+def test_known_issue_that_can_lose_documents_cannot_be_ignored() -> None:
+    nodes = tuple(replace(make_observed_node(name, "9.4.0"), engine=EngineKind.ELASTICSEARCH) for name in NAMES)
+    image = replace(NEW, engine=EngineKind.ELASTICSEARCH, version=Version(9, 5, 2))
+    assert find_known_issue_severities(make_rule_input(nodes=nodes, image=image)) == {Severity.BLOCK}

@@ -30,6 +30,7 @@ from shardlift.model.task import UNVERIFIED
 _LONG_POLL_S = 2.0
 _ROLLBACK_GRACE_S = 30.0
 _GATEWAY_DELAY_S = 300.0  # the default of gateway.recover_after_time
+_RECOVERY_WAIT = "cluster state recovery, which gateway.recover_after_time can delay"
 
 
 class ClusterRejoinSteps:
@@ -101,17 +102,24 @@ class ClusterRejoinSteps:
         members = Members()
         complete_s = math.inf
         await ctx.report({"waiting_for": "all nodes to form the cluster"})
-        async for left_s in ctx.poll_until_timeout(
-            ctx.settings.rejoin_timeout_s, pause_last_s=10 * JOIN_POLL_INTERVAL_S
-        ):
+        timeout_s = ctx.settings.rejoin_timeout_s + _GATEWAY_DELAY_S
+        async for left_s in ctx.poll_until_timeout(timeout_s, pause_last_s=10 * JOIN_POLL_INTERVAL_S):
+            is_last = left_s <= _GATEWAY_DELAY_S
             try:
                 members = await ctx.engine.fetch_members()
-            except EngineError:
+            except EngineError as error:
                 members = Members()
+                if error.message == NOT_RECOVERED:  # some releases do not list their nodes until then
+                    if not left_s:
+                        raise StepFailedError(
+                            f"{NOT_RECOVERED} after {timeout_s:.0f} s", remedy=GATEWAY_REMEDY
+                        ) from None
+                    is_last = False
+                    await ctx.report({"waiting_for": _RECOVERY_WAIT})
             missing = tuple(node for node in self._downtime.nodes if node.name not in members)
             if not missing:
                 complete_s = min(complete_s, ctx.clock.elapsed_s())
-                has_waited = not left_s or ctx.clock.elapsed_s() - complete_s >= _ROLLBACK_GRACE_S
+                has_waited = is_last or ctx.clock.elapsed_s() - complete_s >= _ROLLBACK_GRACE_S
                 if ctx.node.name in members.details or (self._downtime.task.plan.undoes and has_waited):
                     return members.details.get(ctx.node.name)
                 await report_unresponsive_members(ctx, [ctx.node.name], {})
@@ -123,6 +131,8 @@ class ClusterRejoinSteps:
                     raise await make_engine_exit_error(
                         ctx, node, message, remedy="fix the cause shown in the log, then try again"
                     )
+            if is_last:
+                break
         reason = (
             await diagnose_missing_node(ctx.engine, missing[0], ctx.cluster.nodes, members)
             if members
@@ -148,13 +158,17 @@ async def _wait_for_state_recovery(ctx: StepContext) -> None:
             continue
         if reason != NOT_RECOVERED:
             reason = NOT_RECOVERED
-            await ctx.report({"waiting_for": "cluster state recovery, which gateway.recover_after_time can delay"})
+            await ctx.report({"waiting_for": _RECOVERY_WAIT})
     raise StepFailedError(f"{reason}, {timeout_s:.0f} s after all nodes joined", remedy=GATEWAY_REMEDY)
 
 
 async def _wait_for_primaries(ctx: StepContext, progress: Mapping[str, object]) -> Health:
-    """Wait until the cluster is no longer red. Raises StepFailedError after `rejoin_timeout_s` without progress."""
+    """Wait until the cluster is no longer red. Raises StepFailedError after `rejoin_timeout_s` without progress.
+
+    Only a new low in the copies that have yet to start is progress, so that new indices and outages do not count.
+    """
     reason = "the cluster did not respond"
+    fewest_steps = math.inf
     moved_s = ctx.clock.elapsed_s()
     observed_s = -math.inf
     async for _ in ctx.poll_until_timeout(math.inf, pause_last_s=JOIN_POLL_INTERVAL_S):
@@ -170,8 +184,10 @@ async def _wait_for_primaries(ctx: StepContext, progress: Mapping[str, object]) 
             return health.status
         active = pluralize(health.active_shards, "shard copy is", "shard copies are")
         current = f"{active} started, {pluralize(health.unassigned, 'is', 'are')} unassigned"
+        if (steps := 2 * health.unassigned + health.initializing) < fewest_steps:  # a copy is assigned, then started
+            fewest_steps, moved_s = steps, ctx.clock.elapsed_s()
         if current != reason:
-            reason, moved_s = current, ctx.clock.elapsed_s()
+            reason = current
             wait_progress = {"waiting_for": f"all primaries to start: {reason}", "shards_left": health.unassigned}
             await ctx.report({**progress, **wait_progress})
     raise StepFailedError(

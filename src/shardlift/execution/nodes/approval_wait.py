@@ -41,7 +41,8 @@ async def wait_for_approval(
     allocation exclusion, Shardlift restores it. A canary that stops does not fail the task, which would lift that
     exclusion and end the chance to reject it.
 
-    The snapshots that operators request are taken here. An approval takes effect once they have ended.
+    The snapshots that operators request are taken here. An approval takes effect once they have ended, or after
+    `drain_timeout_s`.
 
     `earlier`: the evidence so far.
     `verify`: checks each process of the canary against the plan.
@@ -52,6 +53,7 @@ async def wait_for_approval(
     reported = None
     verified = None
     read_at_s = -math.inf
+    pending_s = ctx.clock.elapsed_s()  # when the approval was last missing
     async with CanaryShards(ctx, earlier) as shards:
         async for _ in ctx.poll_until_timeout(math.inf):
             control = await _load_control(ctx)
@@ -60,7 +62,11 @@ async def wait_for_approval(
                 return
             # No request is accepted after the approval, so this order cannot miss one.
             snapshot = await ctx.snapshots.advance(ctx.task_id)
-            if control.approved and snapshot is None:
+            pending_s = pending_s if control.approved else ctx.clock.elapsed_s()
+            if control.approved and (
+                snapshot is None or ctx.clock.elapsed_s() - pending_s > ctx.settings.drain_timeout_s
+            ):
+                await ctx.snapshots.finish(ctx.task_id)  # the next safety check fails if a snapshot is still running
                 return
             if control.paused:
                 raise SuspendedError(make_pause_wait(ctx.task_id))

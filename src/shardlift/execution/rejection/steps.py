@@ -13,6 +13,7 @@ from shardlift.execution.context import POLL_IDLE_FACTOR, Step, StepContext, Ste
 from shardlift.execution.host_work import get_host_operations
 from shardlift.execution.host_work.driver import confirm_data_paths
 from shardlift.execution.nodes.stop_check import find_stop_blocker
+from shardlift.execution.steps.node_shutdown import make_long_snapshot_error
 from shardlift.execution.steps.task_status_update import finish_node
 from shardlift.messages.formatting import pluralize
 from shardlift.model import EXCLUDE_NAME, Health, ObservedNode, SubStep
@@ -124,26 +125,25 @@ REJECTION_STEPS: dict[SubStep, Step] = {
 
 
 async def _wait_until_safe_to_stop(ctx: StepContext) -> ObservedNode | UnresponsiveNode | None:
-    """Wait indefinitely until the canary can stop, and return it if it is in the cluster. Raises AbortedError."""
+    """Wait until the canary can stop, and return it if it is in the cluster.
+
+    Raises StepFailedError after `safety_timeout_s`, or AbortedError.
+    """
     next_check_s = -math.inf
-    reported = ""
-    async for _ in ctx.poll_until_timeout(math.inf):
-        if (start_s := ctx.clock.elapsed_s()) >= next_check_s:
+    reported, problem = "", None
+    async for left_s in ctx.poll_until_timeout(ctx.settings.safety_timeout_s):
+        if (start_s := ctx.clock.elapsed_s()) >= next_check_s or not left_s:
             await ctx.undo_log.add_list_item(EXCLUDE_NAME, ctx.node.name)
-            if (reason := await _find_wait_reason(ctx)) is None:
-                break
+            problem = await find_stop_blocker(ctx)
+            if problem is None and not await ctx.engine.is_snapshot_running():
+                return (await ctx.engine.fetch_members()).by_name.get(ctx.node.name)
             next_check_s = start_s + POLL_IDLE_FACTOR * (ctx.clock.elapsed_s() - start_s)
+            reason = "a snapshot to finish" if problem is None else f"the canary to be safe to stop: {problem.message}"
             if reason != reported:
                 await ctx.report({"waiting_for": reason})
                 reported = reason
         await ctx.raise_if_aborted("before the canary was stopped")
-    return (await ctx.engine.fetch_members()).by_name.get(ctx.node.name)
-
-
-async def _find_wait_reason(ctx: StepContext) -> str | None:
-    if (problem := await find_stop_blocker(ctx)) is not None:
-        return f"the canary to be safe to stop: {problem.message}"
-    return "a snapshot to finish" if await ctx.engine.is_snapshot_running() else None
+    raise problem or make_long_snapshot_error(ctx)
 
 
 def _get_upgrade_id(ctx: StepContext) -> str:

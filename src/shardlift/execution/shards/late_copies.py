@@ -21,35 +21,43 @@ class LateCopies:
 
     `leaving`: the shards that are relocating.
     `stuck`: why others cannot move.
+    `starting`: the shards with a copy that is initializing, after which they can move or no longer have to.
     """
 
     leaving: frozenset[Group] = frozenset()
     stuck: tuple[Finding, ...] = ()
+    starting: frozenset[Group] = frozenset()
+
+    @property
+    def awaited(self) -> frozenset[Group]:
+        return self.leaving | self.starting
 
     @property
     def wait_reason(self) -> str:
+        if not self.leaving:
+            return f"copies of new shards to start: {format_names(format_shard_names(self.starting))}"
         return f"new unreplicated shards to relocate off the node: {format_names(format_shard_names(self.leaving))}"
 
 
-async def relocate_new_shards(ctx: StepContext) -> LateCopies:
+async def relocate_new_shards(ctx: StepContext, *, may_start: bool = True) -> LateCopies:
     """Start relocating newly created, unreplicated shards off the node.
 
-    Does nothing unless the plan has `moves_last_copies` set. This function does not wait, so call it repeatedly until
-    no such shards remain. A shard whose replica is already recovering is not moved, because waiting for the replica is
-    cheaper.
+    Unless the plan has `moves_last_copies` set, it only moves shards whose first replica is still unassigned, as during
+    the allocation hold. This function does not wait, so call it repeatedly until no such shards remain. A shard whose
+    replica is already recovering is not moved, because waiting for the replica is cheaper.
 
     The caller must ensure that no snapshot is running, because an explicit move would break the snapshot.
     """
-    if not ctx.plan.moves_last_copies:
-        return LateCopies()
     shards = await ctx.engine.fetch_shards()
-    late = find_last_copies(shards, ctx.down_nodes) - {
-        copy.group for copy in shards if _is_expected_to_start(copy, ctx.down_nodes)
-    }
+    last = find_last_copies(shards, ctx.down_nodes)
+    starting = last & {copy.group for copy in shards if copy.state is CopyState.INITIALIZING}
+    late = last - {copy.group for copy in shards if _is_expected_to_start(copy, ctx.down_nodes)}
+    if not ctx.plan.moves_last_copies:
+        late &= {copy.group for copy in shards if copy.node is None and not copy.primary}
     leaving = frozenset(copy.group for copy in shards if copy.group in late and copy.state is CopyState.RELOCATING)
     here = late & {copy.group for copy in shards if copy.node == ctx.node.name and copy.state is CopyState.STARTED}
-    if leaving or not here:
-        return LateCopies(leaving)
+    if leaving or not here or not may_start:
+        return LateCopies(leaving, starting=starting)
     observation = await observe_responding_cluster(ctx)
     plan = plan_evacuation(
         await ctx.build_rule_input(observation),
@@ -59,7 +67,7 @@ async def relocate_new_shards(ctx: StepContext) -> LateCopies:
         closed=ctx.also_down,
     )
     verdicts = await start_relocations(ctx, list(zip(plan.moves, plan.sizes_bytes, strict=True)), {}, ())
-    return LateCopies(frozenset(verdict.move.group for verdict in verdicts if verdict.allowed), plan.stuck)
+    return LateCopies(frozenset(verdict.move.group for verdict in verdicts if verdict.allowed), plan.stuck, starting)
 
 
 def _is_expected_to_start(copy: ShardCopy, down: frozenset[str]) -> bool:

@@ -20,7 +20,7 @@ from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.ssh.scripts import load_script
 from shardlift.planning.lifecycle_work import find_managed_indices, find_pinned_indices
 from shardlift.planning.rules.unassigned import is_waiting_for_node
-from shardlift.planning.safety import find_endangered_shards, find_last_copies
+from shardlift.planning.safety import Shard, find_endangered_shards, find_last_copies
 
 # A node that is only briefly unresponsive does not count as down.
 _GRACE_PERIOD_S = 10.0
@@ -71,11 +71,14 @@ async def _require_safe_to_stop(ctx: StepContext) -> float:
 
     Cluster membership alone is not enough: a hung master-eligible node cannot vote, but remains in the node list for
     half a minute. Unreplicated shards of new indices are relocated first, if the plan moves such shards.
+    Shards that appear after `safety_timeout_s` no longer extend the wait.
 
     Returns the time at which the successful check started.
     """
     problem = None
     moved_s = None
+    awaited = frozenset[Shard]()
+    late_until_s = ctx.clock.elapsed_s() + ctx.settings.safety_timeout_s
     async for _ in ctx.poll_until_timeout(ctx.settings.drain_timeout_s):
         await wait_for_running_snapshots(ctx)
         start_s = ctx.clock.elapsed_s()
@@ -85,8 +88,10 @@ async def _require_safe_to_stop(ctx: StepContext) -> float:
                 continue
             return start_s
         await _raise_if_node_has_left(ctx)
-        late = await relocate_new_shards(ctx) if problem.findings else LateCopies()
-        if late.leaving:
+        is_early = moved_s is None or start_s < late_until_s
+        late = await relocate_new_shards(ctx, may_start=is_early) if problem.findings else LateCopies()
+        awaited = late.awaited if is_early else late.awaited & awaited
+        if awaited:
             await ctx.raise_if_aborted("before the node was stopped")
             await ctx.report({"waiting_for": late.wait_reason})
         elif problem.findings:
@@ -95,7 +100,7 @@ async def _require_safe_to_stop(ctx: StepContext) -> float:
         if may_be_slow:
             await ctx.raise_if_aborted("before the node was stopped")
             await ctx.report({"waiting_for": f"a response: {problem.message}"})
-        if late.leaving or moved_s is None:
+        if awaited or moved_s is None:
             moved_s = ctx.clock.elapsed_s()
         elif start_s - moved_s >= (ctx.settings.safety_timeout_s if may_be_slow else _GRACE_PERIOD_S):
             break
@@ -140,7 +145,11 @@ async def wait_for_running_snapshots(ctx: StepContext) -> None:
             return
         await ctx.raise_if_aborted("before the node was stopped")
         await ctx.report({"waiting_for": "a snapshot to finish, which would be incomplete without the node"})
-    raise StepFailedError(
+    raise make_long_snapshot_error(ctx)
+
+
+def make_long_snapshot_error(ctx: StepContext) -> StepFailedError:
+    return StepFailedError(
         f"a snapshot has been running for {ctx.settings.safety_timeout_s:.0f} s",
         remedy="check it with GET _snapshot/_status, and try again when it has finished",
     )

@@ -40,20 +40,25 @@ _OPENSEARCH_3 = 3
 _FIRST_AFTER_XPACK_PREFIX = 7
 
 
-@rule(RuleStage.PLAN, kinds=UPGRADES, verified_if=has_readiness_data, ignorable="a known issue")
+@rule(
+    RuleStage.PLAN,
+    kinds=UPGRADES,
+    verified_if=has_readiness_data,
+    ignorable="a known issue, unless it can lose documents",
+)
 def known_faults(rule_input: RuleInput) -> Iterator[Finding]:
     """The target version has no known issue that affects this cluster.
 
-    An issue blocks if requests fail or nodes cannot join. Other issues are warnings. The finding gives the source and a
-    safer upgrade path. An issue that the running version already has is only reported if the upgrade itself triggers
-    it. For the list, see `shardlift docs troubleshooting#known-issues`.
+    An issue blocks if requests fail, nodes cannot join, or documents can be lost. Other issues are warnings. The
+    finding gives the source and a safer upgrade path. An issue that the running version already has is only reported if
+    the upgrade itself triggers it. For the list, see `shardlift docs troubleshooting#known-issues`.
     """
     readiness = rule_input.observation.readiness
     unknown = readiness is None or readiness.authentication is None
     for fault in find_known_issues(rule_input, assume_authentication=unknown):
         if unknown and fault.authentication is not None and fault.blocks:
             continue  # an assumption must not block; `logins_tested` reports the issue
-        report = predicts_failed_start if fault.blocks else warns
+        report = warns if not fault.blocks else blocks if fault.loses_data else predicts_failed_start
         yield report(
             reason=f"upgrading to {rule_input.image.reference} has a known issue: {fault.what}",
             evidence=fault.source,

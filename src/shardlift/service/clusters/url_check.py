@@ -36,7 +36,7 @@ from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.reindex.forecast import RebuildInput
 from shardlift.planning.rules.registry import require_known_rules
 from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.releases.references import add_known_releases, resolve_release_reference
+from shardlift.releases.references import add_known_releases, select_release
 from shardlift.service.clusters.discovery import build_observed_cluster
 from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade
 from shardlift.timing.clock import SystemClock
@@ -126,7 +126,7 @@ def _resolve_upgrade(
 
     def find_image(ref: str) -> Image:
         named = backend.catalog.normalize_reference(ref, engine)
-        return resolve_release_reference(named, releases, running) or backend.get_image(named)
+        return select_release(named, releases, running) or backend.get_image(named)
 
     def get_image_id(node: ObservedNode) -> str:  # Nodes that already run the target need no upgrade.
         return target.id if (node.engine, node.version) == (target.engine, target.version) else ""
