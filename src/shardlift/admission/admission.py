@@ -34,6 +34,7 @@ from shardlift.execution.preparation import describe_preparation_wait, prepare_h
 from shardlift.hosts.activity import Activities
 from shardlift.messages.formatting import collapse_findings
 from shardlift.model import Cluster, Finding, Image, Plan, Task, TaskKind, TaskStatus
+from shardlift.model.backups import find_observed_mounts
 from shardlift.model.plan import PriorSnapshots
 from shardlift.model.requests import Intent, extract_options
 from shardlift.model.rule_options import RuleOptions
@@ -320,7 +321,9 @@ def _describe_backup(rule_input: RuleInput) -> PriorSnapshots | None:
     coverage = summarize_snapshot_coverage(rule_input.observation, for_rollback=True)
     missing = coverage.missing or ()
     sample = missing[:: len(missing) // _MISSING_SAMPLE_MAX + 1]
-    return PriorSnapshots(coverage.names, coverage.oldest_at, len(missing), sample) if coverage.indices else None
+    has_mounts = bool(find_observed_mounts(rule_input.observation))
+    backup = PriorSnapshots(coverage.names, coverage.oldest_at, len(missing), sample, has_mounts)
+    return backup if coverage.indices else None
 
 
 def _collapse_warnings(warnings: Iterable[Finding]) -> tuple[Finding, ...]:

@@ -234,6 +234,18 @@ class RestoresApi(Protocol):
     async def list_names(self) -> Mapping[str, NameKind]:
         """Return the names of all indices, aliases and data streams."""
 
+    async def fetch_placement_settings(self) -> Mapping[str, Mapping[str, str]]:
+        """Return the allocation filters, shard counts and mount settings of all indices, as flat settings."""
+
+    async def fetch_host_names(self) -> Mapping[str, str]:
+        """Return the host name that a `_host` filter matches, by node ID."""
+
+    async def fetch_policy_steps(self, indices: Sequence[str]) -> Mapping[str, PolicyStep]:
+        """Return the ILM step of those indices that have one. The cluster state of Elasticsearch 6.8 omits it."""
+
+    async def delete_data_stream(self, name: str) -> None:
+        """Delete a data stream with its backing indices."""
+
     async def start_restore(self, order: RestoreSpec) -> None:
         """Start a restore without waiting for it to finish. A rejection raises EngineError with status 400.
 

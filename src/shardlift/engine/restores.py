@@ -8,20 +8,28 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from http import HTTPStatus
 from urllib.parse import quote
 
-from shardlift.engine import snapshots
-from shardlift.engine.calls import Call, Effect, Requester, build_recoveries_call
+from shardlift.engine import parsers, snapshots
+from shardlift.engine.calls import Call, Effect, Requester, build_recoveries_call, join_fields, join_names, split_names
 from shardlift.engine.failures import extract_missing_privilege, format_engine_error, parse_error_types
 from shardlift.engine.outcomes import ChangeRefusedError
 from shardlift.engine.transport import Json
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
-from shardlift.model.restore import IndexRestore, NameKind, ObservedRestores, RestoreSpec, SnapshotContents
+from shardlift.model.cluster_objects import PolicyStep
+from shardlift.model.restore import (
+    IndexRestore,
+    IndexSettings,
+    NameKind,
+    ObservedRestores,
+    RestoreSpec,
+    SnapshotContents,
+)
 
 _EXTRA_TIMEOUT_S = 30.0
 _NON_RETRYABLE_STATUSES = frozenset({400, 404, 409, 500})  # every other node would respond in the same way
@@ -42,6 +50,9 @@ _CONTENT_FIELDS = (
     "feature_states",
 )  # fmt: skip
 _NAME_FIELDS = ("indices.*.state", "indices.*.aliases", "data_stream.*.*.name", "data_stream.*.*.data_streams")
+_PLACEMENT_SETTINGS = ("*allocation*", "*replicas", "*number_of_shards", "*store*type", "*snapshot*")
+_STEP_FIELDS = ("phase", "action", "step", "lifecycle_date_millis")
+_NAMES_PER_REQUEST = 100
 
 NAMES = Call(
     "GET",
@@ -55,6 +66,14 @@ WAITING = Call(
     {"filter_path": ",".join(f"routing_table.indices.*.shards.*.{name}" for name in _COPY_FIELDS)},
     accepts_master_timeout=True,
 )
+PLACEMENTS = Call(
+    "GET",
+    "/_cluster/state/metadata",
+    {"flat_settings": "true", "filter_path": join_fields("metadata.indices.*.settings.", _PLACEMENT_SETTINGS)},
+    extra_timeout_s=_EXTRA_TIMEOUT_S,
+    accepts_master_timeout=True,
+)
+HOST_NAMES = Call("GET", "/_nodes/os", {"filter_path": "nodes.*.host", "timeout": "3s"})
 # Without security, Elasticsearch responds with one of these errors.
 PRIVILEGES = Call(
     "GET",
@@ -105,6 +124,21 @@ class RestRestores:
 
     async def list_names(self) -> Mapping[str, NameKind]:
         return await self._fetch(NAMES, parse_names)
+
+    async def fetch_placement_settings(self) -> Mapping[str, IndexSettings]:
+        return await self._fetch(PLACEMENTS, parse_placement_settings)
+
+    async def fetch_host_names(self) -> Mapping[str, str]:
+        return await self._fetch(HOST_NAMES, parse_host_names)
+
+    async def fetch_policy_steps(self, indices: Sequence[str]) -> Mapping[str, PolicyStep]:
+        steps: dict[str, PolicyStep] = {}
+        for page in split_names(indices, _NAMES_PER_REQUEST):
+            steps |= await self._fetch(build_explain_policies_call(page), parse_explained_steps)
+        return steps
+
+    async def delete_data_stream(self, name: str) -> None:
+        await self._fetch(build_delete_data_stream_call(name), is_acknowledged)
 
     async def start_restore(self, order: RestoreSpec) -> None:
         if (error := await self._fetch(build_restore_call(order), parse_restore_error)) is not None:
@@ -194,6 +228,8 @@ def build_restore_call(order: RestoreSpec) -> Call:
     }
     if order.feature_states is not None:
         body["feature_states"] = [*order.feature_states] or ["none"]
+    if order.ignored_settings:
+        body["ignore_index_settings"] = [*order.ignored_settings]
     if order.pattern:
         body |= {"rename_pattern": order.pattern, "rename_replacement": order.replacement}
     path = f"{_format_snapshot_path(order.repository, order.snapshot)}/_restore"
@@ -219,6 +255,15 @@ def build_open_or_close_call(index: str, *, closed: bool, waits_for_shards: bool
         {"wait_for_active_shards": "0"} if waits_for_shards else {},
         accepts_master_timeout=True,
     )
+
+
+def build_explain_policies_call(indices: Sequence[str]) -> Call:
+    params = {"ignore_unavailable": "true", "filter_path": join_fields("indices.*.", _STEP_FIELDS)}
+    return Call("GET", f"/{join_names(indices)}/_ilm/explain", params, accepts_master_timeout=True)
+
+
+def build_delete_data_stream_call(name: str) -> Call:
+    return Call("DELETE", f"/_data_stream/{quote(name, safe='')}")
 
 
 def _format_snapshot_path(repository: str, snapshot: str) -> str:
@@ -262,6 +307,24 @@ def parse_names(state: Json) -> dict[str, NameKind]:
     for kind, listed in metadata.get("data_stream", {}).items():
         names |= dict.fromkeys(listed, NameKind.DATA_STREAM if kind == "data_stream" else NameKind.ALIAS)
     return names
+
+
+def parse_placement_settings(state: Json) -> dict[str, IndexSettings]:
+    indices = state.get("metadata", {}).get("indices", {})
+    return {name: parsers.parse_setting_values(index["settings"]) for name, index in indices.items()}
+
+
+def parse_host_names(body: Json) -> dict[str, str]:
+    return {node_id: node["host"] for node_id, node in body.get("nodes", {}).items()}
+
+
+def parse_explained_steps(body: Json) -> dict[str, PolicyStep]:
+    """Return the step of each index on which ILM has started."""
+    return {
+        name: PolicyStep(index["phase"], index["action"], index["step"], index.get("lifecycle_date_millis"))
+        for name, index in body.get("indices", {}).items()
+        if "step" in index
+    }
 
 
 def parse_restore_error(body: Json) -> ChangeRefusedError | None:

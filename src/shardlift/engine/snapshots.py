@@ -22,6 +22,7 @@ from shardlift.cache import Cache
 from shardlift.engine import parsers
 from shardlift.engine.calls import Call, Effect, build_recoveries_call, join_fields, join_names, split_names
 from shardlift.engine.failures import format_engine_error
+from shardlift.engine.mounts import search_mount_sources
 from shardlift.engine.outcomes import ChangeRefusedError
 from shardlift.engine.protocol import ProbeError
 from shardlift.engine.transport import Json, Transport
@@ -35,7 +36,14 @@ from shardlift.model.abandoned_history import (
     get_repository_location,
     mark_unsafe_snapshots,
 )
-from shardlift.model.backups import Mount, Restore, add_backups, find_mounted_indices
+from shardlift.model.backups import (
+    Mount,
+    Restore,
+    add_backups,
+    exclude_lost_mounts,
+    find_mounted_indices,
+    find_observed_mounts,
+)
 from shardlift.model.repository_probe import PROBE, build_probe, is_read_only
 from shardlift.model.upgrade_periods import UpgradePeriods
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications, describe_unshared_storage
@@ -288,13 +296,17 @@ class RestSnapshots(ABC):
             if not repository.read_only
         }
         restored = (await self._fetch_optional(self._fetch_restores()) if listings else None) or {}
-        await asyncio.gather(*(self._scan_repository(listing, observation, restored) for listing in listings.values()))
+        sources, _ = await asyncio.gather(
+            search_mount_sources(self, find_observed_mounts(observation), self.repository_s),
+            asyncio.gather(*(self._scan_repository(listing, observation, restored) for listing in listings.values())),
+        )
         evaluated = [
             listings[repository.name].to_repository() if repository.name in listings else repository
             for repository in repositories
         ]
         proven = {listing.name: listing.get_usable_snapshots() for listing in listings.values()}
-        return await asyncio.to_thread(add_backups, observation, evaluated, proven, restored, periods)
+        observation = await asyncio.to_thread(add_backups, observation, evaluated, proven, restored, periods)
+        return exclude_lost_mounts(observation, sources.not_found)
 
     async def _fetch_restores(self) -> dict[str, Restore]:
         return await self._fetch(

@@ -70,6 +70,49 @@ def find_mounted_indices(settings: Mapping[str, Mapping[str, str]]) -> tuple[Mou
     )
 
 
+def find_observed_mounts(observation: Observation) -> tuple[Mount, ...]:
+    return find_mounted_indices({index.name: index.settings for index in observation.indices})
+
+
+def select_source_snapshots(mounts: Iterable[Mount], snapshots: Iterable[ObservedSnapshot]) -> list[ObservedSnapshot]:
+    """Return the readable snapshots from which one of the indices is mounted."""
+    by_name: dict[str, list[Mount]] = {}
+    for mount in mounts:
+        by_name.setdefault(mount.snapshot, []).append(mount)
+    return [
+        snapshot
+        for snapshot in snapshots
+        if snapshot.state is not SnapshotState.FAILED
+        and any(mount.is_backed_by(snapshot) for mount in by_name.get(snapshot.name, ()))
+    ]
+
+
+def list_mounts_without_source(mounts: Iterable[Mount], snapshots: Iterable[ObservedSnapshot]) -> tuple[Mount, ...]:
+    by_name: dict[str, list[ObservedSnapshot]] = {}
+    for snapshot in snapshots:
+        by_name.setdefault(snapshot.name, []).append(snapshot)
+    return tuple(mount for mount in mounts if not select_source_snapshots([mount], by_name.get(mount.snapshot, ())))
+
+
+def exclude_lost_mounts(observation: Observation, lost: Sequence[Mount]) -> Observation:
+    """Remove the backups of mounted indices without a source. The files of such an index are only in that snapshot."""
+    if not lost or observation.snapshotted_indices is None:
+        return observation
+    sources = {mount.index: mount.snapshot for mount in lost}
+
+    def exclude(backups: Mapping[str, ObservedBackup]) -> dict[str, ObservedBackup]:
+        return {name: backup for name, backup in backups.items() if name not in sources}
+
+    rollback = observation.rollback_backups
+    return replace(
+        observation,
+        snapshotted_indices=observation.snapshotted_indices.difference(sources),
+        backups=exclude(observation.backups),
+        rollback_backups=rollback and replace(rollback, backups=exclude(rollback.backups)),
+        lost_mounts=sources,
+    )
+
+
 def choose_default_repository(repositories: Sequence[ObservedRepository], bucket: str) -> ObservedRepository | None:
     """Return the repository to use on an adopted cluster, or None if the choice is ambiguous.
 

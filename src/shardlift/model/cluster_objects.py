@@ -101,6 +101,7 @@ class ClusterObjects:
     `ism_policies`: the policy of each index managed by Index State Management (ISM).
     `unreadable`: the items that could not be read, usually because of a missing permission.
     `read_errors`: the error for each of these items, unless a missing permission was the cause.
+    `placements`: the settings that decide where each index can start. They are read only for a snapshot.
     """
 
     definitions: Mapping[ObjectKind, Mapping[str, Body]] = field(default_factory=dict)
@@ -111,6 +112,7 @@ class ClusterObjects:
     unreadable: tuple[str, ...] = ()
     read_errors: Mapping[str, str] = field(default_factory=dict)
     is_ilm_stopped: bool = False
+    placements: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
 
     def get_definitions(self, kind: ObjectKind) -> Mapping[str, Body]:
         return self.definitions.get(kind, {})

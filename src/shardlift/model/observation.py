@@ -416,6 +416,7 @@ class Observation:
     `readiness`: None unless requested.
     `unusable_backups`: for an index without a backup, why a snapshot that lists it does not count.
     `rollback_backups`: None unless the cluster runs several versions. `backups` may then need the newest one.
+    `lost_mounts`: the mounted indices whose source snapshot was not found, each with that snapshot's name.
     `missing_privileges`: the restore and rollback privileges that the account lacks, or None unless requested.
     `unresponsive`: the cluster members that are missing from `nodes`, because they did not respond.
     """
@@ -444,6 +445,7 @@ class Observation:
     merging_nodes: frozenset[str] = frozenset()
     policies: PolicyStatus = field(default_factory=PolicyStatus)
     delayed_indices: Mapping[str, str] = field(default_factory=dict)
+    lost_mounts: Mapping[str, str] = field(default_factory=dict)
 
     # These lookup tables are built lazily and shared by all rules, because a large cluster has 100,000 shard copies.
 

@@ -224,12 +224,14 @@ class PriorSnapshots:
 
     `snapshots`: their names, newest first. `ended_at`: when the oldest ended. `missing`: how many indices had none.
     `missing_sample`: some of those indices, by which a later snapshot of them is recognized.
+    `has_mounts`: whether there were mounted indices, which also need their source snapshots.
     """
 
     snapshots: tuple[str, ...]
     ended_at: datetime | None = None
     missing: int = 0
     missing_sample: tuple[str, ...] = ()
+    has_mounts: bool = False
 
 
 @dataclass(frozen=True, slots=True)

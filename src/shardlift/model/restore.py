@@ -10,6 +10,9 @@ from shardlift.messages.remedy import join_remedies
 
 NO_INDICES = "-*"  # selects only the missing templates, pipelines, scripts, policies and aliases
 
+IndexSettings = Mapping[str, str]
+"""Flat `index.*` settings."""
+
 
 @dataclass(frozen=True, slots=True)
 class SnapshotContents:
@@ -60,6 +63,7 @@ class RestoreSpec:
     `names`: the exact names of indices and data streams in the snapshot.
     `pattern`, `replacement`: the arguments of Java's `replaceAll`, or empty to keep the names.
     `feature_states`: None for the engine's default, which restores all of them with the global state.
+    `ignored_settings`: the index settings that all of these indices lose.
     """
 
     repository: str
@@ -70,6 +74,7 @@ class RestoreSpec:
     replacement: str = ""
     global_state: bool = False
     feature_states: tuple[str, ...] | None = None
+    ignored_settings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +105,15 @@ class Suspension:
 
 
 @dataclass(frozen=True, slots=True)
+class DroppedFilter:
+    """An allocation filter that a restored index has lost, because no node meets it."""
+
+    index: str
+    setting: str
+    value: str
+
+
+@dataclass(frozen=True, slots=True)
 class RestoreReport:
     """A report on the cluster objects, dependencies and warnings of a snapshot restore.
 
@@ -112,6 +126,7 @@ class RestoreReport:
     not_needed: tuple[ObjectName, ...] = ()
     suspended: tuple[Suspension, ...] = ()
     warnings: tuple[str, ...] = ()
+    dropped_filters: tuple[DroppedFilter, ...] = ()
 
     @property
     def commands(self) -> tuple[str, ...]:
@@ -133,6 +148,7 @@ class IndexRestore:
     `problem`: the engine's failure message, if any.
     `started_at_ms`: 0 until the first shard starts recovering.
     `node_id`: the node where the restore failed.
+    `cause`: Shardlift's explanation of the failure, if it has one.
     """
 
     index: str
@@ -144,6 +160,7 @@ class IndexRestore:
     started_at_ms: int = 0
     problem: str = ""
     node_id: str = ""
+    cause: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,6 +21,7 @@ class RestorePoint:
     `snapshots`: their names, newest first. `ended_at`: when the oldest ended. `missing`: how many indices had none.
     `lost`: the recorded snapshots that have been deleted since, or that no longer count as a backup.
     `is_verified`: whether the repositories could be read. Otherwise, this is only what the task has recorded.
+    `lost_mounts`: the mounted indices in these snapshots whose source snapshot is gone.
     """
 
     version: Version
@@ -30,6 +31,7 @@ class RestorePoint:
     lost: tuple[str, ...] = ()
     is_verified: bool = True
     is_before_rebuild: bool = False
+    lost_mounts: tuple[str, ...] = ()
 
 
 def get_source_version(task: Task) -> Version | None:
@@ -38,11 +40,14 @@ def get_source_version(task: Task) -> Version | None:
     return min(versions, key=get_release_order, default=None)
 
 
-def find_restore_point(task: Task, listed: SnapshotsByName | None) -> RestorePoint | None:
+def find_restore_point(
+    task: Task, listed: SnapshotsByName | None, lost_mounts: Collection[str] = ()
+) -> RestorePoint | None:
     """Return the way back from one hop. It is None without indices, and for a task of an earlier release.
 
     `listed` has the snapshots that exist now, with `required_version` set, or is None if that is unknown. A snapshot
-    that was taken while the canary waited replaces the recorded ones whose indices it holds.
+    that was taken while the canary waited replaces the recorded ones whose indices it holds. `lost_mounts` has the
+    cluster's mounted indices whose source snapshot is gone.
     """
     recorded, version = task.plan.backup, get_source_version(task)
     if recorded is None or version is None:
@@ -60,6 +65,7 @@ def find_restore_point(task: Task, listed: SnapshotsByName | None) -> RestorePoi
         min(filter(None, (snapshot.ended_at for snapshot in needed)), default=None),
         _count_missing(recorded, covered),
         tuple(name for name in recorded.snapshots if name not in usable),
+        lost_mounts=tuple(sorted(covered.intersection(lost_mounts))),
     )
 
 

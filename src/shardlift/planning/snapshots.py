@@ -30,6 +30,7 @@ class SnapshotCoverage:
     `is_estimated`: whether it is uncertain when the new version first ran.
     `obstacle`: why the cluster cannot take a snapshot now that `old_version` can restore. Only set `for_rollback`.
     `repositories`: the cluster's snapshot repositories.
+    `lost_mounts`: the mounted indices in `missing` whose source snapshot is gone. A new snapshot does not cover them.
     """
 
     indices: int
@@ -46,6 +47,7 @@ class SnapshotCoverage:
     names: tuple[str, ...] = ()
     obstacle: str = ""
     repositories: tuple[ObservedRepository, ...] = ()
+    lost_mounts: tuple[str, ...] = ()
 
 
 def summarize_snapshot_coverage(observation: Observation, *, for_rollback: bool = False) -> SnapshotCoverage:
@@ -81,6 +83,7 @@ def summarize_snapshot_coverage(observation: Observation, *, for_rollback: bool 
         is_estimated=rollback is not None and rollback.is_estimated,
         obstacle=_find_observed_obstacle(observation) if for_rollback else "",
         repositories=observation.repositories,
+        lost_mounts=tuple(sorted(observation.lost_mounts)),
     )
 
 

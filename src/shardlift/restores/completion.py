@@ -8,8 +8,8 @@ If a step fails, the restore still succeeds, and the failure is reported with it
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from http import HTTPStatus
 
@@ -37,12 +37,18 @@ from shardlift.planning.restore.dependencies import (
     list_streams_without_template,
     sort_by_creation_order,
 )
-from shardlift.planning.restore.lifecycle import ISM_OFF, PolicyAssignment, find_policy_assignments
+from shardlift.planning.restore.lifecycle import (
+    ISM_OFF,
+    PolicyAssignment,
+    find_policy_assignments,
+    list_indices_without_step,
+)
 from shardlift.planning.restore.plan import RestorePlan
 from shardlift.planning.restore.selection import SYSTEM_PREFIXES
 from shardlift.store.leases import Lease
 
 _POLICIES = (ObjectKind.ILM_POLICY, ObjectKind.ISM_POLICY)
+_ILM_STEPS = "ILM steps of the restored indices"
 _FIRST_TYPELESS = Version(7, 0, 0)
 
 Names = Mapping[str, str]  # maps old names to new names
@@ -96,6 +102,7 @@ class RestoreFinisher:
             if everything and not plan.names
             else _get_restored_names(plan, current)
         )
+        current = await self._add_policy_steps(list_indices_without_step(fresh.values(), saved, current), current)
         assignments = [*find_policy_assignments(fresh, saved, current, int(now.timestamp() * 1000))]
         unsafe = {
             (entry.kind, entry.policy): error
@@ -146,6 +153,18 @@ class RestoreFinisher:
         return user_indices, {
             index.index: index.index for index in progress.restored if index.snapshot == self.snapshot
         }
+
+    async def _add_policy_steps(self, names: Sequence[str], current: ClusterObjects) -> ClusterObjects:
+        """Add the ILM steps of these indices. A step has the date that a shrunk index inherits from its source."""
+        try:
+            steps = await self.engine.restores.fetch_policy_steps(names) if names else {}
+        except EngineError as error:
+            errors = {} if error.status == HTTPStatus.FORBIDDEN else {_ILM_STEPS: error.message}
+            return replace(
+                current, unreadable=(*current.unreadable, _ILM_STEPS), read_errors={**current.read_errors, **errors}
+            )
+        explained = {name: replace(current.indices[name], policy_step=steps[name]) for name in names if name in steps}
+        return replace(current, indices={**current.indices, **explained})
 
     async def _suspend_policy(self, assignment: PolicyAssignment) -> EngineError | None:
         """Detach a lifecycle policy so that it cannot delete the restored index. Returns the error, if any."""
@@ -242,6 +261,10 @@ class RestoreFinisher:
                 warnings.append(f"{problem}: {error}; {hint}, " + self._format_remedy(None))
             else:
                 warnings.append(f"{problem}; " + self._format_remedy(HTTPStatus.FORBIDDEN))
+        if _ILM_STEPS in current.unreadable:
+            error = current.read_errors.get(_ILM_STEPS)
+            problem = "cannot check whether ILM will delete the restored indices" + (f": {error}" if error else "")
+            warnings.append(f"{problem}; " + self._format_remedy(None if error else HTTPStatus.FORBIDDEN))
         return warnings
 
     def _format_remedy(self, status: int | None) -> str:

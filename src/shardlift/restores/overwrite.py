@@ -53,6 +53,16 @@ def list_safety_snapshot_warnings(snapshot: Snapshot | None) -> tuple[str, ...]:
     return (f"{problem}: {snapshot.verification_error}",)
 
 
+async def set_index_closed(changes: ChangeSender, index: str, *, closed: bool) -> None:
+    restores = changes.engine.restores
+
+    async def is_applied() -> bool:
+        return (await restores.list_names()).get(index) is (NameKind.CLOSED if closed else NameKind.INDEX)
+
+    change = ClusterChange.of_index(index, f"{'close' if closed else 'open'} {quote_name(index)}")
+    await changes.send(change, lambda: restores.set_closed(index, closed=closed), is_applied)
+
+
 @dataclass(frozen=True, slots=True)
 class SafetySnapshotResult:
     """The result of taking a safety snapshot.
@@ -192,7 +202,7 @@ class OverwriteGuard:
             for stream in (name for name, members in self.streams.items() if members[-1] == index):
                 await self.changes.roll_over(stream, index)  # the engine cannot close a write index
             closed.append(index)
-            await self._set_closed(index, closed=True)
+            await set_index_closed(self.changes, index, closed=True)
         except EngineError as error:
             if not error.is_retryable and index in closed:
                 closed.remove(index)
@@ -200,19 +210,10 @@ class OverwriteGuard:
 
     async def _reopen_index(self, index: str) -> bool:
         try:
-            await self._set_closed(index, closed=False)
+            await set_index_closed(self.changes, index, closed=False)
         except (EngineError, FencedError):
             return False
         return True
-
-    async def _set_closed(self, index: str, *, closed: bool) -> None:
-        restores = self.engine.restores
-
-        async def is_applied() -> bool:
-            return (await restores.list_names()).get(index) is (NameKind.CLOSED if closed else NameKind.INDEX)
-
-        change = ClusterChange.of_index(index, f"{'close' if closed else 'open'} {quote_name(index)}")
-        await self.changes.send(change, lambda: restores.set_closed(index, closed=closed), is_applied)
 
     async def _wait_for_snapshot(self, name: str, request_deadline: RequestDeadline | None) -> SnapshotContents:
         left_s = (

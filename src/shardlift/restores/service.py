@@ -7,18 +7,16 @@ Shardlift exits.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Coroutine, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Collection, Coroutine, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from enum import StrEnum
 from functools import partial
-from http import HTTPStatus
 
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission, require_permission
 from shardlift.admission.admission import RequestDeadline
-from shardlift.engine.outcomes import ChangeRefusedError, UnknownOutcomeError
 from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, NotFoundError, RefusedError, ShardliftError, make_usage_error
 from shardlift.execution.backend import ClusterBackend
@@ -28,7 +26,6 @@ from shardlift.messages.quoting import command, quote_name
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, EngineKind, ObservedNode, ObservedSnapshot, SnapshotState, Version
 from shardlift.model.abandoned_history import get_repository_location, mark_unsafe_snapshots
-from shardlift.model.changes import ClusterChange
 from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.model.restore import (
     NO_INDICES,
@@ -36,13 +33,13 @@ from shardlift.model.restore import (
     NameKind,
     RestoreOptions,
     RestoreReport,
-    RestoreSpec,
     SnapshotContents,
 )
 from shardlift.model.snapshot import VerificationStatus
 from shardlift.model.upgrade_periods import UpgradePeriods, can_restore, mark_required_versions, reconcile_periods
 from shardlift.model.values import InvalidValueError, parse_comma_list
 from shardlift.model.values.renaming import RenamePattern
+from shardlift.planning.restore.placement_messages import describe_dropped_filters
 from shardlift.planning.restore.plan import (
     IncompleteSnapshotError,
     RestoreContext,
@@ -53,7 +50,11 @@ from shardlift.planning.restore.plan import (
 )
 from shardlift.planning.restore.safety_snapshot import warn_about_unsaved_indices
 from shardlift.restores.completion import RestoreFinisher
+from shardlift.restores.failures import explain_failures
 from shardlift.restores.overwrite import OverwriteGuard, list_safety_snapshot_warnings
+from shardlift.restores.placement import PlacementCorrector, PlacementPlan, plan_placement
+from shardlift.restores.sequence import RestoreSequence
+from shardlift.restores.submission import RESTORE_SUBJECT, RestoreSubmitter
 from shardlift.snapshots.listing import fetch_cluster_snapshot
 from shardlift.snapshots.service import SnapshotService, lock_cluster
 from shardlift.snapshots.validation import validate_index_patterns
@@ -65,9 +66,6 @@ from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 
 _FIRST_FEATURES_ONLY = Version(8, 0, 0)
-# The errors for an alias that has the name of an existing or a renamed index, or that gets a second write index.
-_ALIAS_CONFLICTS = frozenset({"illegal_state_exception", "snapshot_restore_exception"})
-_SUBJECT = "restore"
 
 
 class RestoreStatus(StrEnum):
@@ -121,6 +119,7 @@ class _PlannedRestore:
     streams: Mapping[str, Sequence[str]]
     oldest: ObservedNode
     warnings: list[str]
+    placement: PlacementPlan
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,11 +183,8 @@ class RestoreService:
         """Return the status of all restores into the cluster, whoever started them. Raises EngineError."""
         async with self._backend.open_engine(cluster) as engine:
             progress = await engine.restores.fetch_progress()
-            failed = any(index.node_id for index in progress.restored)
-            nodes = {node.id: node.name for node in await engine.fetch_nodes()} if failed else {}
-        return RestoreOverview(
-            _group_by_snapshot(_add_failure_details(index, nodes) for index in progress.restored), progress.indices
-        )
+            restored = await explain_failures(engine, cluster, progress.restored)
+        return RestoreOverview(_group_by_snapshot(restored), progress.indices)
 
     @needs_permission(Permission.TAKE_SNAPSHOTS)
     async def start_restore(
@@ -227,7 +223,7 @@ class RestoreService:
         request = _RestoreRequest(source, target, repository, snapshot, saved, indices, renaming, options)
         async with lock_cluster(self._store, self._backend, self._hold_lease, target) as (engine, lease):
             changes = ChangeSender.from_journal(Journal(self._store.database, lease), engine)
-            await changes.settle(_SUBJECT)
+            await changes.settle(RESTORE_SUBJECT)
             planned = await _plan_on_target(engine, request)
             plan, contents = planned.plan, planned.contents
             warnings += planned.warnings
@@ -236,23 +232,28 @@ class RestoreService:
                 self._snapshots, clock, engine, lease, changes, target, plan, planned.existing_names, planned.streams
             )
             confirm = target.name if into and options.confirm == into else options.confirm
-            safety = await overwrite.prepare(confirm, deadline, warnings)
+            drops = describe_dropped_filters(planned.placement.dropped, is_done=False)
+            safety = await overwrite.prepare(confirm, deadline, (*warnings, *drops))
             warnings += (
                 *list_safety_snapshot_warnings(safety.snapshot),
                 *warn_about_unsaved_indices(safety.unsaved_indices),
             )
-            order = _build_restore_request(planned.repository, snapshot.name, plan, renaming, contents)
             elsewhere = snapshot.foreign or saved is None or target.id != source.id
-            completion = RestoreFinisher(engine, lease, target, snapshot.name, saved, planned.oldest, elsewhere)
+            submitter = RestoreSubmitter(changes, target, planned.repository, snapshot.name, renaming, plan)
+            safety_name = safety.snapshot.observed.name if safety.snapshot else None
+            sequence = RestoreSequence(
+                overwrite,
+                PlacementCorrector(changes, submitter, planned.placement, saved),
+                partial(RestoreFinisher, engine, lease, target, snapshot.name, saved, planned.oldest, elsewhere),
+                contents,
+                self._clock,
+            )
 
             async def restore() -> StartedRestore:
-                safety_name = safety.snapshot.observed.name if safety.snapshot else None
-                with _mention_safety_snapshot(safety_name):
-                    async with overwrite.close_replaced_indices():
-                        applied = await _submit_restore(changes, order, plan, target)
+                await sequence.submit(safety_name)
                 lockout = await overwrite.wait_for_security_index()
-                everything = indices in {"", "*", NO_INDICES} and not renaming.pattern
-                report = await completion.run(applied, contents, self._clock.now(), everything=everything)
+                applied, everything = submitter.plan, indices in {"", "*", NO_INDICES} and not renaming.pattern
+                report = await sequence.complete(applied, everything=everything)
                 report = replace(report, warnings=(*lockout, *warnings, *report.warnings))
                 return StartedRestore(snapshot.name, target, applied, report, safety_name, safety.unsaved_indices)
 
@@ -300,17 +301,6 @@ class RestoreService:
             return await self._objects.load(source.project_id, snapshot.uuid), warnings
         except EncryptionError:
             return None, [*warnings, "the master key cannot decrypt the templates and aliases saved with this snapshot"]
-
-
-@contextmanager
-def _mention_safety_snapshot(name: str | None) -> Iterator[None]:
-    """Extend an error after which the restore may have started."""
-    try:
-        yield
-    except EngineError as error:
-        if name is not None:
-            error.message += f"; if the restore has started, the replaced data is in the safety snapshot {name}"
-        raise
 
 
 async def _run_shielded(work: Coroutine[object, object, StartedRestore]) -> StartedRestore:
@@ -403,76 +393,6 @@ async def _suggest_complete_snapshot(
     return f": the latest successful snapshot that contains them is {quote_name(name)}, from {at:%Y-%m-%d %H:%M} UTC"
 
 
-def _build_restore_request(
-    repository: str, snapshot: str, plan: RestorePlan, renaming: RenamePattern, contents: SnapshotContents
-) -> RestoreSpec:
-    order = RestoreSpec(repository, snapshot, plan.names, plan.aliases, renaming.pattern, renaming.replacement)
-    features = plan.feature_states if contents.feature_states and plan.is_destructive else None
-    return replace(order, global_state=plan.global_state, feature_states=features)
-
-
-async def _submit_restore(changes: ChangeSender, order: RestoreSpec, plan: RestorePlan, target: Cluster) -> RestorePlan:
-    """Send the restore request to the engine, and return the plan that was actually applied."""
-    if not (plan.names or plan.is_destructive):
-        return plan
-    has_started = partial(_has_restore_started, changes.engine, order, plan)
-    change = ClusterChange(_SUBJECT, f"restore the snapshot {quote_name(order.snapshot)}")
-    try:
-        await changes.send(change, lambda: changes.engine.restores.start_restore(order), has_started)
-    except UnknownOutcomeError as error:
-        error.remedy = advise("it may still start: check `shardlift snapshot list {}`", target.name)
-        raise
-    except ChangeRefusedError as error:
-        if error.status == HTTPStatus.FORBIDDEN and order.global_state and target.engine is EngineKind.OPENSEARCH:
-            raise RefusedError(
-                f"the security plugin of {target.name} allows only its admin certificate to restore the global state",
-                remedy="restore without the global state; or adopt the cluster again, with that certificate as "
-                "--client-cert",
-            ) from None
-        if error.status == HTTPStatus.FORBIDDEN:
-            remedy = advise(
-                "grant the account of {} the roles that `shardlift cluster role {} --upgrade` prints",
-                target.name,
-                target.engine,
-            )
-            raise RefusedError(f"{target.name} rejected the restore: {error.message}", remedy=remedy) from None
-        if await has_started():  # after a master failover, the engine refuses its own retry
-            return plan
-        if error.status != HTTPStatus.BAD_REQUEST:
-            raise
-        if order.aliases and error.types & _ALIAS_CONFLICTS:  # any other cause recurs without the aliases
-            return await _submit_restore(changes, replace(order, aliases=False), replace(plan, aliases=False), target)
-        raise RefusedError(
-            f"{target.name} rejected the restore: {error.message}",
-            remedy="nothing was changed; exclude the items in the error",
-        ) from None
-    return plan
-
-
-async def _has_restore_started(engine: Engine, order: RestoreSpec, plan: RestorePlan) -> bool:
-    """Return whether the indices now come from the snapshot. Before the restore, they were missing or closed."""
-    progress = await engine.restores.fetch_progress()
-    restored = {index.index for index in progress.restored if index.snapshot == order.snapshot}
-    if not (plan.names and restored.issuperset(plan.indices.values())):
-        return False
-    kinds = await engine.restores.list_names() if plan.replaced else {}
-    return all(kinds.get(index) is NameKind.INDEX for index in plan.replaced)
-
-
-def _add_failure_details(restore: IndexRestore, nodes: Mapping[str, str]) -> IndexRestore:
-    """Add the node's name to a restore error, with a hint if that node cannot find the snapshot.
-
-    The master has already read the snapshot, so such a node must be seeing a different directory.
-    """
-    if restore.node_id not in nodes:
-        return restore
-    unshared = ". That node cannot see the repository's files, which all data nodes must share"
-    # Elasticsearch 8 reports the underlying error, which names the shard's snapshot file.
-    is_file_missing = "NoSuchFileException" in restore.problem and "snap-" in restore.problem
-    hint = unshared if is_file_missing or "SnapshotMissingException" in restore.problem else ""
-    return replace(restore, problem=f"{restore.problem} on {quote_name(nodes[restore.node_id])}{hint}")
-
-
 def _group_by_snapshot(restored: Iterable[IndexRestore]) -> tuple[SnapshotRestoreState, ...]:
     groups: dict[str, list[IndexRestore]] = {}
     for index in restored:
@@ -509,4 +429,5 @@ async def _plan_on_target(engine: Engine, request: _RestoreRequest) -> _PlannedR
         )
         raise
     require_restore_space(plan, target.name, nodes, settings)
-    return _PlannedRestore(plan, repository, contents, existing_names, streams, oldest, warnings)
+    placement = await plan_placement(engine, target, plan, request.saved)
+    return _PlannedRestore(plan, repository, contents, existing_names, streams, oldest, warnings, placement)

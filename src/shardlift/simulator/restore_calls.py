@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
+from shardlift.model.cluster_objects import PolicyStep
 from shardlift.model.restore import NameKind, ObservedRestores, RestoreSpec, SnapshotContents
 from shardlift.simulator import restores
 from shardlift.simulator.calls import SimCalls
@@ -44,6 +45,26 @@ class SimRestores:
     async def list_names(self) -> Mapping[str, NameKind]:
         async with self._calls.read("names") as world:
             return restores.list_used_names(world)
+
+    async def fetch_placement_settings(self) -> Mapping[str, Mapping[str, str]]:
+        async with self._calls.read("placements") as world:
+            return {name: restores.get_placement_settings(index) for name, index in world.indices.items()}
+
+    async def fetch_host_names(self) -> Mapping[str, str]:
+        """Return the addresses, as the engines do for nodes that are configured without a host name."""
+        async with self._calls.read("host_names") as world:
+            return {node.node_id: node.address for node in world.nodes.values() if node.up}
+
+    async def fetch_policy_steps(self, indices: Sequence[str]) -> Mapping[str, PolicyStep]:
+        async with self._calls.read("policy_steps") as world:
+            return {name: world.surroundings.steps[name] for name in indices if name in world.surroundings.steps}
+
+    async def delete_data_stream(self, name: str) -> None:
+        def apply(world: SimWorld) -> None:
+            for index in [index.name for index in world.indices.values() if index.data_stream == name]:
+                world.delete_index(index)
+
+        await self._calls.change("delete_data_stream", name, apply)
 
     async def start_restore(self, order: RestoreSpec) -> None:
         def apply(world: SimWorld) -> None:

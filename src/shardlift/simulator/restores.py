@@ -9,8 +9,8 @@ from dataclasses import replace
 from shardlift.errors import EngineError
 from shardlift.model.restore import IndexRestore, NameKind, ObservedRestores, RestoreSpec, SnapshotContents
 from shardlift.model.values.renaming import RenamePattern
-from shardlift.simulator import movement
-from shardlift.simulator.entities import MIB, Shard, SimIndexRestore, SimSnapshotIndex
+from shardlift.simulator import deciders, movement
+from shardlift.simulator.entities import INITIAL_RECOVERY, MIB, Shard, SimIndex, SimIndexRestore, SimSnapshotIndex
 from shardlift.simulator.state import SimClusterState
 
 _BYTES_PER_S = 40 * MIB  # The engines' default, per data node.
@@ -35,6 +35,12 @@ def list_used_names(cluster: SimClusterState) -> dict[str, NameKind]:
         names |= dict.fromkeys(index.aliases, NameKind.ALIAS)
         names |= {index.data_stream: NameKind.DATA_STREAM} if index.data_stream else {}
     return names
+
+
+def get_placement_settings(index: SimIndex) -> dict[str, str]:
+    counts = {"index.number_of_shards": str(index.primaries), "index.number_of_replicas": str(index.replicas)}
+    words = ("allocation", "replicas", "store.type", "snapshot")
+    return {key: value for key, value in index.settings.items() if any(word in key for word in words)} | counts
 
 
 def start_restore(
@@ -67,10 +73,16 @@ def start_restore(
         index = cluster.indices[name] = replace(
             saved_index.index, name=name, closed=False, data_stream=None, used=False
         )
+        ignored = {*order.ignored_settings, INITIAL_RECOVERY}  # the engines apply the latter only during a shrink
+        index.settings = {key: value for key, value in index.settings.items() if key not in ignored}
         index.aliases = index.aliases if order.aliases else replaced[name].aliases if name in replaced else {}
         for shard in range(index.primaries):
             cluster.shards[name, shard] = Shard()
             cluster.copies += index.build_copies(shard, _UNASSIGNED_REASON)
+        if name not in replaced and _is_filtered_out(cluster, index):  # it fails at once, and permanently
+            now_s = cluster.now_s
+            cluster.restores[name] = SimIndexRestore(order.snapshot, [], now_s - _DURATION_MIN_S, now_s, 0)
+            continue
         until_s = from_s + max(index.copy_bytes * index.primaries / rate, _DURATION_MIN_S / len(new))
         cluster.restores[name] = SimIndexRestore(
             order.snapshot, saved_index.documents, from_s, until_s, cluster.to_wall_time_ms(from_s)
@@ -78,6 +90,15 @@ def start_restore(
         cluster.schedule_event(until_s - cluster.now_s, "restore_ended", name)
         from_s = until_s
     cluster.rebuild_routing_table()
+
+
+def _is_filtered_out(cluster: SimClusterState, index: SimIndex) -> bool:
+    primary = index.build_copies(0, _UNASSIGNED_REASON)[0]
+    return all(
+        any(blocker.decider == "filter" for blocker in deciders.find_allocation_blockers(cluster, primary, node))
+        for node in cluster.nodes.values()
+        if node.up and node.is_data_node
+    )
 
 
 def observe_restores(cluster: SimClusterState) -> ObservedRestores:

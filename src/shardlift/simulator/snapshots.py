@@ -122,9 +122,11 @@ def add_backup_status(
     marked = verifications.mark_snapshots(
         repository.name, location, mark_unsafe_snapshots(abandoned, location, snapshots)
     )
-    return backups.add_backups(
-        observation, (repository, *list_read_only_repositories(cluster)), {repository.name: marked}, {}, periods
-    )
+    repositories = (repository, *list_read_only_repositories(cluster))
+    stored = (snapshot for entry in repositories for snapshot in get_stored_snapshots(cluster, entry.name).values())
+    lost = backups.list_mounts_without_source(backups.find_observed_mounts(observation), stored)
+    observation = backups.add_backups(observation, repositories, {repository.name: marked}, {}, periods)
+    return backups.exclude_lost_mounts(observation, lost)
 
 
 def verify_repository(cluster: SimClusterState) -> str:

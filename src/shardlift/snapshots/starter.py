@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 import structlog
@@ -184,7 +185,10 @@ async def _read_objects(cluster: Cluster, engine: Engine) -> ClusterObjects | No
     A snapshot without them is better than no snapshot.
     """
     try:
-        return await engine.objects.read(cluster.engine)
+        objects = await engine.objects.read(cluster.engine)
     except EngineError as error:
         _log.warning("cannot read templates and aliases", cluster=cluster.name, error=error.message)
         return None
+    with suppress(EngineError):  # without them, a restore checks the allocation filters after it has started
+        return replace(objects, placements=await engine.restores.fetch_placement_settings())
+    return objects

@@ -21,6 +21,7 @@ from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import Changes, Step, Summary, WayBack
 from shardlift.summary.phase import Phase
 from shardlift.summary.policies import iter_policy_steps
+from shardlift.summary.recovery_options import describe_missing_sources
 from shardlift.summary.whole_upgrade import WholeUpgrade
 from shardlift.summary.wording import (
     as_message,
@@ -73,6 +74,7 @@ def _describe_way_back(point: RestorePoint, cluster_state: ClusterState) -> WayB
         text("{} is {} old, and later writes are lost.", pronoun, age) if age else "",
         f"{format_count(point.missing, 'index is', 'indices are')} in no snapshot." if point.missing else "",
         lost if point.lost else "",
+        f"{describe_missing_sources(point.lost_mounts)}." if point.lost_mounts else "",
         "" if point.is_verified else "Shardlift could not check that it still exists.",
     )
     return WayBack(reference, point.snapshots, join_text(sentences))

@@ -72,6 +72,8 @@ def describe_restore_option(
     Set `snapshot` if Shardlift takes a new snapshot before the upgrade.
     """
     if is_new_snapshot_sufficient(snapshots, snapshot=snapshot):
+        if snapshots and snapshots.lost_mounts:
+            return Fact(label, "Incomplete", describe_missing_sources(snapshots.lost_mounts), warns=True)
         return Fact(label, "A new snapshot", f"Restore it {_RESTORE_CAVEAT}")
     if snapshots is None or snapshots.missing is None:
         return Fact(label, "Unknown", "It requires a snapshot, and Shardlift could not list them", warns=True)
@@ -97,10 +99,18 @@ def is_new_snapshot_sufficient(snapshots: SnapshotCoverage | None, *, snapshot: 
     return snapshot and not (snapshots and snapshots.old_version)
 
 
+def describe_missing_sources(mounted: Sequence[str]) -> str:
+    if len(mounted) == 1:
+        return f"The mounted index {mounted[0]} cannot be restored, because its source snapshot is missing"
+    return f"The mounted indices {format_names(mounted)} cannot be restored, because their source snapshots are missing"
+
+
 def _describe_missing_backups(snapshots: SnapshotCoverage, missing: Sequence[str]) -> tuple[str, str]:
     """Return a short verdict and its explanation for a cluster in which some indices have no backup."""
     if snapshots.failed:
         return "No complete backup", describe_failed_repositories(snapshots)
+    if len(missing) == len(snapshots.lost_mounts):
+        return "Incomplete", describe_missing_sources(missing)
     restorable = f" that {snapshots.old_version} can restore" if snapshots.too_new else ""
     if len(missing) == snapshots.indices:
         return f"No snapshot{restorable}", "The upgrade cannot be undone"

@@ -11,7 +11,7 @@ from shardlift.messages.quoting import quote_name
 from shardlift.model.cluster_objects import format_object_kind
 from shardlift.model.restore import IndexRestore
 
-_ABOUT_INDICES = ("lifecycle_suspension", "ism_assignment", "backing_index")
+_ABOUT_INDICES = ("lifecycle_suspension", "ism_assignment", "backing_index", "allocation_filter")
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,11 +52,12 @@ def summarize_restore(
         return RestoreSummary("ok", f"Restored {description} into {cluster}.", amount, 1)
     lost = format_names([quote_name(index.index) for index in failed])
     problem = next((index.problem for index in failed if index.problem), "")
-    cause = (
-        f"The engine reports: {problem.rstrip('.')}."
-        if problem
-        else "No node can hold their shards: check the disks and allocation filters."
-    )
+    if known := next((index.cause for index in failed if index.cause), ""):
+        cause = f"{known[0].upper()}{known[1:]}."
+    elif problem:
+        cause = f"The engine reports: {problem.rstrip('.')}."
+    else:
+        cause = "No node can hold their shards: check the disks and allocation filters."
     return RestoreSummary(
         "trouble",
         f"{cluster} could not restore {lost} from the snapshot {quote_name(snapshot)}.",

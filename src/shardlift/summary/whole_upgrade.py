@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 
+from shardlift.engine.mounts import search_mount_sources
 from shardlift.jobs.snapshot_names import list_rebuild_snapshot_names
 from shardlift.model import Cluster, ObservedSnapshot, Task, TaskKind, TaskStatus, UpgradePathStatus
 from shardlift.model.reindexing import RebuildResult
@@ -55,10 +56,11 @@ async def load_whole_upgrade(service: Service, state: ClusterState) -> WholeUpgr
         return None
     rebuilds = await service.upgrade_paths.list_rebuilds(path) if path else ()
     listed = await _fetch_snapshots(service, state, tasks)
+    lost_mounts = await _fetch_lost_mounts(service, state, tasks) if listed else ()
     rebuilt = {result.index for result in rebuilds}
     points: list[RestorePoint | None] = []
     for number, hop in enumerate(tasks, 1):
-        point = find_restore_point(hop, listed)
+        point = find_restore_point(hop, listed, lost_mounts)
         if path is not None and point is not None and listed is not None:
             names = [name for name in list_rebuild_snapshot_names(path.id, number) if name not in point.snapshots]
             points.append(find_point_before_rebuild(hop, names, listed, rebuilt))
@@ -100,6 +102,21 @@ async def _fetch_snapshots(service: Service, state: ClusterState, tasks: Sequenc
     key = "restore points", cluster.id, state.phase, hash(frozenset(recorded | manual))
     fresh_s = STALE_S / 2 if state.phase is Phase.APPROVAL else FRESH_S / 2  # an approval can be watched for days
     return await service.monitor.fetch_cached(key, query_snapshots, fresh_s, _SNAPSHOTS_TIMEOUT_S)
+
+
+async def _fetch_lost_mounts(service: Service, state: ClusterState, tasks: Sequence[Task]) -> Collection[str]:
+    """Return the mounted indices whose source snapshot is gone."""
+
+    async def query_mounts(_last: Collection[str] | None) -> Collection[str]:
+        async with service.backend.open_engine(state.cluster) as engine:
+            return [
+                mount.index for mount in (await search_mount_sources(engine, await engine.list_mounted_indices())).lost
+            ]
+
+    if not any(task.plan.backup and task.plan.backup.has_mounts for task in tasks):
+        return ()
+    key = "lost mounts", state.cluster.id, state.phase
+    return await service.monitor.fetch_cached(key, query_mounts, STALE_S / 2, _SNAPSHOTS_TIMEOUT_S) or ()
 
 
 async def _query_snapshots(

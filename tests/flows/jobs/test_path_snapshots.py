@@ -159,3 +159,17 @@ async def test_snapshot_that_never_ends_asks_for_an_operator(lab) -> None:
     await lab.advance_jobs()
     waits = (await lab.service.upgrade_paths.load_latest(lab.cluster)).waits
     assert (waits.kind, waits.evidence.get("commands")) == (WaitKind.HOP_BLOCKED, ["GET _snapshot/_status"])
+
+
+async def test_way_back_names_a_mounted_index_whose_source_was_deleted(views) -> None:
+    lab = views.lab
+    await lab.clock.sleep(60)
+    await lab.service.snapshots.create(lab.cluster, "source")
+    await lab.clock.sleep(60)
+    lab.world.indices["index-0"].settings["index.store.snapshot.snapshot_name"] = "source"
+    request = UpgradeRequest(lab.cluster.id, IMAGES[1].id, Strategy.IN_PLACE, snapshot=True)
+    await lab.service.upgrades.start(request)
+    await run_path(lab)
+    assert "index-0" not in (await fetch_summary(views))["ways_back"][0]["text"]
+    del lab.world.snapshots["source"]
+    assert "index-0 cannot be restored" in (await fetch_summary(views))["ways_back"][0]["text"]

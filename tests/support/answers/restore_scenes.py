@@ -92,6 +92,34 @@ async def scene_restore(stage: SceneContext) -> None:
     assert (picky.snapshot, picky.shards, picky.left, picky.failed, picky.problem) == ("all", 1, 1, 1, "")
 
 
+async def scene_restore_without_filter(stage: SceneContext) -> None:
+    """Read the allocation filters, restore a failed index again without its filter, and delete a data stream."""
+    restores, has_streams = stage.restorer.restores, stage.facts.is_at_least(None)
+    await stage.create_index("picky", {"auto_expand_replicas": "0-1"}, pages=1)
+    await stage.send_request("PUT picky/_settings", _NOWHERE)
+    await _take_snapshot(stage)
+    await stage.send_request("DELETE picky")
+    await restores.start_restore(RestoreSpec("own", "all", ("picky",)))
+    await stage.wait_until("_cluster/state/routing_table/picky", lambda state: "deciders_no" in str(state))
+    before = (await restores.fetch_placement_settings())["picky"]
+    await stage.manager.restores.set_closed("picky", closed=True)
+    await restores.start_restore(RestoreSpec("own", "all", ("picky",), ignored_settings=tuple(_NOWHERE)))
+    await stage.wait_until("_cluster/state/customs,routing_table", _is_restore_finished)
+    after = (await restores.fetch_placement_settings())["picky"]
+    host_names = await restores.fetch_host_names()
+    if has_streams:
+        await stage.send_request("PUT _index_template/restored", {"index_patterns": ["events"], "data_stream": {}})
+        await stage.send_request("PUT _data_stream/events")
+        await stage.manager.restores.delete_data_stream("events")
+        await stage.send_request("DELETE _index_template/restored")
+
+    expected = {"index.number_of_shards": "1", "index.auto_expand_replicas": "0-1", **_NOWHERE}
+    assert before.items() >= expected.items()
+    assert before.keys() - after.keys() == _NOWHERE.keys()
+    assert [name.startswith("127.") for name in host_names.values()] == [True, True]
+    assert "events" not in await restores.list_names()
+
+
 def _is_restore_finished(state: Any) -> bool:
     return "recovery_source': {'type': 'SNAPSHOT" not in str(state) and not state.get("restore", {}).get("snapshots")
 

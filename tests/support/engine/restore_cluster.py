@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
+import re
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -66,21 +67,33 @@ class RestoreTestCluster:
 
 @contextmanager
 def open_restore_cluster(
-    reference: str, name: str, backups: Path, tools: tuple[Command, pytest.MonkeyPatch], *, readonly: bool = False
+    reference: str,
+    name: str,
+    backups: Path,
+    tools: tuple[Command, pytest.MonkeyPatch],
+    *,
+    readonly: bool = False,
+    nodes: Sequence[str] = ("",),
 ) -> Iterator[RestoreTestCluster]:
-    """Start and adopt a new node. `backups` is its snapshot repository directory, which outlives the node."""
+    """Start and adopt a new cluster. `backups` is its snapshot repository directory, which outlives the cluster.
+
+    `nodes` has additional lines for each node's configuration. Only the first node is needed to elect a master.
+    """
     engine = reference.partition(":")[0]
     is_full = reference in {full_distribution.OPENSEARCH_2, full_distribution.ELASTICSEARCH_6}
 
     def configure(node: SecuredNode) -> None:
         file = node.home / "config" / f"{engine}.yml"
         lifecycle = "indices.lifecycle.poll_interval: 1s\n" if reference == full_distribution.ELASTICSEARCH_6 else ""
-        file.write_text(f"{file.read_text()}path.repo: [{backups}]\n{lifecycle}")
+        text = re.sub(r"(initial_\w+_nodes: \[node-1)[^]]*", r"\1", file.read_text())
+        text = re.sub(r"minimum_master_nodes: \d+", "minimum_master_nodes: 1", text)
+        own = nodes[int(node.name.rpartition("-")[2]) - 1]
+        file.write_text(f"{text}path.repo: [{backups}]\n{lifecycle}{own}")
         if (roles := node.home / "config" / "roles.yml").exists():  # it would shadow the printed role
             roles.write_text("")
 
     unpack = full_distribution.copy_full_distribution if is_full else secured.unpack_engine_with_jdk
-    with secured.run_secured_cluster(reference, count=1, before_start=configure, unpack=unpack) as cluster:
+    with secured.run_secured_cluster(reference, count=len(nodes), before_start=configure, unpack=unpack) as cluster:
         site = RestoreTestCluster(name, engine, cluster, *tools)
         settings = {"location": str(backups), "readonly": readonly}
         site.app.request_as_admin("PUT _snapshot/backups", {"type": "fs", "settings": settings})

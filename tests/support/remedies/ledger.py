@@ -203,6 +203,9 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "remedies.report_detached_index": VerifiedRemedy(
         2, f"{_RESTORES}test_backing_indices_are_replaced_inside_their_data_stream", but="Elasticsearch's data streams"
     ),
+    "placement_messages.report_unchanged_filters": VerifiedRemedy(
+        1, "long/engines/test_restore_placement.py::test_backing_indices_keep_the_filters_that_a_node_meets"
+    ),
     "remedies.report_missing_stream_template": VerifiedRemedy(1, _DELETED),
     "overwrite._select_snapshot_indices": VerifiedRemedy(1, _DAMAGED),
     "overwrite.close_replaced_indices": VerifiedRemedy(1, _DAMAGED, but="a cluster that refuses to reopen the index"),

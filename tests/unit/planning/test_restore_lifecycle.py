@@ -17,9 +17,10 @@ import pytest
 from shardlift.engine import cluster_objects
 from shardlift.engine.calls import Call
 from shardlift.engine.cluster_objects import RestObjects
+from shardlift.engine.restores import RestRestores
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
-from shardlift.model.cluster_objects import ClusterObjects, IndexLinks, ObjectKind
+from shardlift.model.cluster_objects import ClusterObjects, IndexLinks, ObjectKind, PolicyStep
 from shardlift.model.restore import RestoreReport, SnapshotContents
 from shardlift.planning.restore.lifecycle import find_policy_assignments
 from shardlift.planning.restore.plan import RestorePlan
@@ -138,11 +139,58 @@ async def test_failed_suspension_suggests_role_only_if_permission_is_missing(sta
     index = IndexLinks({"index.creation_date": str(DAY_MS), "index.lifecycle.name": "keep"})
     engine = SimpleNamespace(
         objects=SimpleNamespace(read=AsyncMock(return_value=ClusterObjects(indices={"logs-old": index}))),
+        restores=SimpleNamespace(fetch_policy_steps=AsyncMock(return_value={})),
         indices=SimpleNamespace(put_settings=AsyncMock(side_effect=EngineError("refused", status=status))),
     )
     report = await run_finisher(engine, ClusterObjects({ObjectKind.ILM_POLICY: {"keep": policy}}))
     (skipped,) = (dependency for dependency in report.missing if dependency.name == "keep")
     assert ("shardlift_restore" in skipped.remedy, "refused" in skipped.reason) == (status == 403, status == 503)
+
+
+MONTH = {"policy": {"phases": {"delete": {"min_age": "30d", "actions": {"delete": {}}}}}}
+
+
+async def restore_new_index(
+    step: PolicyStep | None, explained: dict[str, Any] | EngineError, *, has_policy: bool = True
+) -> RestoreReport:
+    """Restore an index that was created today. `step` is in the cluster state, and `explained` in `_ilm/explain`."""
+
+    async def explain(_call: Call, read: Callable[[Any], Any]) -> Any:
+        if isinstance(explained, EngineError):
+            raise explained
+        return read({"indices": {"logs-old": explained}})
+
+    index = IndexLinks({"index.creation_date": str(NOW_MS), "index.lifecycle.name": "keep"}, policy_step=step)
+    saved = ClusterObjects({ObjectKind.ILM_POLICY: {"keep": MONTH}})
+    current = ClusterObjects(saved.definitions if has_policy else {}, indices={"logs-old": index})
+    engine = SimpleNamespace(
+        objects=SimpleNamespace(read=AsyncMock(return_value=current)),
+        restores=RestRestores(explain, AsyncMock()),
+        indices=FakeIsm(),
+    )
+    return await run_finisher(engine, saved)
+
+
+@pytest.mark.parametrize(("age_days", "suspended"), [(40, ["logs-old"]), (3, [])])
+@pytest.mark.parametrize("is_in_cluster_state", [True, False], ids=["current releases", "6.8"])
+async def test_shrunk_index_has_the_age_of_its_source(is_in_cluster_state: bool, age_days: int, suspended) -> None:
+    start_ms = NOW_MS - age_days * DAY_MS
+    step = PolicyStep("warm", "complete", "complete", start_ms) if is_in_cluster_state else None
+    explained = {"lifecycle_date_millis": start_ms, "phase": "warm", "action": "complete", "step": "complete"}
+    report = await restore_new_index(step, EngineError("not needed") if is_in_cluster_state else explained)
+    assert [entry.index for entry in report.suspended] == suspended
+
+
+async def test_index_in_its_delete_phase_is_protected_although_the_policy_now_keeps_it() -> None:
+    report = await restore_new_index(PolicyStep("delete", "wait_for_snapshot", "wait-for-snapshot", NOW_MS), {})
+    assert [entry.index for entry in report.suspended] == ["logs-old"]
+
+
+@pytest.mark.parametrize("status", [403, 503])
+async def test_policy_is_not_created_for_an_index_of_unknown_age(status: int, wording) -> None:
+    report = await restore_new_index(None, EngineError("refused", status=status), has_policy=False)
+    assert [dependency.name for dependency in report.missing] == ["keep"]
+    assert report.warnings == wording
 
 
 def is_deleted_by_policy(

@@ -108,6 +108,11 @@ class DiskPeakDocument(TypedDict):
     used_bytes: int
     total_bytes: int | None
 
+class DroppedFilterDocument(TypedDict):
+    index: str
+    setting: str
+    value: str
+
 class ExampleDocument(TypedDict):
     request: str
     old: str
@@ -364,6 +369,7 @@ class RestoredIndex(TypedDict):
     failed: int
     done_bytes: int
     problem: str
+    cause: str
 
 class RollbackCheck(TypedDict):
     cluster_id: str
@@ -545,6 +551,7 @@ class BegunDocument(TypedDict):
     missing: list[MissingDocument]
     not_needed: list[ObjectDocument]
     suspended: list[SuspensionDocument]
+    dropped_filters: list[DroppedFilterDocument]
     warnings: list[str]
     commands: list[str]
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from shardlift.messages.quoting import request
-from shardlift.model.cluster_objects import ILM_POLICY, Body, ClusterObjects, ObjectKind
+from shardlift.model.cluster_objects import ILM_POLICY, Body, ClusterObjects, IndexLinks, ObjectKind
 from shardlift.planning.lifecycle_dates import parse_ms, predict_deletion_ms
 from shardlift.planning.restore.patterns import PatternIndex
 
@@ -57,7 +57,8 @@ def find_policy_assignments(
             due_ms = predict_deletion_ms(
                 index, _get_policy_body(ObjectKind.ILM_POLICY, policy, saved, target), rolled_ms
             )
-            yield PolicyAssignment(new, ObjectKind.ILM_POLICY, policy, _is_due_soon(due_ms, now_ms), attached=True)
+            deletes = _is_due_soon(due_ms, now_ms) or _is_being_deleted(index)
+            yield PolicyAssignment(new, ObjectKind.ILM_POLICY, policy, deletes, attached=True)
         current = target.ism_policies.get(new) or ism_templates.find_policy(streams.get(new, new), created_ms)
         if policy := current or (saved.ism_policies.get(old) if old == new else None):
             due_ms = _predict_ism_deletion_ms(
@@ -66,6 +67,22 @@ def find_policy_assignments(
             yield PolicyAssignment(
                 new, ObjectKind.ISM_POLICY, policy, _is_due_soon(due_ms, now_ms), attached=bool(current)
             )
+
+
+def list_indices_without_step(restored: Iterable[str], saved: ClusterObjects, target: ClusterObjects) -> list[str]:
+    """Return the indices with an ILM policy whose step, and so whose age, the cluster state does not show."""
+    policies = {*saved.get_definitions(ObjectKind.ILM_POLICY), *target.get_definitions(ObjectKind.ILM_POLICY)}
+    return [
+        name
+        for name in restored
+        if (index := target.indices.get(name)) and not index.policy_step and index.settings.get(ILM_POLICY) in policies
+    ]
+
+
+def _is_being_deleted(index: IndexLinks) -> bool:
+    """Return whether the index has entered the delete phase. It completes that phase even if the policy has changed."""
+    step = index.policy_step
+    return step is not None and step.phase == "delete" and not step.is_at_end_of_phase
 
 
 def _is_due_soon(due_ms: int | None, now_ms: int) -> bool:

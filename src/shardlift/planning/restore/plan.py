@@ -69,6 +69,7 @@ class RestorePlan:
     `left_out`: system indices and data streams that match the patterns but are skipped.
     `replaced`: existing indices that are closed and overwritten, which frees `replaced_bytes`.
     `detached`: the restored indices that no longer belong to their existing data stream, each with that stream.
+    `members`: the backing indices of each data stream in `streams`, by their old names.
     """
 
     names: tuple[str, ...]
@@ -82,6 +83,7 @@ class RestorePlan:
     detached: Mapping[str, str] = field(default_factory=dict)
     global_state: bool = False
     feature_states: tuple[str, ...] = ()
+    members: Mapping[str, Sequence[str]] = field(default_factory=dict)
 
     @property
     def is_destructive(self) -> bool:
@@ -146,6 +148,7 @@ def plan_restore(
         detached=detached,
         global_state=options.global_state,
         feature_states=tuple(sorted(features)),
+        members={stream: selection.streams[stream] for stream in streams},
     )
 
 

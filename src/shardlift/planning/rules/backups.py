@@ -26,10 +26,10 @@ _CLOSED_SHARDS = Version(7, 2, 0)  # in earlier versions, a snapshot that includ
 def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
     """With `--backup-check`: every index is in a successful snapshot, including closed and system indices.
 
-    `shardlift docs snapshots#backup-check` explains which snapshots count. The rule warns if an index's latest snapshot
-    is older than two days or is missing shards. It also warns about each repository that is broken, slow or unsafe
-    after a rollback, or whose last verification could not run. If the cluster is partly upgraded, it warns about
-    snapshots that only the new version can restore.
+    `shardlift docs snapshots#backup-check` explains which snapshots count. A mounted index also needs the snapshot that
+    it is mounted from. The rule warns if an index's latest snapshot is older than two days or is missing shards. It
+    also warns about each repository that is broken, slow or unsafe after a rollback, or whose last verification could
+    not run. If the cluster is partly upgraded, it warns about snapshots that only the new version can restore.
     """
     if not rule_input.backup_check:
         return
@@ -55,7 +55,12 @@ def check_snapshot_coverage(rule_input: RuleInput, alternative: str) -> Iterator
             f"again{alternative and f'; or {alternative}'}",
         )
         return
-    missing = sorted(index.name for index in observation.indices if index.name not in observation.snapshotted_indices)
+    # A new snapshot does not help a mounted index that has lost its source.
+    yield from _check_mount_sources(
+        observation, "" if alternative == suggest_snapshot_option(rule_input) else alternative
+    )
+    uncovered = {index.name for index in observation.indices} - observation.snapshotted_indices
+    missing = sorted(uncovered - observation.lost_mounts.keys())
     if missing:
         yield blocks(
             format_names(missing),
@@ -97,6 +102,21 @@ def check_snapshot_coverage(rule_input: RuleInput, alternative: str) -> Iterator
                 evidence=repository.problem,
                 remedy="repair its storage; if the engine has disabled the repository, register it again",
             )
+
+
+def _check_mount_sources(observation: Observation, alternative: str) -> Iterator[Finding]:
+    if lost := sorted(observation.lost_mounts.items()):
+        yield blocks(
+            format_names([index for index, _ in lost]),
+            reason=f"the source snapshot of {pluralize(len(lost), 'mounted index', 'mounted indices')} is missing",
+            evidence=format_names([f"{quote_name(index)} is mounted from {quote_name(name)}" for index, name in lost])
+            + "; no readable repository has that snapshot, and later snapshots of a mounted index contain no data",
+            remedy=advise(
+                "register or repair the repository that has the source snapshot{}; or delete the mounted index, which "
+                "loses any documents that you have not copied from it",
+                alternative and f"; or {alternative}",
+            ),
+        )
 
 
 def _check_rollback_snapshots(observation: Observation) -> Iterator[Finding]:

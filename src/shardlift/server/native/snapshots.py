@@ -85,6 +85,14 @@ class SuspensionDocument(Document):
     resume: str = Field(description="The request that resumes the policy, which then deletes the index")
 
 
+class DroppedFilterDocument(Document):
+    """An allocation filter that a restored index has lost, because no node meets it."""
+
+    index: str = Field(description="The restored index")
+    setting: str = Field(description="Such as `index.routing.allocation.require.box_type`")
+    value: str = Field(description="Its value in the snapshot")
+
+
 class BegunDocument(Document):
     """A restore that the engine has accepted."""
 
@@ -108,6 +116,9 @@ class BegunDocument(Document):
         "report.not_needed", "Saved objects that these indices do not need"
     )
     suspended: list[SuspensionDocument] = make_nested_field("report.suspended", "Lifecycle policies that it suspended")
+    dropped_filters: list[DroppedFilterDocument] = make_nested_field(
+        "report.dropped_filters", "Allocation filters that it dropped"
+    )
     warnings: list[str] = make_nested_field("report.warnings", "What it skipped or could not check")
     commands: list[str] = make_nested_field("report.commands", "The commands and requests in its remedies and warnings")
 
@@ -121,6 +132,7 @@ class RestoredIndex(Document):
     failed: int = Field(description="Number of primaries that failed")
     done_bytes: int = Field(description="Bytes that the nodes have read from the repository")
     problem: str = Field(description="The engine's failure message, if any")
+    cause: str = Field(description="Shardlift's explanation of the failure, if it has one")
 
 
 class RestoreDocument(Document):
