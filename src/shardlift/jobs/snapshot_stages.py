@@ -162,7 +162,7 @@ def _check_snapshot(ctx: JobContext, snapshot: ObservedSnapshot, image: Image) -
     """Return why the job cannot rely on the snapshot yet, or None if it is complete and usable."""
     name = snapshot.name
     if snapshot.state is SnapshotState.RUNNING:
-        if ctx.get_time_from_now(0) - snapshot.started_at <= _RUNNING_MAX:
+        if snapshot.started_at is None or ctx.get_time_from_now(0) - snapshot.started_at <= _RUNNING_MAX:
             return _make_snapshot_wait(ctx, name)
         reason = advise(
             "its snapshot {} has been running for more than two days; remedy: check its progress with {}",

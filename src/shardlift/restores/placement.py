@@ -154,8 +154,7 @@ class PlacementCorrector:
         for name in sorted(unmet.keys() - failed):
             if await self._update_filters(name, dict.fromkeys(unmet[name])):
                 self._dropped += _list_dropped({name: unmet[name]})
-        progress = await self._fetch_progress()
-        failed = {name for name, index in progress.items() if index.failed}
+        failed = {name for name, index in (await self._fetch_progress()).items() if index.failed}
         if stuck := {name: placement for name, placement in waiting.items() if name in failed}:
             first = _advise_on_absent_nodes(self.submitter.target)
             self._report_failed(stuck, messages.describe_absent_nodes(stuck), first)
@@ -164,25 +163,29 @@ class PlacementCorrector:
         lost = {name: dict(filters) for name, filters in unmet.items()}
         for entry in self._dropped:  # a second request would bring these back
             lost.setdefault(entry.index, {})[entry.setting] = entry.value
-        await self._restore_again(todo, settings, lost, progress)
+        await self._restore_again(todo, settings, lost)
 
-    async def _restore_again(
-        self, todo: Sequence[str], settings: FiltersByIndex, unmet: FiltersByIndex, progress: Mapping[str, IndexRestore]
-    ) -> None:
+    async def _restore_again(self, todo: Sequence[str], settings: FiltersByIndex, unmet: FiltersByIndex) -> None:
         plan = self.submitter.plan
-        streams = (await self._engine.objects.read_metadata()).data_streams if plan.streams else {}
-        # The engine cannot close a write index. One without a started primary has accepted no writes.
-        unwritten = {
-            old: members
-            for old, new in plan.streams.items()
-            if (members := streams.get(new, ()))
-            and members[-1] in todo
-            and progress[members[-1]].failed == progress[members[-1]].shards
-        }
-        for old, members in unwritten.items():
-            await self._repeat_stream(old, members, settings, unmet)
-        in_streams = {index for members in unwritten.values() for index in members}
+        in_streams: set[str] = set()
+        for old, new in plan.streams.items():
+            saved = [plan.indices[member] for member in plan.members[old] if member in plan.indices]
+            if not {*saved}.isdisjoint(todo) and (members := await self._fetch_unwritten_members(new, todo)):
+                await self._repeat_stream(old, members, settings, unmet)
+                in_streams.update(members)
         await self._repeat_indices({name: unmet[name] for name in todo if name not in in_streams})
+
+    async def _fetch_unwritten_members(self, stream: str, todo: Collection[str]) -> Sequence[str]:
+        """Return the backing indices of a data stream that can be deleted now without losing a write, or none.
+
+        The engine cannot close a write index. One without a started primary has accepted no writes. The members are
+        read last, because a rollover would give the stream a write index that works.
+        """
+        progress = await self._fetch_progress()
+        members = (await self._engine.objects.read_metadata()).data_streams.get(stream, ())
+        written = progress.get(members[-1]) if members and members[-1] in todo else None
+        is_unwritten = written is not None and written.failed == written.shards
+        return members if is_unwritten and all(member in progress for member in members) else ()
 
     async def _repeat_indices(self, unmet: FiltersByIndex) -> None:
         old_names = {new: old for old, new in self.submitter.plan.indices.items()}

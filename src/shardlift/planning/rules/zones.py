@@ -17,12 +17,9 @@ from shardlift.model import (
     get_forced_awareness_key,
 )
 from shardlift.planning.advice.remedy_requests import format_replica_removal
-from shardlift.planning.allocation.eligibility import (
-    count_allocatable_copies,
-    find_eligible_nodes,
-    has_lifecycle_policy,
-)
+from shardlift.planning.allocation.eligibility import count_allocatable_copies, find_eligible_nodes
 from shardlift.planning.allocation.limits import parse_list_setting
+from shardlift.planning.lifecycle_work import find_managed_indices
 from shardlift.planning.roles import get_expected_data_nodes
 from shardlift.planning.rules.placement import get_min_replicas
 from shardlift.planning.rules.replica_balance import check_replica_balance
@@ -159,6 +156,7 @@ def zone_ceiling(rule_input: RuleInput) -> Iterator[Finding]:
     change = plan_forced_zones(rule_input)
     final = forced if change is None else change.get_final_zones(forced, after)
     eligible = find_eligible_nodes(rule_input.observation)
+    managed = find_managed_indices(rule_input.observation)  # their policies may set the number of replicas
     missing = get_expected_data_nodes(rule_input) - rule_input.observation.members.keys()
     by_zone = {
         names: [_count_nodes_by_zone(rule_input, moves, names | missing) for moves in ({}, rule_input.to_zones)]
@@ -179,7 +177,7 @@ def zone_ceiling(rule_input: RuleInput) -> Iterator[Finding]:
             f"{'data nodes' if own_after == after else 'the nodes that can hold it'} will be in "
             f"{format_names(sorted(own_after))}",
             remedy=remedy
-            if has_lifecycle_policy(index)
+            if index.name in managed
             else advise("{}, or {}", remedy, format_replica_removal(index, max(room - 1, 0))),
         )
     yield from _check_auto_expanded_indices(rule_input, after, final)
