@@ -19,9 +19,9 @@ from shardlift.hosts.protocol import Hosts
 from shardlift.hosts.rest_only_hosts import RestOnlyHosts
 from shardlift.hosts.this_machine import read_machine_id
 from shardlift.images.catalog import ImageCatalog
+from shardlift.images.selection import select_release
 from shardlift.model import Access, Cluster, Image, NewHost
 from shardlift.planning.advice.connection import advise_connection
-from shardlift.releases.references import select_release
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import decrypt_connection_settings, encrypt_connection_settings
 

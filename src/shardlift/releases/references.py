@@ -6,18 +6,17 @@ import re
 from collections.abc import Iterable, Sequence
 from functools import cache
 
-from shardlift.errors import NotFoundError
 from shardlift.model import EngineKind, Image, Version
 from shardlift.model.values.releases import is_release_match
 from shardlift.releases.dates import list_known_releases
 from shardlift.releases.java import get_supported_java_range
 
-_REFERENCE = re.compile(r"(elasticsearch|opensearch):(\d+(?:\.\d+){0,2}|latest)")
+RELEASE_REFERENCE = re.compile(r"(elasticsearch|opensearch):(\d+(?:\.\d+){0,2}|latest)")
 
 
 def parse_release_reference(reference: str) -> Image | None:
     """Convert `engine:major.minor.patch` to an image with that reference as its ID. Return None for other input."""
-    match = _REFERENCE.fullmatch(reference)
+    match = RELEASE_REFERENCE.fullmatch(reference)
     if match is None or match[2].count(".") != 2:  # noqa: PLR2004  (a full version)
         return None
     engine = EngineKind(match[1])
@@ -41,31 +40,13 @@ def resolve_release_reference(reference: str, images: Sequence[Image], running: 
     A partial version, or `latest`, selects the newest match in the release list. The references in `running` also
     count, so that it selects no downgrade for a cluster that is newer than the list.
     """
-    if not _REFERENCE.fullmatch(reference):
+    if not RELEASE_REFERENCE.fullmatch(reference):
         return None
     if exact := parse_release_reference(reference):
         return next((image for image in images if image.reference == reference), exact)
     releases = (*add_known_releases(images), *filter(None, map(parse_release_reference, running)))
     matches = (image for image in releases if is_release_match(reference, image.reference))
     return max(matches, key=lambda image: image.version, default=None)
-
-
-def select_release(reference: str, images: Sequence[Image], running: Iterable[str]) -> Image | None:
-    """Resolve the target of an adopted cluster. Return None if it is not a version, such as an image ID.
-
-    Raises NotFoundError for an unknown partial version. Its full version number works, even if it is unknown too.
-    """
-    image = resolve_release_reference(reference, images, running)
-    if image is not None or (match := _REFERENCE.fullmatch(reference)) is None:
-        return image
-    engine, version = EngineKind(match[1]), match[2]
-    raise NotFoundError(
-        f"Shardlift knows no release of {reference}",
-        field="image",
-        value=reference,
-        remedy=f"the latest known release is {max(list_known_releases(engine))}; to use an unknown one, specify its "
-        f"full version number, such as {version}{'.0' * (2 - version.count('.'))}",
-    )
 
 
 @cache

@@ -9,9 +9,10 @@ import pytest
 
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.images.catalog import ImageCatalog
+from shardlift.images.selection import select_release
 from shardlift.model.values.releases import find_similar_releases, normalize_release
 from shardlift.releases.dates import list_known_releases
-from shardlift.releases.references import resolve_release_reference, select_release
+from shardlift.releases.references import resolve_release_reference
 
 
 @pytest.mark.parametrize(

@@ -15,6 +15,7 @@ from shardlift.admission.checks.threads import run_in_thread_if_large
 from shardlift.config.settings import Settings
 from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.this_machine import is_local_address
+from shardlift.images.selection import select_release
 from shardlift.model import (
     ALLOCATION_ENABLE,
     Access,
@@ -36,7 +37,7 @@ from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.reindex.forecast import RebuildInput
 from shardlift.planning.rules.registry import require_known_rules
 from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.releases.references import add_known_releases, select_release
+from shardlift.releases.references import add_known_releases
 from shardlift.service.clusters.discovery import build_observed_cluster
 from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade
 from shardlift.timing.clock import SystemClock
