@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from shardlift.model import EngineKind, IndexBody, StepStatus, Strategy, Task
 from shardlift.model.cluster_objects import ILM_POLICY, ROLLOVER_ALIAS, Body, PolicyStep
@@ -12,6 +12,7 @@ from shardlift.model.lifecycle import ISM_CONFIG_INDEX
 from shardlift.simulator import lifecycle
 from shardlift.simulator.entities import MIB
 from shardlift.simulator.index_creation import SHARDS, create_index, find_write_index, roll_over
+from shardlift.simulator.policy_steps import ISM_PIN
 from shardlift.simulator.world import SimWorld
 from trials.invariants import Invariants
 from trials.scenario import TrialScenario, flip_coin, has_only_policy
@@ -25,7 +26,9 @@ _ROLLOVER_S = (45, 120, 300)
 _MERGES_S = (5.0, 20.0, 60.0)
 _LONG_MERGES_S = (900.0, 2500.0, 5000.0)
 _SETTLING_S = 4 * max(_LONG_MERGES_S)
-_PIN_REMOVAL = re.compile(rf'{SERIES}\S*/_settings .*require\._(id|name)": ?null')
+_PIN_REMOVAL = re.compile(rf'({SERIES}\S*)/_settings \{{[^}}]*require\._(?:id|name)": ?null')
+_ISM_REMOVAL = re.compile(r"POST _plugins/_ism/remove/([\w-]+)")
+_LAST_CHECK_S = 30.0  # how old the last look at the pins may be when a node stops
 
 
 def is_policy_index(name: str) -> bool:
@@ -47,6 +50,9 @@ class LogSeries:
         self._rng = rng = random.Random(scenario.seed ^ 0x11FE)  # noqa: S311  (seeded for reproducibility)
         self._is_ism = next(iter(world.nodes.values())).engine is EngineKind.OPENSEARCH
         self._logged: dict[str, PolicyStep | None] = {}
+        self._pinned_s: dict[str, float] = {}
+        self._late_pins: set[str] = set()
+        self._complete_s = 0.0
         data_nodes = [node.name for node in world.nodes.values() if node.is_data_node]
         has_tiers = self._assign_tiers(data_nodes, scenario.strategy)
         settings: dict[str, object] = {
@@ -112,6 +118,8 @@ class LogSeries:
     def _advance_policy(self) -> None:
         world = self._world
         lifecycle.run_policies(world)
+        if self._is_ism:
+            self._track_late_pins()
         steps = {name: world.surroundings.steps.get(name) for name in world.indices if SERIES in name}
         if steps == self._logged:
             return
@@ -123,25 +131,50 @@ class LogSeries:
                 invariants.log_event(" ".join(("policy:", name, step.phase, step.action, step.name, *pins)))
         self._logged = steps
 
+    def _track_late_pins(self) -> None:
+        """Record the indices that ISM has pinned too late for a wait: as the first node stopped, or a spare started."""
+        world = self._world
+        pinned = [name for name, index in world.indices.items() if ISM_PIN in index.settings]
+        self._pinned_s = {name: self._pinned_s.get(name, world.now_s) for name in pinned}
+        if len({node.release for node in world.nodes.values() if node.up}) > 1:
+            self._late_pins |= {name for name in pinned if self._pinned_s[name] >= self._complete_s - _LAST_CHECK_S}
+        elif all(node.up for node in world.nodes.values()):
+            self._complete_s = world.now_s
+
+    def follow_advice(self, text: str) -> list[str]:
+        """Release the late pins that the text names, and attach their policy again. Returns their indices."""
+        world = self._world
+        names = [name for name in _ISM_REMOVAL.findall(text) if name in self._late_pins and name in world.indices]
+        for name in names:
+            self._get_invariants().log_event(f"a person releases {name}, as advised")
+            world.surroundings.steps.pop(name, None)
+            world.put_index_setting(name, ISM_PIN, None)
+        return names
+
     # Invariants
 
     def check_refusal(self, reason: str) -> None:
         """Check why a request was refused. Other properties of the cluster may cause that."""
         self.check_advice(reason)
+        if self.follow_advice(reason):
+            return
         if self._is_only_disturbance and (SERIES in reason or "forcemerge" in reason):
             self._get_invariants().report_violation(f"the policy makes Shardlift refuse a request: {reason}")
 
-    def check_failed_task(self, task: Task) -> None:
+    def handle_failed_task(self, task: Task) -> bool:
+        """Check and follow the remedy. Returns whether a late pin of ISM has made the failure unavoidable."""
         reason = "; ".join(row.desc for row in task.steps if row.status is StepStatus.FAILED)
         self._get_invariants().log_event(f"the reason: {reason}")
         self.check_advice(reason)
+        return bool(self.follow_advice(reason))
 
     def check_advice(self, text: str) -> None:
-        if _PIN_REMOVAL.search(text):
+        """Check that no advice removes a pin, unless it detaches the policy first."""
+        if any(pin[1] not in _ISM_REMOVAL.findall(text[: pin.start()]) for pin in _PIN_REMOVAL.finditer(text)):
             self._get_invariants().report_violation(f"Shardlift advises removing the policy's pin: {text}")
 
-    async def check_completion(self) -> None:
-        """End the rollovers, and check that the policy deletes every other index without an operator's help.
+    async def check_completion(self, tasks: Sequence[Task]) -> None:
+        """End the rollovers, and check that the policy deletes every other index. Only a late pin may need help.
 
         That requires all nodes, and only one version.
         """
@@ -149,6 +182,7 @@ class LogSeries:
         world.advance()
         if not all(node.up for node in world.nodes.values()) or len({n.release for n in world.nodes.values()}) > 1:
             return
+        self.follow_advice(" ".join(task.fail_message or "" for task in tasks))
         world.set_write_interval(0)
         self.end_rollovers()
         until_s = world.now_s + _SETTLING_S

@@ -216,7 +216,7 @@ class Trial:
                     self.invariants.report_violation(violation)
             if self.series is not None and not self.invariants.violations:
                 await self._stop_processes()
-                await self.series.check_completion()
+                await self.series.check_completion((await service.store.list_tasks(self.cluster.id, limit=100))[1])
             return self._build_result(outcome)
         except Exception as error:  # noqa: BLE001  (reported as this trial's result; other trials continue)
             self.invariants.report_violation(f"{type(error).__name__}: {error}")
@@ -303,11 +303,10 @@ class Trial:
                 task, mark = await service.load_task(task.id), now
             latest = self._log_progress(task, latest)
             if task.status is TaskStatus.FAILED and not task.aborting:
-                self.retries += 1
                 self.invariants.log_event(f"FAILED: {task.fail_message}")
-                if self.series is not None:
-                    self.series.check_failed_task(task)
-                if self.scenario.must_succeed:
+                is_unavoidable = self.series is not None and self.series.handle_failed_task(task)
+                self.retries += not is_unavoidable
+                if self.scenario.must_succeed and not is_unavoidable:
                     self.invariants.report_violation(f"the task fails instead of waiting: {task.fail_message}")
                 await self._repair_cluster(service)
                 if self.retries > _RETRIES_MAX:

@@ -211,10 +211,9 @@ class RecoveryTrial(TriggeredFaultTrial):
         invariants = self.invariants
         scenario = self.scenario
         self.retries += 1
-        if self.series is not None:
-            self.series.check_failed_task(task)
+        is_unavoidable = self.series is not None and self.series.handle_failed_task(task)
         self._handle_failure(f"the {invariants.action}", task.fail_message or "")
-        if scenario.must_succeed:
+        if scenario.must_succeed and not is_unavoidable:
             invariants.report_violation(f"the {invariants.action} fails instead of waiting: {task.fail_message}")
         if not task.aborting and not any(row.status is StepStatus.FAILED for row in task.steps):
             invariants.report_violation(f"the {invariants.action} has failed, but none of its sub-steps")

@@ -1,22 +1,29 @@
-"""The lifecycle policies that have failed during a task."""
+"""The lifecycle policies that have failed during a task, or that it has left unable to continue."""
 
 from __future__ import annotations
+
+from contextlib import suppress
 
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind, Plan
 from shardlift.model.lifecycle import PolicyError
+from shardlift.planning.lifecycle_work import find_stalled_shrinks
 
 
 async def fetch_new_policy_errors(engine: Engine, kind: EngineKind, plan: Plan) -> tuple[PolicyError, ...]:
-    """Return the indices whose policy is in an error step that it was not in before the task.
+    """Return the indices whose policy is in an error step that it was not in before the task, or has stalled.
 
-    The result is empty if either state is unknown, for example because the account may not read it.
+    Error steps are omitted if either state is unknown, for example because the account may not read it.
     """
-    if plan.policies is None or plan.policies.errors is None:
+    if plan.policies is None:
         return ()
-    try:
-        errors = (await engine.fetch_policy_status(kind)).errors or ()
-    except EngineError:
-        return ()
-    return tuple(sorted(set(errors) - set(plan.policies.errors), key=lambda error: error.index))
+    errors: set[PolicyError] = set()
+    if plan.policies.errors is not None:
+        with suppress(EngineError):
+            errors = set((await engine.fetch_policy_status(kind)).errors or ()) - set(plan.policies.errors)
+    if plan.policies.uses_ism:
+        with suppress(EngineError):
+            stalled = find_stalled_shrinks(await engine.observe())
+            errors |= {PolicyError(name, "shrink", is_ism=True, is_stalled=True) for name in stalled}
+    return tuple(sorted(errors, key=lambda error: (error.index, error.is_stalled)))

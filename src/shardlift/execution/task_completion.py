@@ -25,7 +25,7 @@ from shardlift.messages.cleanup import describe_cleanup_retry
 from shardlift.messages.formatting import format_names
 from shardlift.model import SubStep, TaskKind, TaskStatus, WaitKind, describe_partial_progress, is_window_open
 from shardlift.model.task import describe_failure
-from shardlift.planning.advice.policies import advise_policy_retries
+from shardlift.planning.advice.policies import iter_policy_remedies
 from shardlift.planning.roles import is_master_eligible
 from shardlift.store.rollback_journal import RollbackJournal
 
@@ -143,7 +143,7 @@ class TaskFinisher:
     async def _report_policy_errors(self) -> tuple[str, ...]:
         errors = await fetch_new_policy_errors(self._context.engine, self._context.image.engine, self._task.plan)
         self.last_step.policy_errors = errors
-        return (advise_policy_retries(errors),) if errors else ()
+        return tuple(iter_policy_remedies(errors))
 
     async def _record_final_status(self, status: TaskStatus, *details: str) -> TaskStatus:
         await self._run.upgrade_periods.record_task_end(succeeded=False)

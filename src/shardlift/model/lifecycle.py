@@ -12,11 +12,15 @@ POLICY_ERRORS = "policy_errors"
 
 @dataclass(frozen=True, slots=True)
 class PolicyError:
-    """An index whose policy has failed, and waits for a retry. `step` is the failed step or action."""
+    """An index whose policy has failed, and waits for a retry. `step` is the failed step or action.
+
+    `is_stalled`: the policy reports no failure, but waits for a condition that can never be met.
+    """
 
     index: str
     step: str
     is_ism: bool = False
+    is_stalled: bool = False
 
 
 @dataclass(frozen=True, slots=True)

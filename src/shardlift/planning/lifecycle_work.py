@@ -20,6 +20,7 @@ from shardlift.planning.safety import Shard
 
 ILM_PIN = "index.routing.allocation.require._id"  # SetSingleNodeAllocateStep
 ISM_PIN = "index.routing.allocation.require._name"  # AttemptMoveShardsStep
+_RESIZE_SOURCE = "index.resize.source.name"
 
 
 def has_ism_index(observation: Observation) -> bool:
@@ -57,6 +58,26 @@ def find_indices_pinned_at(observation: Observation, nodes: Collection[str]) -> 
         if index.name in pinned and index.settings.get(pinned[index.name]) in selectors
     }
     return frozenset(names | {copy.index for name in nodes for copy in observation.get_node_copies(name)} & {*pinned})
+
+
+def find_stalled_shrinks(observation: Observation) -> list[str]:
+    """Return the indices that ISM has pinned and will never shrink, because they cannot become green again.
+
+    ISM can pin an index just before it becomes idle. Each later restart then leaves a replica unassigned. A
+    shrink that has already created its new index, which has the pin too, ends without them.
+    """
+    pinned = {name for name, key in find_pinned_indices(observation).items() if key == ISM_PIN}
+    for index in observation.indices:
+        if (pair := {index.name, index.settings.get(_RESIZE_SOURCE, "")}) <= pinned:
+            pinned -= pair
+    nodes = {index.name: index.settings.get(ISM_PIN) for index in observation.indices if index.name in pinned}
+    stalled = set()
+    for shard in {copy.group for copy in observation.shards if copy.index in pinned and copy.node is None}:
+        copies, node = observation.groups[shard], nodes.get(shard[0])
+        has_room = all(node not in {copy.node, copy.relocating_to} for copy in copies)
+        if sum(copy.node is None for copy in copies) > has_room:
+            stalled.add(shard[0])
+    return sorted(stalled)
 
 
 def is_recovering(observation: Observation) -> bool:

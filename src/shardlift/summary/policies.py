@@ -8,7 +8,7 @@ from dataclasses import replace
 from shardlift.messages.remedy import get_commands
 from shardlift.model import SubStep, Task
 from shardlift.model.lifecycle import POLICY_ERRORS, PolicyError
-from shardlift.planning.advice.policies import advise_policy_retries
+from shardlift.planning.advice.policies import iter_policy_remedies
 from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import Step, Summary
 from shardlift.summary.wording import as_message, format_rounded_duration, join_text, text, to_sentence
@@ -32,12 +32,10 @@ def add_idle_policies(summary: Summary, cluster_state: ClusterState) -> Summary:
 
 
 def iter_policy_steps(task: Task) -> Iterator[Step]:
-    """Yield the step that retries the policies which failed during the task, if there are any."""
+    """Yield the steps that let the policies continue which have failed or stalled during the task."""
     for row in task.steps:
         if isinstance(errors := row.evidence.get(POLICY_ERRORS), list):
-            advice = advise_policy_retries(
-                [PolicyError(error["index"], error["step"], error["is_ism"]) for error in errors]
-            )
-            yield Step(
-                "Retry the failed lifecycle policies", as_message(to_sentence(advice)), commands=get_commands(advice)
-            )
+            for advice in iter_policy_remedies([PolicyError(**error) for error in errors]):
+                yield Step(
+                    "Repair the lifecycle policy", as_message(to_sentence(advice)), commands=get_commands(advice)
+                )

@@ -138,6 +138,30 @@ async def test_first_node_waits_for_every_shrink_of_ism(lab: SimulationLab, stra
     assert ("logs", "warm", "shrink") in lab.world.surroundings.actions
 
 
+async def upgrade_with_late_ism_pin(lab: SimulationLab, position: int) -> Task:
+    """Let ISM pin an index while the first node is down, so that it is idle before it can shrink it."""
+    lifecycle.manage_with_ism(lab.world, "index-1", "none")
+    lab.world.create_index(IndexSpec("logs", 1, 2, MIB))
+    task = await lab.submit_upgrade(Strategy.IN_PLACE)
+
+    def pin() -> None:
+        lifecycle.pin_for_shrink(lab.world, "logs", task.total[position], is_ism=True)
+
+    return await lab.run_tasks(trigger_once(StepEvent("acted", task.total[0], SubStep.NODE_SHUTDOWN), pin))
+
+
+@pytest.mark.slow
+async def test_end_of_task_names_a_shrink_that_ism_can_never_finish(lab: SimulationLab, wording) -> None:
+    task = await upgrade_with_late_ism_pin(lab, 1)
+    assert (task.status, task.fail_message) == (TaskStatus.SUCCESS, wording)
+
+
+@pytest.mark.slow
+async def test_idle_ism_fails_the_task_at_the_last_copy_without_advice_to_wait(lab: SimulationLab, wording) -> None:
+    task = await upgrade_with_late_ism_pin(lab, 2)
+    assert describe_step(task, task.total[2], SubStep.SAFETY_CHECK) == wording
+
+
 # Rollovers and moves
 
 

@@ -8,6 +8,7 @@ import itertools
 import json
 import random
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -66,6 +67,8 @@ def configure(node: SecuredNode) -> None:
 def cluster(fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[SecuredCluster]:
     unpack = full_distribution.copy_full_distribution
     with secured.run_secured_cluster(ELASTICSEARCH_6, before_start=configure, unpack=unpack) as cluster:
+        for node in cluster.nodes:  # the host command waits until this process has reaped its child
+            threading.Thread(target=node.process.wait, daemon=True).start()
         monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", ADMIN[1])
         access = ("--user", ADMIN[0], "--ca", str(cluster.ca.file))
         run_cli_command(fast_home, "cluster", "adopt", "logs", cluster.nodes[0].url, *access)

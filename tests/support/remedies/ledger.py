@@ -132,8 +132,9 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
         1, "it needs the plugin k-NN, which fits no release of ours"
     ),
     "removed_settings._advise_static_setting_removal": VerifiedRemedy(3),
-    "policies.advise_on_pin": VerifiedRemedy(4, _FAILED_POLICY, but=_NO_ISM),
-    "policies.advise_policy_retries": VerifiedRemedy(2, _FAILED_POLICY, but=_NO_ISM),
+    "policies.advise_on_pin": VerifiedRemedy(2, _FAILED_POLICY),
+    "policies.advise_ism_release": UnverifiedRemedy(2, _NO_ISM),
+    "policies._advise_policy_retries": VerifiedRemedy(2, _FAILED_POLICY, but=_NO_ISM),
     "replica_balance.check_replica_balance": VerifiedRemedy(1),
     "rule_input.format_index_setting_request": VerifiedRemedy(1, _UPGRADED),
     "rule_input.format_cluster_setting_request": VerifiedRemedy(1, _RUNBOOK),

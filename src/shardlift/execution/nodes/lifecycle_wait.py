@@ -25,7 +25,7 @@ from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
 from shardlift.model import EXCLUDE_ID, EXCLUDE_NAME, EngineKind, Observation
 from shardlift.model.lifecycle import PolicyStatus
-from shardlift.planning.advice.policies import ISM_IS_IDLE, advise_on_pin
+from shardlift.planning.advice.policies import ISM_IS_IDLE, advise_ism_release, advise_on_pin
 from shardlift.planning.lifecycle_work import (
     ISM_PIN,
     find_indices_pinned_at,
@@ -109,10 +109,11 @@ class LifecycleWait:
             wanted = wanted.intersection(self._progress)
         obstacles = await self._find_obstacles(observation, needed | wanted, needed, pins)
         for name in sorted(needed & obstacles.keys() & pins.keys()):
+            remedy = advise_ism_release(name) if obstacles[name] == ISM_IS_IDLE else advise_on_pin(name, pins[name])
             raise StepFailedError(
                 f"a lifecycle policy has pinned {quote_name(name)} for a shrink, and the node has the last started "
                 f"copy of one of its shards; {obstacles[name]}",
-                remedy=advise("{}; then try again", advise_on_pin(name, pins[name])),
+                remedy=advise("{}; then try again", remedy),
             )
         if awaited := sorted((needed | wanted) - obstacles.keys()):
             self._start_waiting()

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name, request
 from shardlift.messages.remedy import advise, join_remedies
 from shardlift.model.lifecycle import PolicyError
 from shardlift.planning.advice.remedy_requests import format_index_update
-from shardlift.planning.lifecycle_work import ILM_PIN
+from shardlift.planning.lifecycle_work import ILM_PIN, ISM_PIN
 
 ISM_IS_IDLE = "ISM runs no policies while the nodes have different versions"
 _REQUESTS_MAX = 10
@@ -17,28 +17,45 @@ _REQUESTS_MAX = 10
 
 def advise_on_pin(index: str, setting: str) -> str:
     """Return the remedy for an index that its policy has pinned with this setting, and has not released."""
-    lost = "which then no longer deletes it"
     if setting == ILM_PIN:
         return advise(
             "let its policy finish the shrink: fix the cause that {} shows, and repeat a failed step with {}; or take "
-            "the index out of its policy, {}: {}",
+            "the index out of its policy, which then no longer deletes it: {}",
             request("GET {}/_ilm/explain", index),
             request("POST {}/_ilm/retry", index),
-            lost,
             request("POST {}/_ilm/remove", index),
         )
     return advise(
-        "let its policy finish the shrink: fix the cause that {} shows; or, because {}, take the index "
-        "out of its policy, {}: {} and then {}",
+        "let its policy finish the shrink: fix the cause that {} shows; or {}",
         request("GET _plugins/_ism/explain/{}", index),
-        ISM_IS_IDLE,
-        lost,
-        request("POST _plugins/_ism/remove/{}", index),
-        format_index_update([index], {setting: None}),
+        advise_ism_release(index),
     )
 
 
-def advise_policy_retries(errors: Sequence[PolicyError]) -> str:
+def advise_ism_release(index: str) -> str:
+    """Return the remedy for a pin that ISM cannot release. Unlike ILM, it keeps the pin when it loses the index."""
+    return advise(
+        "note the policy that {} names, detach it with {}, release the index with {}, and attach the policy again",
+        request("GET _plugins/_ism/explain/{}", index),
+        request("POST _plugins/_ism/remove/{}", index),
+        format_index_update([index], {ISM_PIN: None}),
+    )
+
+
+def iter_policy_remedies(errors: Sequence[PolicyError]) -> Iterator[str]:
+    """Yield one remedy for the policies that have failed, and one for each shrink that cannot continue."""
+    if failed := [error for error in errors if not error.is_stalled]:
+        yield _advise_policy_retries(failed)
+    for error in errors:
+        if error.is_stalled:
+            yield advise(
+                "ISM has pinned {} for a shrink, which waits for replicas that the pin keeps unassigned: {}",
+                quote_name(error.index),
+                advise_ism_release(error.index),
+            )
+
+
+def _advise_policy_retries(errors: Sequence[PolicyError]) -> str:
     """Describe failed policies, with one request for each index, because ILM refuses all if one has recovered."""
     names = format_names([f"{quote_name(error.index)} ({error.step})" for error in errors])
     retries = [
