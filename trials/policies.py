@@ -137,7 +137,10 @@ class LogSeries:
         pinned = [name for name, index in world.indices.items() if ISM_PIN in index.settings]
         self._pinned_s = {name: self._pinned_s.get(name, world.now_s) for name in pinned}
         if len({node.release for node in world.nodes.values() if node.up}) > 1:
-            self._late_pins |= {name for name in pinned if self._pinned_s[name] >= self._complete_s - _LAST_CHECK_S}
+            late = {name for name in pinned if self._pinned_s[name] >= self._complete_s - _LAST_CHECK_S}
+            for name in sorted(late - self._late_pins):
+                self._get_invariants().log_event(f"FAULT ISM is idle, and has only just pinned {name}")
+            self._late_pins |= late
         elif all(node.up for node in world.nodes.values()):
             self._complete_s = world.now_s
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+import math
 import re
 from collections.abc import Collection
 from datetime import timedelta
 from itertools import pairwise
 from pathlib import Path
 
-from shardlift.model import Image, Plan, Policy, SnapshotState, Strategy, TaskStatus
+from shardlift.model import Image, ObservedSnapshot, Plan, Policy, SnapshotState, Strategy, TaskStatus
 from shardlift.model.requests import UpgradeRequest
 from shardlift.simulator.entities import SimIndex
 from shardlift.simulator.reindexing import count_documents
@@ -19,6 +20,7 @@ from trials.paths.hosts import DOWNLOAD, REHEARSE, HostStagingState
 from trials.paths.scenario import PathRequestMode, PathScenario
 from trials.policies import is_policy_index
 from trials.process import SimulatedProcess
+from trials.scenario import has_policy
 from trials.virtual_time import VirtualClock
 
 # Shardlift generates these IDs independently of the seed.
@@ -96,7 +98,7 @@ class PathInvariants(Invariants):
         own = [snapshot for name, snapshot in self.world.snapshots.items() if name.startswith("before-")]
         current = [snapshot for snapshot in own if snapshot.version == str(image.version)]
         complete = (snapshot for snapshot in current if snapshot.state is SnapshotState.SUCCESS)
-        if not any({*indices} <= {*snapshot.indices} for snapshot in complete):
+        if not any(self._list_existing_at_start(snapshot, indices) <= {*snapshot.indices} for snapshot in complete):
             self.report_violation(f"{step} without a complete snapshot from {image.version}")
         for earlier, later in pairwise(current):
             ended_at, started_at = earlier.ended_at, later.started_at
@@ -108,6 +110,15 @@ class PathInvariants(Invariants):
             ):
                 self.report_violation(f"{later.name} repeats {earlier.name}")
 
+    def _list_existing_at_start(self, snapshot: ObservedSnapshot, indices: Collection[str]) -> set[str]:
+        """Omit the indices that the policy has created since, which do not repeat a snapshot."""
+        start_ms = snapshot.started_at.timestamp() * 1000 if snapshot.started_at else math.inf
+        return {
+            name
+            for name in indices
+            if not is_policy_index(name) or int(self.world.indices[name].settings["index.creation_date"]) < start_ms
+        }
+
     def _check_task_options(self, plan: Plan, policy: Policy, agency: str) -> None:
         self.record_plan(plan)
         request = self._request
@@ -117,7 +128,9 @@ class PathInvariants(Invariants):
             "policy": (policy, request.policy),
             "agency": (agency, request.agency),
         }
-        if any(node.repair for node in plan.nodes):  # that node stops alone, so no batch may be left
+        if any(node.repair for node in plan.nodes) or (
+            has_policy(self._scenario.seed) and options["batch size"][0] == 1
+        ):  # that node stops alone, so no batch may be left
             del options["batch size"]
         for name, (actual, expected) in options.items():
             if actual != expected:

@@ -8,7 +8,6 @@ from enum import StrEnum
 
 from shardlift.model import EngineKind, Image, Strategy
 from shardlift.simulator.builder import make_sim_image
-from trials.cluster import has_ilm
 from trials.scenario import (
     OUTAGE,
     OUTAGE_S,
@@ -123,8 +122,8 @@ def generate_path_scenario(seed: int) -> PathScenario:
     delayed = seed % 10 in {1, 2} and not no_faults
     all_faults = not (no_faults or delayed)
     images = rng.choice(_PATHS)
-    if has_policy(seed):
-        images = _PATHS[-1] if has_ilm(seed) else _TWO_HOPS
+    if has_policy(seed):  # with ILM, because a rebuilt index does not keep an ISM policy
+        images = _PATHS[-1]
     mode = rng.choice((PathRequestMode.PATH, PathRequestMode.PATH, PathRequestMode.QUEUE, PathRequestMode.SINGLY))
     batches = flip_coin(rng, 0.15)
     hops = len(images) - 1

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -39,6 +40,7 @@ _TRIAL_TIMEOUT_S = 1800.0
 _POLL_INTERVAL_S = 8.0
 _CSS_TIMEOUT_S = 50.0
 _HOUR_S = 3600.0
+_ILM_AT_WORK = re.compile("ILM (is replacing it|has begun to replace|has not reached its delete phase)")
 
 
 class PathTrial(TriggeredFaultTrial):
@@ -88,7 +90,11 @@ class PathTrial(TriggeredFaultTrial):
         """Repair the hosts if they caused the failure.
 
         Otherwise, report a violation if the faults only delay the work, because those must never cause a failure.
+        A separate rebuild is no task and does not wait for ILM, so the operator repeats it.
         """
+        if self.series is not None and "rebuild" in what and _ILM_AT_WORK.search(reason):
+            self.invariants.log_event(f"postponed {what}: {reason}")
+            return
         super()._handle_failure(what, reason)
         if not self.staging.repair_host(reason) and self.scenario.is_only_delayed:
             self.invariants.report_violation(f"{what} has failed, but the work was only delayed: {reason}")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from datetime import datetime, timedelta
 
 import structlog
 
@@ -21,6 +22,7 @@ from shardlift.messages.formatting import format_names
 from shardlift.messages.rebuilds import describe_new_names
 from shardlift.messages.remedy import Remedy, advise
 from shardlift.model import Cluster, EngineKind, Image, ReindexPlan, Wait, WaitKind
+from shardlift.model.finding import FindingTag
 from shardlift.model.index_roles import IndexRoles
 from shardlift.model.job import Job
 from shardlift.model.reindexing import RebuildResult
@@ -37,10 +39,13 @@ from shardlift.planning.reindex.roles import check_role_coverage
 from shardlift.planning.rules.impossible_target import find_impossible_target
 from shardlift.reindex.copy_checks import find_copy_obstacles
 from shardlift.reindex.job_rebuilds import cancel_rebuilds, run_rebuilds
+from shardlift.reindex.precondition import ReplacedOriginalError
 from shardlift.reindex.system_indices.checks import SystemIndexChecker, can_read_protected_indices
 from shardlift.store.database import StoreError
 
 _RECHECK_DELAY_S = 300.0  # each check contacts all hosts
+_POLICY_WAIT_MAX = timedelta(hours=4)
+_POLICY_WAIT_START = "policy_since"  # an evidence key
 
 _log = structlog.get_logger(__name__)
 
@@ -157,6 +162,8 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
         reason = f"Shardlift could not rebuild indices for {image.reference}: " + format_error_with_remedy(error)
         delay_s = RETRY_DELAY_S if isinstance(error, BusyError) else LONG_RETRY_DELAY_S
         wait = ctx.make_blocked_hop_wait(image, reason, delay_s)
+        if isinstance(error, ReplacedOriginalError):
+            wait = _wait_for_policy_first(ctx, job, wait, error.message)
         await cancel_rebuilds(ctx, job)
     if not await ctx.journal.record_job_rebuilds(job.id, ()):
         raise AbortedError("an operator aborted the job")
@@ -182,9 +189,22 @@ async def _explain_refusal(ctx: JobContext, job: Job, image: Image, plan: Reinde
     if job.request.system_indices:
         await ctx.admission.clean_up_hosts(ctx.cluster, ctx.journal.lease)
     delay_s = _RECHECK_DELAY_S if job.request.system_indices else RETRY_DELAY_S
-    first = plan.findings[0]
+    first = min(plan.findings, key=lambda finding: finding.tag is FindingTag.PASSES_BY_ITSELF)
     reason = Remedy(f"{first.subject}: {first.reason} ({first.evidence}). Remedy: {first.remedy}", first.commands)
-    return ctx.make_blocked_hop_wait(image, reason, delay_s, findings=[finding.as_dict() for finding in plan.findings])
+    wait = ctx.make_blocked_hop_wait(image, reason, delay_s, findings=[finding.as_dict() for finding in plan.findings])
+    if first.tag is FindingTag.PASSES_BY_ITSELF:
+        return _wait_for_policy_first(ctx, job, wait, f"for {first.subject}, {first.evidence}")
+    return wait
+
+
+def _wait_for_policy_first(ctx: JobContext, job: Job, blocked: Wait, detail: str) -> Wait:
+    """Return an ordinary wait while ILM works on old indices, and `blocked` once that has taken too long."""
+    now = ctx.get_time_from_now(0)
+    since = str((job.waits and job.waits.evidence.get(_POLICY_WAIT_START)) or now.isoformat())
+    if now - datetime.fromisoformat(since) >= _POLICY_WAIT_MAX:
+        return replace(blocked, evidence={**blocked.evidence, _POLICY_WAIT_START: since})
+    reason = f"ILM to finish its work on an index that must be rebuilt: {detail}"
+    return Wait(WaitKind.OTHER, reason, {_POLICY_WAIT_START: since}, ctx.get_time_from_now(RETRY_DELAY_S))
 
 
 async def _plan_required_rebuilds(ctx: JobContext, job: Job, image: Image) -> ReindexPlan:

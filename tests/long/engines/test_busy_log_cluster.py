@@ -6,7 +6,9 @@ import asyncio
 import base64
 import itertools
 import json
+import os
 import random
+import signal
 import sys
 import threading
 import time
@@ -124,7 +126,7 @@ def test_rolling_restart_needs_no_retry_while_ilm_rolls_over_shrinks_and_merges(
         created = len(explain(cluster, "*logs-*")) - before
     send(cluster, "POST", f"/{max(explain(cluster, 'logs-*'))}/_ilm/remove")  # so that the series ends
     print(f"{created} new indices, {len(acknowledged)} writes; note: {task['fail_message']}")
-    assert (task["status"], task["retry_times"]) == ("SUCCESS", 0)
+    assert (task["status"], task["execute_times"]) == ("SUCCESS", 1)
     assert created > len(cluster.nodes)
 
     send_printed_requests(cluster, task["fail_message"] or "")
@@ -184,8 +186,11 @@ def observe(cluster: SecuredCluster) -> Observation:
     return asyncio.run(connect_and_observe())
 
 
-@pytest.mark.parametrize("reference", [ELASTICSEARCH_6, "elasticsearch:9.2.4", "opensearch:3.4.0"])
-def test_stop_during_a_force_merge_loses_nothing(reference: str) -> None:
+@pytest.mark.parametrize(
+    ("reference", "is_killed"), [(ELASTICSEARCH_6, False), ("elasticsearch:9.2.4", True), ("opensearch:3.4.0", False)]
+)
+def test_stop_during_a_force_merge_loses_nothing(reference: str, is_killed: bool) -> None:
+    """Elasticsearch 9 is killed, as after a stop's timeout, because it completes a merge of this size as it stops."""
     unpack = (
         full_distribution.copy_full_distribution if reference == ELASTICSEARCH_6 else secured.unpack_engine_with_jdk
     )
@@ -203,6 +208,8 @@ def test_stop_during_a_force_merge_loses_nothing(reference: str) -> None:
         observation = wait_for(lambda: observe(cluster), lambda found: found.merging_nodes)
         assert (observation.merging_nodes, observation.running_operations) == ({node.name}, ())
 
+        if is_killed:
+            os.killpg(node.process.pid, signal.SIGKILL)
         secured.stop_node(node)
         secured.start_node(node)
         wait_for(lambda: send(cluster, "GET", "/_cluster/health/logs")["status"] == "green")

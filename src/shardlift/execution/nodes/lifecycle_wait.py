@@ -14,10 +14,10 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Collection, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Collection, Mapping
+from contextlib import asynccontextmanager, suppress
 
-from shardlift.errors import EngineError
+from shardlift.errors import EngineError, UnresponsiveMemberError
 from shardlift.execution.context import POLL_IDLE_FACTOR, StepContext, StepFailedError
 from shardlift.execution.nodes.stop_check import observe_responding_cluster
 from shardlift.messages.formatting import format_duration, format_names
@@ -40,6 +40,7 @@ _STATUS_INTERVAL_S = 60.0
 _PAUSE_SHARE = 0.1
 _PAUSE_MIN_S = 0.5
 _PAUSE_MAX_S = 15.0
+_ERRORS_MAX = 3
 
 
 class LifecycleWait:
@@ -56,6 +57,7 @@ class LifecycleWait:
         self._progress: dict[str, tuple[object, float]] = {}
         self._status = PolicyStatus()
         self._status_at_s = -math.inf
+        self._errors = 0
         self.notes: list[str] = []
 
     @property
@@ -81,17 +83,32 @@ class LifecycleWait:
             await ctx.raise_if_aborted("before the node was stopped")
             if (start_s := ctx.clock.elapsed_s()) < observe_at_s:
                 continue
-            observation = await observe_responding_cluster(ctx)
-            now_s = ctx.clock.elapsed_s()
-            observe_at_s = now_s + max(POLL_IDLE_FACTOR * (now_s - start_s), self.pause_s)
-            if not (reason := await self.find_reason(observation)):
-                break
-            has_waited = True
-            if member := observation.find_node(ctx.node.name):
-                await ctx.undo_log.revert_changes(key=EXCLUDE_ID, item=member.id)
-                await ctx.undo_log.revert_changes(key=EXCLUDE_NAME, item=member.name)
-            await ctx.report({"waiting_for": reason})
+            async with self.tolerate_errors():
+                observation = await observe_responding_cluster(ctx)
+                now_s = ctx.clock.elapsed_s()
+                observe_at_s = now_s + max(POLL_IDLE_FACTOR * (now_s - start_s), self.pause_s)
+                if not (reason := await self.find_reason(observation)):
+                    break
+                has_waited = True
+                if member := observation.find_node(ctx.node.name):
+                    await ctx.undo_log.revert_changes(key=EXCLUDE_ID, item=member.id)
+                    await ctx.undo_log.revert_changes(key=EXCLUDE_NAME, item=member.name)
+                await ctx.report({"waiting_for": reason})
         return has_waited
+
+    @asynccontextmanager
+    async def tolerate_errors(self) -> AsyncIterator[None]:
+        """Suppress a few consecutive errors during the wait. A repeated sub-step would start all its limits again."""
+        try:
+            yield
+        except EngineError as error:
+            self._errors += 1
+            is_brief = error.is_retryable and not isinstance(error, UnresponsiveMemberError)
+            if self._start_s is None or not is_brief or self._errors > _ERRORS_MAX:
+                raise
+            await self._ctx.clock.sleep(self.pause_s)
+        else:
+            self._errors = 0
 
     async def find_reason(self, observation: Observation) -> str:
         """Return what to wait for, or an empty string. Raises StepFailedError if a stuck pin prevents the stop."""

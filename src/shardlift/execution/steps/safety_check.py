@@ -52,7 +52,8 @@ async def run_safety_check(ctx: StepContext) -> StepResult:
     lifecycle = LifecycleWait(ctx, waits_for_pins=is_first and not ctx.plan.drained, waits_for_merges=is_first)
     passed = None
     while passed is None:  # the other waits have their own limits, and the whole timeout follows them
-        passed = await _poll_safety_checks(ctx, lifecycle)
+        async with lifecycle.tolerate_errors():
+            passed = await _poll_safety_checks(ctx, lifecycle)
     state, findings = passed
     notes = *notes, *lifecycle.notes, *(str(finding) for finding in findings)
     noted = f" Note: {'; '.join(notes)}." if notes else ""

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from shardlift.messages.formatting import format_names, pluralize
 from shardlift.model import IndexBody
+from shardlift.model.finding import FindingTag
 from shardlift.model.read_filters import ReadFilters
 
 UNFILTERED_ACCOUNT = (
@@ -31,6 +32,7 @@ class CopyObstacle:
     reason: str
     evidence: str
     remedy: str = UNFILTERED_ACCOUNT
+    tag: FindingTag | None = None
 
 
 FOLLOWED_INDEX = CopyObstacle(

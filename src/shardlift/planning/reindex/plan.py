@@ -100,7 +100,8 @@ def plan_rebuilds(
             continue
         decision = series.decide(body)
         if obstacle := find_lifecycle_obstacle(body, decision, objects, observation):
-            findings.append(build_rebuild_finding(index.name, obstacle.reason, obstacle.evidence, obstacle.remedy))
+            finding = build_rebuild_finding(index.name, obstacle.reason, obstacle.evidence, obstacle.remedy)
+            findings.append(replace(finding, tag=obstacle.tag))
             continue
         blocks_writes = _can_receive_writes(body, decision.rollover)
         rebuilds.append(

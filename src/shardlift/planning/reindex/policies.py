@@ -20,6 +20,7 @@ from shardlift.model.cluster_objects import (
     IndexLinks,
     PolicyStep,
 )
+from shardlift.model.finding import FindingTag
 from shardlift.model.reindexing import PolicyHandover
 from shardlift.planning.lifecycle_dates import find_policy_start_ms, has_rollover_ahead, parse_ms, predict_deletion_ms
 from shardlift.planning.reindex.copy_evidence import CopyObstacle
@@ -67,8 +68,11 @@ def find_policy_obstacle(index: str, objects: ClusterObjects, now_ms: int, *, ro
     step = links.policy_step
     position = f"the policy {quote_name(name)}" + (f" is at {step.phase}/{step.action}/{step.name}" if step else "")
     removal = advise("{}, after which no policy deletes the index", request("POST {}/_ilm/remove", index))
+    is_working = step is not None and step.phase != _LEGACY_END and not (step.has_failed or objects.is_ilm_stopped)
+    tag = FindingTag.PASSES_BY_ITSELF if is_working else None
     if is_replacing_index(step):
-        return CopyObstacle("ILM is replacing it", position, advise("try again when that has finished; or {}", removal))
+        remedy = advise("try again when that has finished; or {}", removal)
+        return CopyObstacle("ILM is replacing it", position, remedy, tag)
     deletion_ms = predict_deletion_ms(links, objects.get_ilm_policy(name), now_ms if rolls_over else None)
     if deletion_ms is None:
         return None
@@ -84,6 +88,7 @@ def find_policy_obstacle(index: str, objects: ClusterObjects, now_ms: int, *, ro
             "ILM has not reached its delete phase, but could delete its copy",
             position,
             advise("let ILM delete it: {} shows why it waits; or {}", request("GET {}/_ilm/explain", index), removal),
+            tag,
         )
     return None
 
