@@ -128,9 +128,9 @@ class PathInvariants(Invariants):
             "policy": (policy, request.policy),
             "agency": (agency, request.agency),
         }
-        if any(node.repair for node in plan.nodes) or (
-            has_policy(self._scenario.seed) and options["batch size"][0] == 1
-        ):  # that node stops alone, so no batch may be left
+        # A repaired node stops alone, and log indices can have both copies of a shard on any pair of nodes.
+        may_split = any(node.repair for node in plan.nodes) or has_policy(self._scenario.seed)
+        if may_split and max(map(len, plan.batches)) <= request.batch_size:
             del options["batch size"]
         for name, (actual, expected) in options.items():
             if actual != expected:

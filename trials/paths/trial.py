@@ -40,7 +40,10 @@ _TRIAL_TIMEOUT_S = 1800.0
 _POLL_INTERVAL_S = 8.0
 _CSS_TIMEOUT_S = 50.0
 _HOUR_S = 3600.0
-_ILM_AT_WORK = re.compile("ILM (is replacing it|has begun to replace|has not reached its delete phase)")
+_POLICY_PAUSE_S = 120.0
+_ILM_AT_WORK = re.compile(
+    r"ILM (is replacing it|is still creating it|has begun to replace|has not reached its delete phase)|no index to rebuild for \S+$"
+)
 
 
 class PathTrial(TriggeredFaultTrial):
@@ -263,6 +266,8 @@ class PathTrial(TriggeredFaultTrial):
             "rebuild indices", lambda service: service.reindexing.start(cluster, image)
         )
         if operation is None:
+            if self.series is not None:  # a merge can take more than an hour
+                await self.clock.sleep(_POLICY_PAUSE_S)
             return
         self._operation = operation.id
         while operation.status is OperationStatus.RUNNING and self._has_time:

@@ -60,6 +60,23 @@ def find_indices_pinned_at(observation: Observation, nodes: Collection[str]) -> 
     return frozenset(names | {copy.index for name in nodes for copy in observation.get_node_copies(name)} & {*pinned})
 
 
+def find_pins_to_old_nodes(observation: Observation) -> frozenset[str]:
+    """Return the pinned indices that cannot gather on their node before its upgrade, because a primary is newer."""
+    pins = find_pinned_indices(observation)
+    nodes = {selector: node for node in observation.nodes for selector in (node.id, node.name)}
+    blocked = set()
+    for index in observation.indices:
+        if index.name not in pins or (target := nodes.get(index.settings.get(pins[index.name], ""))) is None:
+            continue
+        for shard in range(index.primaries):
+            copies = observation.groups.get((index.name, shard), ())
+            primary = next((nodes.get(copy.node or "") for copy in copies if copy.primary), None)
+            is_missing = all(target.name not in {copy.node, copy.relocating_to} for copy in copies)
+            if is_missing and primary is not None and primary.release > target.release:
+                blocked.add(index.name)
+    return frozenset(blocked)
+
+
 def find_stalled_shrinks(observation: Observation) -> list[str]:
     """Return the indices that ISM has pinned and will never shrink, because they cannot become green again.
 

@@ -159,11 +159,7 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
     except (FencedError, StoreError, AbortedError):
         raise
     except ShardliftError as error:
-        reason = f"Shardlift could not rebuild indices for {image.reference}: " + format_error_with_remedy(error)
-        delay_s = RETRY_DELAY_S if isinstance(error, BusyError) else LONG_RETRY_DELAY_S
-        wait = ctx.make_blocked_hop_wait(image, reason, delay_s)
-        if isinstance(error, ReplacedOriginalError):
-            wait = _wait_for_policy_first(ctx, job, wait, error.message)
+        wait = _explain_failure(ctx, job, image, error)
         await cancel_rebuilds(ctx, job)
     if not await ctx.journal.record_job_rebuilds(job.id, ()):
         raise AbortedError("an operator aborted the job")
@@ -177,6 +173,14 @@ def _describe_results(results: Sequence[RebuildResult]) -> str:
         *(f"Warning: {result.warning}." for result in results if result.warning),
     )
     return " ".join(filter(None, sentences))
+
+
+def _explain_failure(ctx: JobContext, job: Job, image: Image, error: ShardliftError) -> Wait:
+    reason = f"Shardlift could not rebuild indices for {image.reference}: " + format_error_with_remedy(error)
+    wait = ctx.make_blocked_hop_wait(
+        image, reason, RETRY_DELAY_S if isinstance(error, BusyError) else LONG_RETRY_DELAY_S
+    )
+    return _wait_for_policy_first(ctx, job, wait, error.message) if isinstance(error, ReplacedOriginalError) else wait
 
 
 async def _explain_refusal(ctx: JobContext, job: Job, image: Image, plan: ReindexPlan) -> Wait | None:

@@ -30,6 +30,7 @@ from shardlift.planning.lifecycle_work import (
     ISM_PIN,
     find_indices_pinned_at,
     find_pinned_indices,
+    find_pins_to_old_nodes,
     find_starting_copies,
 )
 from shardlift.planning.safety import find_last_copies
@@ -166,10 +167,13 @@ class LifecycleWait:
             await self._update_status(observation.nodes[0].engine)
         is_mixed = len({node.version for node in observation.nodes}) > 1
         limit_s = _STALL_FACTOR * ctx.settings.safety_timeout_s
+        awaiting_upgrade = find_pins_to_old_nodes(observation) if is_mixed else frozenset()
         obstacles = {}
         for name in names:
             if pins.get(name) == ISM_PIN and is_mixed:
                 obstacles[name] = ISM_IS_IDLE
+            elif name in awaiting_upgrade:
+                obstacles[name] = "the pinned node is older than a primary, so it cannot get a copy of that shard yet"
             # A failed policy may still be retried, so an index that is needed gets the whole time.
             elif name not in needed and (self._status.is_stopped or name in self._status.failed_indices):
                 obstacles[name] = "the policy is not running"

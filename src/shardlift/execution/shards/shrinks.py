@@ -1,10 +1,16 @@
-"""Evacuation in a cluster whose lifecycle policies pin indices, so that their copies cannot move for a while."""
+"""Evacuation and replacement of a node while lifecycle policies pin indices, so that their copies cannot move."""
 
 from __future__ import annotations
 
+from http import HTTPStatus
+
+from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext, StepFailedError, StepResult
 from shardlift.execution.nodes.lifecycle_wait import LifecycleWait
 from shardlift.execution.shards.evacuation import evacuate_node
+from shardlift.messages.quoting import quote_name
+from shardlift.model import ObservedNode, SubStep
+from shardlift.planning.lifecycle_work import ILM_PIN, find_pinned_indices
 
 
 async def evacuate_between_shrinks(ctx: StepContext) -> StepResult:
@@ -19,3 +25,32 @@ async def evacuate_between_shrinks(ctx: StepContext) -> StepResult:
         else:
             if "copies_kept" not in result.evidence or not await lifecycle.wait():
                 return result
+
+
+async def carry_over_pins(ctx: StepContext, member: ObservedNode) -> list[str]:
+    """Let ILM's pins follow a node that has rejoined with a new ID, and return notes about them. May run twice.
+
+    ILM would otherwise wait for the old ID forever: it cannot choose another node while the pin is set.
+    """
+    old_id = ctx.get_evidence(SubStep.SAFETY_CHECK).get("node_id")
+    if not ctx.has_policies or old_id in {None, member.id}:
+        return []
+    observation = await ctx.engine.observe()
+    pinned = find_pinned_indices(observation)
+    notes = []
+    for index in observation.indices:
+        if pinned.get(index.name) != ILM_PIN or index.settings[ILM_PIN] != old_id:
+            continue
+        ctx.check_lease()
+        try:
+            await ctx.engine.indices.put_settings(index.name, {ILM_PIN: member.id})
+        except EngineError as error:
+            if error.is_retryable:
+                raise
+            if error.status != HTTPStatus.NOT_FOUND:
+                notes.append(
+                    f"ILM cannot shrink {quote_name(index.name)}, which it has pinned to the node's old ID: {error.message}"
+                )
+        else:
+            notes.append(f"the pin for the shrink of {quote_name(index.name)} now has the node's new ID")
+    return notes

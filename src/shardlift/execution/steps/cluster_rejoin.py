@@ -27,6 +27,7 @@ from shardlift.execution.nodes.process_exit import make_engine_exit_error
 from shardlift.execution.nodes.security_wait import wait_for_security_plugin
 from shardlift.execution.shards.missing_copies import UnassignedShardExplainer
 from shardlift.execution.shards.recovery_progress import RecoveryProgress
+from shardlift.execution.shards.shrinks import carry_over_pins
 from shardlift.execution.undo_log import VOTING
 from shardlift.hosts.protocol import Provisioner
 from shardlift.messages.formatting import format_names, pluralize
@@ -66,6 +67,7 @@ async def wait_for_cluster_rejoin(ctx: StepContext) -> StepResult:
     member, progress = await (_join_as_canary(ctx, notes) if ctx.plan.canary else _join(ctx, notes))
     # Shards can recover on the node only once its exclusion is removed: by ID, or by name for a canary.
     notes += [*await ctx.undo_log.revert_changes(key=EXCLUDE_ID), *await ctx.undo_log.revert_changes(key=EXCLUDE_NAME)]
+    notes += await carry_over_pins(ctx, member)
     status = await _wait_until_stable(ctx, progress, notes)
     await ctx.count_recoveries(ctx.node.name if ctx.is_large_cluster else None)
     await wait_for_security_plugin(ctx, member, progress)

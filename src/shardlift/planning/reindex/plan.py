@@ -31,7 +31,11 @@ from shardlift.planning.reindex.definitions import PIPELINE_SETTINGS, build_repl
 from shardlift.planning.reindex.index_conversion import convert_definition, is_from_version_6
 from shardlift.planning.reindex.names import make_rebuilt_index_name
 from shardlift.planning.reindex.obstacles import RebuildCheck, build_rebuild_finding
-from shardlift.planning.reindex.policies import find_policy_obstacle, warn_about_repeated_phases
+from shardlift.planning.reindex.policies import (
+    find_policy_obstacle,
+    find_unfinished_replacements,
+    warn_about_repeated_phases,
+)
 from shardlift.planning.reindex.series import SeriesCheck, SeriesDecision, warn_about_unclear_series
 from shardlift.planning.reindex.series_advice import build_series_obstacle
 
@@ -78,6 +82,7 @@ def plan_rebuilds(
     old = list_incompatible_indices(observation, image)
     check = RebuildCheck(observation, image)
     sizes = {index.name: check.get_size_bytes(index.name) for index in old}
+    unfinished = find_unfinished_replacements(sizes, objects)
     rebuilds = []
     findings = []
     for index in sorted(
@@ -91,7 +96,11 @@ def plan_rebuilds(
             )
             continue
         new = index.name if index.name in in_place else make_rebuilt_index_name(index.name, check.oldest.version)
-        problem = check.find_obstacle(index, body, new) or _check_date_formats(index, body, new, check.oldest)
+        problem = (
+            _report_obstacle(index.name, unfinished[index.name])
+            if index.name in unfinished
+            else check.find_obstacle(index, body, new) or _check_date_formats(index, body, new, check.oldest)
+        )
         if problem is not None:
             findings.append(problem)
             continue
@@ -100,8 +109,7 @@ def plan_rebuilds(
             continue
         decision = series.decide(body)
         if obstacle := find_lifecycle_obstacle(body, decision, objects, observation):
-            finding = build_rebuild_finding(index.name, obstacle.reason, obstacle.evidence, obstacle.remedy)
-            findings.append(replace(finding, tag=obstacle.tag))
+            findings.append(_report_obstacle(index.name, obstacle))
             continue
         blocks_writes = _can_receive_writes(body, decision.rollover)
         rebuilds.append(
@@ -112,6 +120,10 @@ def plan_rebuilds(
     renamed = (rebuild.index for rebuild in rebuilds if rebuild.is_renaming)
     warnings = (*warn_about_unclear_series(unclear_aliases), *warn_about_repeated_phases(renamed, objects))
     return ReindexPlan(tuple(rebuilds), tuple(findings), warnings=warnings)
+
+
+def _report_obstacle(index: str, obstacle: CopyObstacle) -> Finding:
+    return replace(build_rebuild_finding(index, obstacle.reason, obstacle.evidence, obstacle.remedy), tag=obstacle.tag)
 
 
 def find_lifecycle_obstacle(
@@ -147,10 +159,7 @@ def _check_date_formats(index: ObservedIndex, body: IndexBody, new: str, oldest:
 
 def exclude_blocked_rebuilds(plan: ReindexPlan, obstacles: Mapping[str, CopyObstacle]) -> ReindexPlan:
     """Return the plan without the indices in `obstacles`, adding a finding for each of them."""
-    findings = (
-        build_rebuild_finding(name, obstacle.reason, obstacle.evidence, obstacle.remedy)
-        for name, obstacle in obstacles.items()
-    )
+    findings = (_report_obstacle(name, obstacle) for name, obstacle in obstacles.items())
     rebuilds = tuple(rebuild for rebuild in plan.rebuilds if rebuild.index not in obstacles)
     return replace(plan, rebuilds=rebuilds, findings=(*plan.findings, *findings))
 

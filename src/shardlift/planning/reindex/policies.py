@@ -57,6 +57,20 @@ def is_replacing_index(step: PolicyStep | None) -> bool:
     return step is not None and step.action in _REPLACING_ACTIONS and not step.has_failed
 
 
+def find_unfinished_replacements(names: Iterable[str], objects: ClusterObjects) -> dict[str, CopyObstacle]:
+    """Return the indices that ILM is still making out of others. It names each after its source, with a prefix."""
+    sources = [name for name, links in objects.indices.items() if is_replacing_index(links.policy_step)]
+    tag = None if objects.is_ilm_stopped else FindingTag.PASSES_BY_ITSELF
+    return {
+        name: CopyObstacle(
+            "ILM is still creating it", f"it replaces {quote_name(source)}", "try again when that has finished", tag
+        )
+        for name in names
+        for source in sources
+        if name.endswith(f"-{source}")
+    }
+
+
 def find_policy_obstacle(index: str, objects: ClusterObjects, now_ms: int, *, rolls_over: bool) -> CopyObstacle | None:
     """Return why a rebuild would disturb the policy, or make it delete data that it would otherwise keep for now.
 

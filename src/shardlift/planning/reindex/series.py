@@ -105,6 +105,8 @@ class SeriesCheck:
     def _is_write_index(self, index: IndexBody, alias: str) -> bool:
         if alias == get_original_name(index.name):  # an earlier rebuild has added it
             return False
+        if index.name.endswith(f"-{alias}") and _ENGINE_COUNTER.fullmatch(_split_counter(alias)[1]):
+            return False  # ILM has given it the name of the index that it has replaced, as after a shrink
         is_alone = self._members.get(alias, {}).keys() <= {index.name}
         return index.aliases[alias].get("is_write_index", is_alone) is True
 
