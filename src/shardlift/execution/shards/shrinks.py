@@ -41,6 +41,7 @@ async def carry_over_pins(ctx: StepContext, member: ObservedNode) -> list[str]:
     for index in observation.indices:
         if pinned.get(index.name) != ILM_PIN or index.settings[ILM_PIN] != old_id:
             continue
+        name = quote_name(index.name)
         ctx.check_lease()
         try:
             await ctx.engine.indices.put_settings(index.name, {ILM_PIN: member.id})
@@ -48,9 +49,7 @@ async def carry_over_pins(ctx: StepContext, member: ObservedNode) -> list[str]:
             if error.is_retryable:
                 raise
             if error.status != HTTPStatus.NOT_FOUND:
-                notes.append(
-                    f"ILM cannot shrink {quote_name(index.name)}, which it has pinned to the node's old ID: {error.message}"
-                )
+                notes.append(f"ILM cannot shrink {name}, which it has pinned to the node's old ID: {error.message}")
         else:
-            notes.append(f"the pin for the shrink of {quote_name(index.name)} now has the node's new ID")
+            notes.append(f"the pin for the shrink of {name} now has the node's new ID")
     return notes

@@ -82,8 +82,7 @@ def find_policy_obstacle(index: str, objects: ClusterObjects, now_ms: int, *, ro
     step = links.policy_step
     position = f"the policy {quote_name(name)}" + (f" is at {step.phase}/{step.action}/{step.name}" if step else "")
     removal = advise("{}, after which no policy deletes the index", request("POST {}/_ilm/remove", index))
-    is_working = step is not None and step.phase != _LEGACY_END and not (step.has_failed or objects.is_ilm_stopped)
-    tag = FindingTag.PASSES_BY_ITSELF if is_working else None
+    tag = FindingTag.PASSES_BY_ITSELF if _is_advancing(step) and not objects.is_ilm_stopped else None
     if is_replacing_index(step):
         remedy = advise("try again when that has finished; or {}", removal)
         return CopyObstacle("ILM is replacing it", position, remedy, tag)
@@ -105,6 +104,11 @@ def find_policy_obstacle(index: str, objects: ClusterObjects, now_ms: int, *, ro
             tag,
         )
     return None
+
+
+def _is_advancing(step: PolicyStep | None) -> bool:
+    """Return whether the policy continues by itself. ILM repeats a force merge that a restart has interrupted."""
+    return step is not None and step.phase != _LEGACY_END and (not step.has_failed or step.action == "forcemerge")
 
 
 def may_have_removed_original(old: str, handover: PolicyHandover, objects: ClusterObjects, now_ms: int) -> bool:
