@@ -42,7 +42,8 @@ _CSS_TIMEOUT_S = 50.0
 _HOUR_S = 3600.0
 _POLICY_PAUSE_S = 120.0
 _ILM_AT_WORK = re.compile(
-    r"ILM (is replacing it|is still creating it|has begun to replace|has not reached its delete phase)|no index to rebuild for \S+$"
+    r"ILM (is replacing it|is still creating it|has begun to replace|has not reached its delete phase)"
+    r"|no index to rebuild for \S+$"
 )
 
 

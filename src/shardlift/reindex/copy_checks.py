@@ -9,6 +9,7 @@ from http import HTTPStatus
 from shardlift.engine.protocol import IndicesApi
 from shardlift.errors import EngineError, RefusedError
 from shardlift.model import IndexBody
+from shardlift.model.finding import FindingTag
 from shardlift.planning.reindex.copy_evidence import (
     FOLLOWED_INDEX,
     CopyObstacle,
@@ -18,6 +19,7 @@ from shardlift.planning.reindex.copy_evidence import (
 )
 from shardlift.planning.reindex.date_obstacle import DATE_REASON, find_date_obstacle
 from shardlift.planning.reindex.index_conversion import is_from_version_6
+from shardlift.reindex.precondition import PolicyAtWorkError
 from shardlift.reindex.requests import RebuildRequests
 
 _READ_BLOCK = "index.blocks.read"
@@ -95,4 +97,5 @@ async def _probe_settings_privilege(requests: RebuildRequests, index: str) -> No
 def raise_if_obstructed(index: str, obstacle: CopyObstacle | None) -> None:
     if obstacle is not None:
         message = f"Shardlift cannot rebuild {index}: {obstacle.reason} ({obstacle.evidence})"
-        raise RefusedError(message, remedy=obstacle.remedy)
+        kind = PolicyAtWorkError if obstacle.tag is FindingTag.PASSES_BY_ITSELF else RefusedError
+        raise kind(message, remedy=obstacle.remedy)

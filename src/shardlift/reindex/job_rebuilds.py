@@ -18,7 +18,7 @@ from shardlift.model.job import Job
 from shardlift.model.reindexing import RebuildResult
 from shardlift.planning.reindex.marker import RebuildOwner
 from shardlift.reindex.copier import ProgressCallback
-from shardlift.reindex.precondition import ReplacedOriginalError
+from shardlift.reindex.precondition import PolicyAtWorkError
 from shardlift.reindex.rebuilder import IndexRebuilder
 from shardlift.reindex.requests import RebuildRequests
 from shardlift.reindex.swap import UnfinishedSwapError
@@ -104,7 +104,7 @@ def _affects_all_rebuilds(error: ShardliftError) -> bool:
 
 
 def _summarize_failures(failures: Sequence[ShardliftError], results: Sequence[RebuildResult]) -> ShardliftError:
-    first = min(failures, key=lambda failure: isinstance(failure, ReplacedOriginalError))
+    first = min(failures, key=lambda failure: isinstance(failure, PolicyAtWorkError))
     if isinstance(first, BusyError) and not results:
         return first
     rebuilt = [
@@ -114,7 +114,7 @@ def _summarize_failures(failures: Sequence[ShardliftError], results: Sequence[Re
     ]
     suffix = f"; {len(failures) - 1} more failed" if len(failures) > 1 else ""
     suffix += f"; already rebuilt, with the old index deleted: {format_names(rebuilt)}" if rebuilt else ""
-    kind = ReplacedOriginalError if isinstance(first, ReplacedOriginalError) else ShardliftError
+    kind = PolicyAtWorkError if isinstance(first, PolicyAtWorkError) else ShardliftError
     return kind(f"{first.message}{suffix}", remedy=first.remedy or "check the log, then try again")
 
 

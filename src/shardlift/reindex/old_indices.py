@@ -39,7 +39,7 @@ from shardlift.planning.reindex.roles import check_role_coverage
 from shardlift.planning.rules.impossible_target import find_impossible_target
 from shardlift.reindex.copy_checks import find_copy_obstacles
 from shardlift.reindex.job_rebuilds import cancel_rebuilds, run_rebuilds
-from shardlift.reindex.precondition import ReplacedOriginalError
+from shardlift.reindex.precondition import PolicyAtWorkError
 from shardlift.reindex.system_indices.checks import SystemIndexChecker, can_read_protected_indices
 from shardlift.store.database import StoreError
 
@@ -177,10 +177,9 @@ def _describe_results(results: Sequence[RebuildResult]) -> str:
 
 def _explain_failure(ctx: JobContext, job: Job, image: Image, error: ShardliftError) -> Wait:
     reason = f"Shardlift could not rebuild indices for {image.reference}: " + format_error_with_remedy(error)
-    wait = ctx.make_blocked_hop_wait(
-        image, reason, RETRY_DELAY_S if isinstance(error, BusyError) else LONG_RETRY_DELAY_S
-    )
-    return _wait_for_policy_first(ctx, job, wait, error.message) if isinstance(error, ReplacedOriginalError) else wait
+    delay_s = RETRY_DELAY_S if isinstance(error, BusyError) else LONG_RETRY_DELAY_S
+    wait = ctx.make_blocked_hop_wait(image, reason, delay_s)
+    return _wait_for_policy_first(ctx, job, wait, error.message) if isinstance(error, PolicyAtWorkError) else wait
 
 
 async def _explain_refusal(ctx: JobContext, job: Job, image: Image, plan: ReindexPlan) -> Wait | None:

@@ -38,8 +38,8 @@ class OutdatedCopyError(UnusableCopyError):
         )
 
 
-class ReplacedOriginalError(UnusableCopyError):
-    """ILM has begun to shrink or otherwise replace the original, which ends by itself."""
+class PolicyAtWorkError(UnusableCopyError):
+    """ILM is working on the original, as during a shrink. That ends by itself."""
 
 
 class DamagedCopyError(UnusableCopyError):
@@ -84,7 +84,7 @@ async def _require_unchanged(
 ) -> IndexBody:
     name = original.name
     if ILM_POLICY in original.settings and is_replacing_index(await requests.indices.fetch_policy_step(name)):
-        raise ReplacedOriginalError(f"ILM has begun to replace {name}", remedy="try again when that has finished")
+        raise PolicyAtWorkError(f"ILM has begun to replace {name}", remedy="try again when that has finished")
     current = await _fetch_same_index(requests, original)
     if not has_same_mappings_and_policy(original, current):
         raise OutdatedCopyError(f"changed the mapping or the lifecycle policy of {name}")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+
 import pytest
 
 from shardlift.errors import EngineError
@@ -136,6 +138,36 @@ async def test_first_node_waits_for_every_shrink_of_ism(lab: SimulationLab, stra
     start_policies_after(lab, 900)
     await lab.finish_upgrade(task)
     assert ("logs", "warm", "shrink") in lab.world.surroundings.actions
+
+
+@pytest.mark.slow
+async def test_pin_follows_a_node_that_rejoins_with_a_new_id(lab: SimulationLab) -> None:
+    manage(lab, "index-1")
+    task = await lab.submit_upgrade(Strategy.DRAIN)
+    node = lab.world.nodes[task.total[0]]
+    old_id = node.node_id
+    pin = trigger_once(
+        StepEvent("acted", node.name, SubStep.NODE_SHUTDOWN),
+        lambda: lifecycle.pin_for_shrink(lab.world, "index-0", node.name),
+    )
+    async with lab.run_tasks_in_background(pin):
+        await lab.wait_for_completed_nodes(task, 1)
+    assert old_id != lab.world.indices["index-0"].settings[ILM_PIN] == node.node_id
+
+
+@pytest.mark.slow
+async def test_lost_responses_do_not_restart_the_wait_for_a_merge(lab: SimulationLab) -> None:
+    await lab.submit_upgrade(Strategy.IN_PLACE)
+    for name in list(lab.world.indices):
+        start_force_merge(lab.world, name, DAY_S)
+    observations = itertools.count(1)
+
+    def lose_some(_when: str, call: str, _where: str) -> None:
+        if call == "observe" and next(observations) % 20 == 0:
+            raise EngineError("no node responded")
+
+    lab.interceptor.read_fault = lose_some
+    assert (await lab.run_tasks()).status is TaskStatus.SUCCESS
 
 
 async def upgrade_with_late_ism_pin(lab: SimulationLab, position: int) -> Task:

@@ -86,3 +86,9 @@ def test_index_that_continues_no_series_needs_nothing(index: IndexBody) -> None:
 def test_only_the_write_index_of_a_data_stream_is_rolled_over(name: str, rollover: str | None) -> None:
     objects = ClusterObjects(data_streams={"logs": (".ds-logs-000001", ".ds-logs-000002")})
     assert SeriesCheck(objects).decide(IndexBody(name, data_stream="logs")).rollover == rollover
+
+
+def test_name_of_a_shrunk_index_is_no_series() -> None:
+    index = IndexBody("shrink-orders-000002", aliases={"orders-000002": {}})
+    objects = ClusterObjects(indices={index.name: IndexLinks(), "rebuilt-8-shrink-orders-000001": IndexLinks()})
+    assert SeriesCheck(objects).decide(index) == SeriesDecision()

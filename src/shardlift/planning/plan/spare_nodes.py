@@ -6,6 +6,7 @@ from dataclasses import replace
 from itertools import groupby
 
 from shardlift.model import AWARENESS_ATTRIBUTES, Node, NodePlan, Plan
+from shardlift.planning.lifecycle_work import find_managed_indices
 from shardlift.planning.roles import get_expected_masters, get_tier_rank, is_data_node
 from shardlift.planning.rules.rule_input import RuleInput, get_spare_prefix
 from shardlift.planning.safety import MASTERS_MIN
@@ -22,7 +23,8 @@ def assign_spare_nodes(plan: Plan, rule_input: RuleInput) -> Plan:
 
     The last node of a sequence takes over the spare node's data directory, so no data moves. Both nodes are down at
     that point, so this requires that each shard has another copy and that the spare node is not master-eligible.
-    Otherwise the spare node's copies are relocated.
+    Otherwise the spare node's copies are relocated. With lifecycle policies, it also requires an earlier node in the
+    sequence: a rollover can put a primary on the spare node, and only an upgraded node can hold its replica.
     """
     nodes = {node.name: node for node in rule_input.cluster.nodes}
     aware = bool(rule_input.observation.settings.get_effective_value(AWARENESS_ATTRIBUTES))
@@ -30,6 +32,7 @@ def assign_spare_nodes(plan: Plan, rule_input: RuleInput) -> Plan:
         len(copies) > 1 for copies in rule_input.observation.groups.values()
     )
     takes_over = copied and not needs_master_eligible_spare(rule_input)
+    has_policies = bool(find_managed_indices(rule_input.observation))
 
     def find_spare_name(node: NodePlan) -> str | None:
         needs_spare = node.drained and is_data_node(nodes[node.name], rule_input.observation.find_node(node.name))
@@ -41,7 +44,7 @@ def assign_spare_nodes(plan: Plan, rule_input: RuleInput) -> Plan:
         for before, node in zip((None, *members), members, strict=False):
             last = spare is not None and node is members[-1]
             # A canary returns without copies, and waits for an approval.
-            over = takes_over and not node.canary
+            over = takes_over and not node.canary and not (has_policies and before is None)
             fills = None if spare is None else spare if before is None else before.name
             changed = replace(node, spare=spare, fills=fills, takes_over=last and over, empties_spare=last and not over)
             batches.append((changed,))

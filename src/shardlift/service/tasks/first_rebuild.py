@@ -14,10 +14,12 @@ from shardlift.errors import EngineError, RefusedError
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.remedy import advise, join_remedies
 from shardlift.model import Cluster, Finding, Rebuild, ReindexPlan, Severity
+from shardlift.model.finding import FindingTag
 from shardlift.model.requests import UpgradeRequest
 from shardlift.model.upgrade_command import format_upgrade_command
 from shardlift.planning.advice.old_indices import OldIndices
 from shardlift.planning.rules.hosts import index_compatible, report_old_index
+from shardlift.planning.rules.rule_input import informs
 from shardlift.reindex.old_indices import find_old_indices
 from shardlift.reindex.system_indices.requirements import NEEDS_SNAPSHOT
 from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade
@@ -65,12 +67,15 @@ class FirstRebuildChecker:
         rebuildable = {index.name for index in old.rebuildable}
         blocks = []
         for index in old.all:
+            obstacle = obstacles.get(index.name)
             if index.name not in rebuildable:
                 blocks.append(report_old_index(index, old.image, old.advise_manual_migration(index)))
-            elif index.name in obstacles:
-                blocks.append(obstacles[index.name])
+            elif obstacle and obstacle.tag is not FindingTag.PASSES_BY_ITSELF:
+                blocks.append(obstacle)
             elif steps or working != request:
                 blocks.append(report_old_index(index, old.image, remedy))
+            elif obstacle:
+                blocks.append(_report_delay(obstacle))
         others = (finding for finding in findings if not is_old_index_block(finding))
         return (*blocks, *others, *plan.warnings), plan.rebuilds
 
@@ -101,6 +106,16 @@ class FirstRebuildChecker:
                     advise("{} ({}): {}", reason, error.message, error.remedy or "fix that") if error else ""
                 )
         return list(filter(None, steps.values()))
+
+
+def _report_delay(obstacle: Finding) -> Finding:
+    return informs(
+        obstacle.subject,
+        reason="ILM is working on this old index, which delays its rebuild",
+        evidence=obstacle.evidence,
+        remedy="no action is needed: the upgrade waits for that work",
+        rule=obstacle.rule,
+    )
 
 
 def _advise_upgrade(
