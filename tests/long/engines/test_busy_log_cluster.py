@@ -124,7 +124,7 @@ def test_rolling_restart_needs_no_retry_while_ilm_rolls_over_shrinks_and_merges(
         before = len(explain(cluster, "*logs-*"))
         task = restart_nodes(cluster, fast_home)
         created = len(explain(cluster, "*logs-*")) - before
-    send(cluster, "POST", f"/{max(explain(cluster, 'logs-*'))}/_ilm/remove")  # so that the series ends
+    send(cluster, "DELETE", "/_template/logs")  # so that the next index has no policy, and ends the series
     print(f"{created} new indices, {len(acknowledged)} writes; note: {task['fail_message']}")
     assert (task["status"], task["execute_times"]) == ("SUCCESS", 1)
     assert created > len(cluster.nodes)
