@@ -25,7 +25,7 @@ _POLL_S = 10.0
 _ROLLOVER_S = (45, 120, 300)
 _MERGES_S = (5.0, 20.0, 60.0)
 _LONG_MERGES_S = (900.0, 2500.0, 5000.0)
-_SETTLING_S = 4 * max(_LONG_MERGES_S)
+_SETTLING_S = 12 * 3600 + 4 * max(_LONG_MERGES_S)  # ILM repeats a shrink that has not started after 12 hours
 _PIN_REMOVAL = re.compile(rf'({SERIES}\S*)/_settings \{{[^}}]*require\._(?:id|name)": ?null')
 _ISM_REMOVAL = re.compile(r"POST _plugins/_ism/remove/([\w-]+)")
 _LAST_CHECK_S = 30.0  # how old the last look at the pins may be when a node stops
@@ -132,17 +132,17 @@ class LogSeries:
         self._logged = steps
 
     def _track_late_pins(self) -> None:
-        """Record the indices that ISM has pinned too late for a wait: as the first node stopped, or a spare started."""
+        """Record the indices that ISM has pinned too late for a wait: as a node stopped, or a spare node started."""
         world = self._world
         pinned = [name for name, index in world.indices.items() if ISM_PIN in index.settings]
         self._pinned_s = {name: self._pinned_s.get(name, world.now_s) for name in pinned}
-        if len({node.release for node in world.nodes.values() if node.up}) > 1:
+        if len({node.release for node in world.nodes.values()}) == 1 and all(n.up for n in world.nodes.values()):
+            self._complete_s = world.now_s
+        else:
             late = {name for name in pinned if self._pinned_s[name] >= self._complete_s - _LAST_CHECK_S}
             for name in sorted(late - self._late_pins):
-                self._get_invariants().log_event(f"FAULT ISM is idle, and has only just pinned {name}")
+                self._get_invariants().log_event(f"FAULT ISM has pinned {name} too late for a wait")
             self._late_pins |= late
-        elif all(node.up for node in world.nodes.values()):
-            self._complete_s = world.now_s
 
     def follow_advice(self, text: str) -> list[str]:
         """Release the late pins that the text names, and attach their policy again. Returns their indices."""

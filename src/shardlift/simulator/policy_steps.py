@@ -10,7 +10,7 @@ import zlib
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 
-from shardlift.model import WRITE_BLOCK, CopyState
+from shardlift.model import WRITE_BLOCK, CopyState, Version
 from shardlift.model.cluster_objects import Body, PolicyStep
 from shardlift.simulator import force_merges, resizing
 from shardlift.simulator.deciders import find_allocation_blockers, find_reasons_to_move
@@ -20,9 +20,10 @@ from shardlift.simulator.world import SimWorld
 ILM_PIN = "index.routing.allocation.require._id"
 ISM_PIN = "index.routing.allocation.require._name"
 ILM_PINNED_STEP, ISM_PINNED_STEP = "check-shrink-allocation", "wait_for_move_shards_step"
-_ISM_TIMEOUT_S = 12 * 3600.0
+_STEP_TIMEOUT_S = 12 * 3600.0
 _LASTING_DECIDERS = frozenset({"data_tier", "filter", "node_version"})
 _FIRST_MAJOR_WITH_MERGE_FAILURES = 7
+_FIRST_WITH_REWINDS = Version(7, 13, 0)  # ClusterStateWaitUntilThresholdStep
 
 Step = Callable[[SimWorld, SimIndex, Body], bool]
 """Takes the action's parameters, and returns whether the step is complete. Raises StepError."""
@@ -119,7 +120,7 @@ def _check_pinned_name(world: SimWorld, index: SimIndex, _parameters: Body) -> b
 
 
 def _wait_with_timeout(world: SimWorld, index: SimIndex) -> bool:
-    if world.now_s > world.surroundings.step_times_s[index.name] + _ISM_TIMEOUT_S:
+    if world.now_s > world.surroundings.step_times_s[index.name] + _STEP_TIMEOUT_S:
         raise StepError(f"the action of {index.name} has timed out")
     return False
 
@@ -148,8 +149,16 @@ def _request_shrink_when_green(world: SimWorld, index: SimIndex, parameters: Bod
 
 
 def _check_shrunk_copies(world: SimWorld, index: SimIndex, _parameters: Body) -> bool:
+    """Wait for the shrunk index. After 12 hours, newer releases delete it, and start the shrink again."""
     shrunk = world.indices.get(_get_shrunk_name(world, index))
-    return shrunk is not None and _is_green(world, shrunk)
+    if shrunk is not None and _is_green(world, shrunk):
+        return True
+    surroundings = world.surroundings
+    is_overdue = world.now_s > surroundings.step_times_s[index.name] + _STEP_TIMEOUT_S
+    if shrunk is not None and is_overdue and world.nodes[world.elected or ""].version >= _FIRST_WITH_REWINDS:
+        world.delete_index(shrunk.name)
+        surroundings.steps[index.name] = replace(surroundings.steps[index.name], name="set-single-node-allocation")
+    return False
 
 
 def _swap_indices(world: SimWorld, index: SimIndex, _parameters: Body) -> bool:
