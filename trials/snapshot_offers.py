@@ -87,6 +87,7 @@ class SnapshotOfferChecker:
         if self._has_clock_gone_back:
             return []
         self._world.snapshots = {taken.observed.name: taken.observed for taken in self._taken}
+        self._world.snapshotting = frozenset()  # a snapshot that was running is gone
         try:
             return await self._check_list(service, cluster) or await self._check_recovery(service, cluster, target)
         except (EngineError, RefusedError, BusyError):  # a cluster that is down or busy gets no offer
@@ -107,6 +108,7 @@ class SnapshotOfferChecker:
         restorable = [taken.observed for taken in self._taken if taken.release <= oldest.release]
         if len(restorable) == len(self._taken):
             return []
+        existing = set(self._world.indices)  # a policy may create another one during the check
         coverage = (await service.check(UpgradeRequest(cluster.id, target.id))).snapshots
         if coverage is None or coverage.missing is None or (promised := coverage.oldest_at) is None:
             return []
@@ -114,5 +116,5 @@ class SnapshotOfferChecker:
         covered = {index for snapshot in recent for index in snapshot.indices}
         return [
             f"the check offers a snapshot of {index} that {oldest.version} cannot restore"
-            for index in sorted(self._world.indices.keys() - covered - set(coverage.missing))[:1]
+            for index in sorted((existing & self._world.indices.keys()) - covered - set(coverage.missing))[:1]
         ]
