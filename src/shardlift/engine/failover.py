@@ -219,7 +219,7 @@ class FailoverRequest:
         """Record a node's failure. Raises EngineError if retrying on another node would not help."""
         reason = str(error)
         status = error.status
-        self._types = error.types
+        self._types = error.types if status is not None else self._types  # like the status, from the last response
         if isinstance(error.cause, ResponseTooLargeError):
             remedy = "please report this, with the number of nodes and indices"
             raise self._make_error(reason, None, remedy, None) from None

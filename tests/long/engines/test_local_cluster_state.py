@@ -33,7 +33,7 @@ async def test_nodes_are_not_listed_without_master_or_before_state_recovery() ->
         first, second, third = real.nodes
         await real.stop_node(second)
         await real.stop_node(third)
-        assert (await wait_for_refused_node_list(real)).problem is ConnectionProblem.NO_MASTER
+        assert (await wait_for_refused_node_list(real)).connection_problem is ConnectionProblem.NO_MASTER
 
         await real.stop_node(first)
         for node in (first, second):

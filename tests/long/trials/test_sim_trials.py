@@ -130,6 +130,11 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
         3_000_140,
         2_250_195,
         5_000_275,
+        20_008,
+        20_002,
+        20_013,
+        20_060,
+        1_020_002,
     ],
     ids=[
         "the wait for requests ends",
@@ -148,6 +153,11 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
         "the clock is set back before the task ends",
         "an upgrade is finalized before its rollback",
         "another program fills the disk of a copy",
+        "a policy merges an index",
+        "a policy pins an index",
+        "ISM pins an index just before it is idle",
+        "a rollover puts a primary on the spare node",
+        "a path rebuilds shrunk indices",
     ],
 )
 def test_regression_seed_finds_no_violations(seed: int, template: Path) -> None:
