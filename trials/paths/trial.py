@@ -251,6 +251,8 @@ class PathTrial(TriggeredFaultTrial):
             return
         elif self._has_incompatible_indices(self.images[path.begun + 1]):
             await self._rebuild_indices(service, self.images[path.begun + 1])
+            if self.series is not None:  # the path may have continued by itself during a pause for the policy
+                return
         await self._send_request("resume the path", lambda service: service.upgrade_paths.resume(self.cluster))
 
     def _has_incompatible_indices(self, image: Image) -> bool:

@@ -17,6 +17,7 @@ from shardlift.model.changes import ClusterChange
 from shardlift.model.cluster_objects import ILM_POLICY, INDEXING_COMPLETE, ORIGINATION_DATE, PolicyStep
 from shardlift.model.reindexing import PolicyHandover
 from shardlift.planning.reindex.marker import get_rebuild_marker
+from shardlift.planning.reindex.policies import is_replacing_index
 from shardlift.reindex.requests import RebuildRequests, iter_poll_intervals
 from shardlift.timing.deadlines import Deadline
 
@@ -60,6 +61,8 @@ class RebuildHandover:
             obstacle = await self._move_to_phase(requests, new.name, handover.phase, handover.action)
         if handover.settings:
             await requests.put_settings(new.name, handover.settings)
+        if handover.phase is not None:
+            await _correct_inherited_date(requests, new.name, handover.settings[ORIGINATION_DATE])
         return obstacle and (
             f"{new.name} repeats the phases of its lifecycle policy up to {handover.phase}, because {obstacle}. It is "
             "still deleted at the same age"
@@ -100,6 +103,16 @@ class RebuildHandover:
             await requests.clock.sleep(pause_s)
         self._start_timeout_s = 1.0  # do not wait as long for each of the remaining indices
         return None
+
+
+async def _correct_inherited_date(requests: RebuildRequests, name: str, date_ms: str) -> None:
+    """Give the real date to an index that ILM has made out of this one since the move, such as by a shrink."""
+    if not is_replacing_index(await requests.retry(lambda: requests.indices.fetch_policy_step(name))):
+        return
+    objects = await requests.retry(requests.engine.objects.read_metadata)
+    for other, links in objects.indices.items():
+        if other.endswith(f"-{name}") and links.settings.get(ORIGINATION_DATE) == _FUTURE_MS:
+            await requests.put_settings(other, {ORIGINATION_DATE: date_ms})
 
 
 async def _attach_without_date(requests: RebuildRequests, new: IndexBody, refusal: EngineError) -> str:

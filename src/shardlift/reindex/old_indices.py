@@ -155,7 +155,7 @@ async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None
     try:
         results = await run_rebuilds(ctx, job, rebuilds, report_progress)
         ctx.stages.append(_describe_results(results))
-        wait = None
+        wait = _wait_for_replacements(ctx, results)
     except (FencedError, StoreError, AbortedError):
         raise
     except ShardliftError as error:
@@ -173,6 +173,15 @@ def _describe_results(results: Sequence[RebuildResult]) -> str:
         *(f"Warning: {result.warning}." for result in results if result.warning),
     )
     return " ".join(filter(None, sentences))
+
+
+def _wait_for_replacements(ctx: JobContext, results: Sequence[RebuildResult]) -> Wait | None:
+    """Ask for another round if an index has disappeared, because a policy may have replaced it with an old one."""
+    if not any(result.new is None and result.warning for result in results):
+        return None
+    return Wait(
+        WaitKind.OTHER, "another search for old indices, because one has disappeared", until=ctx.get_time_from_now(1)
+    )
 
 
 def _explain_failure(ctx: JobContext, job: Job, image: Image, error: ShardliftError) -> Wait:

@@ -135,6 +135,8 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
         20_013,
         20_060,
         1_020_002,
+        1_020_306,
+        1_020_321,
     ],
     ids=[
         "the wait for requests ends",
@@ -158,6 +160,8 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
         "ISM pins an index just before it is idle",
         "a rollover puts a primary on the spare node",
         "a path rebuilds shrunk indices",
+        "a rebuilt index is shrunk at once",
+        "a shrink replaces an index that is to be rebuilt",
     ],
 )
 def test_regression_seed_finds_no_violations(seed: int, template: Path) -> None:

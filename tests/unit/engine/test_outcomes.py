@@ -157,3 +157,11 @@ async def test_node_list_of_a_node_without_master_is_not_used() -> None:
     nodes = (FakeNode(respond_with(FakeResponse(200, state))) for state in (outdated, current))
     async with serve_nodes(*nodes) as endpoints:
         assert await send(endpoints, calls.ELECTED) == current
+
+
+async def test_error_keeps_its_type_if_a_later_node_is_down() -> None:
+    blocked = FakeResponse(503, {"error": {"type": "cluster_block_exception", "reason": "state not recovered"}})
+    async with serve_nodes(FakeNode(respond_with(blocked))) as endpoints:
+        with pytest.raises(EngineError) as raised:
+            await send({**endpoints, "down": await find_unused_url()}, calls.MEMBERS, timeout_s=0.1)
+    assert raised.value.types == {"cluster_block_exception"}
