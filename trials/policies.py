@@ -20,6 +20,12 @@ from trials.scenario import TrialScenario, flip_coin, has_only_policy
 SERIES = "events"
 """The name of the write alias and of the policy, and a part of each index name."""
 
+ILM_AT_WORK = re.compile(
+    r"ILM (is replacing it|is still creating it|has begun to replace|has not reached its delete phase)"
+    r"|no index to rebuild for \S+$"
+)
+"""The reasons for which an operator must repeat a separate `reindex` request, which does not wait for ILM."""
+
 _TIER = "box_type"
 _POLL_S = 10.0
 _ROLLOVER_S = (45, 120, 300)

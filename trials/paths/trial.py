@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -33,6 +32,7 @@ from trials.faults import inject_fault
 from trials.paths.hosts import HostStagingState, SlowStagingDriver
 from trials.paths.invariants import PathInvariants
 from trials.paths.scenario import PathRequestMode, PathScenario, RebuildTrigger
+from trials.policies import ILM_AT_WORK
 from trials.scenario import ScenarioFault
 from trials.triggered_faults import TriggeredFaultTrial
 
@@ -41,10 +41,6 @@ _POLL_INTERVAL_S = 8.0
 _CSS_TIMEOUT_S = 50.0
 _HOUR_S = 3600.0
 _POLICY_PAUSE_S = 120.0
-_ILM_AT_WORK = re.compile(
-    r"ILM (is replacing it|is still creating it|has begun to replace|has not reached its delete phase)"
-    r"|no index to rebuild for \S+$"
-)
 
 
 class PathTrial(TriggeredFaultTrial):
@@ -96,7 +92,7 @@ class PathTrial(TriggeredFaultTrial):
         Otherwise, report a violation if the faults only delay the work, because those must never cause a failure.
         A separate rebuild is no task and does not wait for ILM, so the operator repeats it.
         """
-        if self.series is not None and "rebuild" in what and _ILM_AT_WORK.search(reason):
+        if self.series is not None and "rebuild" in what and ILM_AT_WORK.search(reason):
             self.invariants.log_event(f"postponed {what}: {reason}")
             return
         super()._handle_failure(what, reason)

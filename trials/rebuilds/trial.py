@@ -12,6 +12,7 @@ from shardlift.simulator.entities import SimIndex
 from shardlift.simulator.index_creation import roll_over
 from shardlift.simulator.lifecycle import run_policies
 from trials.faults import inject_fault
+from trials.policies import ILM_AT_WORK
 from trials.rebuilds.cluster import DAY_S, RETENTION_DAYS, prepare_cluster
 from trials.rebuilds.invariants import RebuildInvariants, get_original_name
 from trials.rebuilds.scenario import (
@@ -130,7 +131,7 @@ class RebuildTrial(TriggeredFaultTrial):
         if operation.error is not None:
             self.retries += 1
             self._handle_failure("the rebuild", operation.error.explanation)
-            if self.scenario.must_succeed:
+            if self.scenario.must_succeed and not ILM_AT_WORK.search(operation.error.explanation):
                 self.invariants.report_violation(f"the rebuild fails instead of waiting: {operation.error.explanation}")
             if "put the original back" in operation.error.explanation:
                 self._put_originals_back()
