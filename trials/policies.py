@@ -32,7 +32,7 @@ _ROLLOVER_S = (45, 120, 300)
 _MERGES_S = (5.0, 20.0, 60.0)
 _LONG_MERGES_S = (900.0, 2500.0, 5000.0)
 _SETTLING_S = 12 * 3600 + 4 * max(_LONG_MERGES_S)  # ILM repeats a shrink that has not started after 12 hours
-_PIN_REMOVAL = re.compile(rf'({SERIES}\S*)/_settings \{{[^}}]*require\._(?:id|name)": ?null')
+_PIN_REMOVAL = re.compile(rf'({SERIES}\S{{0,255}})/_settings \{{[^}}]{{0,255}}require\._(?:id|name)": ?null')
 _ISM_REMOVAL = re.compile(r"POST _plugins/_ism/remove/([\w-]+)")
 _LAST_CHECK_S = 30.0  # how old the last look at the pins may be when a node stops
 

@@ -158,7 +158,8 @@ async def test_snapshot_that_never_ends_asks_for_an_operator(lab) -> None:
     await lab.clock.sleep(3 * 86_400)
     await lab.advance_jobs()
     waits = (await lab.service.upgrade_paths.load_latest(lab.cluster)).waits
-    assert (waits.kind, waits.evidence.get("commands")) == (WaitKind.HOP_BLOCKED, ["GET _snapshot/_status"])
+    assert waits.kind is WaitKind.HOP_BLOCKED
+    assert "GET _snapshot/_status" in waits.reason
 
 
 async def test_way_back_names_a_mounted_index_whose_source_was_deleted(views) -> None:

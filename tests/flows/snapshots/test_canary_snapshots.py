@@ -11,7 +11,16 @@ import pytest
 
 from shardlift.engine.outcomes import UnknownOutcomeError
 from shardlift.errors import BusyError, EngineError, UsageError
-from shardlift.model import EXCLUDE_NAME, ObservedSnapshot, SnapshotSettings, SnapshotState, Strategy, Task, WaitKind
+from shardlift.model import (
+    EXCLUDE_NAME,
+    ObservedSnapshot,
+    SnapshotSettings,
+    SnapshotState,
+    StepStatus,
+    Strategy,
+    Task,
+    WaitKind,
+)
 from shardlift.model.requests import RestartRequest, UpgradeKind, UpgradeRequest
 from shardlift.model.snapshot import VerificationStatus
 from shardlift.simulator import snapshots
@@ -382,4 +391,5 @@ async def test_approval_does_not_wait_for_snapshot_without_limit(lab: Simulation
     await start_snapshot(lab)
     await lab.service.approve(task.id)
     ended = await lab.run_tasks()
-    assert "no_running_snapshot" in str(ended.fail_message)
+    (failed,) = (row for row in ended.steps if row.status is StepStatus.FAILED)
+    assert "no_running_snapshot" in failed.desc

@@ -173,7 +173,8 @@ def _assert_deciders_match_scan(world: SimWorld) -> None:
 
 def _build_expected_copy(world: SimWorld, copy: SimShardCopy, *, sizes: bool) -> ShardCopy:
     size_bytes = world.indices[copy.index].copy_bytes if sizes and copy.node else None
-    return ShardCopy(copy.index, copy.shard, copy.primary, copy.state, copy.node, copy.target, size_bytes, copy.reason)
+    placement = copy.state, copy.node, copy.target
+    return ShardCopy(copy.index, copy.shard, copy.primary, *placement, size_bytes, copy.reason, is_new=copy.is_new)
 
 
 async def _fetch_node_stats(world: SimWorld) -> dict[str, tuple[str, int | None, int | None, float | None]]:
