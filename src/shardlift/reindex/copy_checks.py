@@ -94,8 +94,12 @@ async def _probe_settings_privilege(requests: RebuildRequests, index: str) -> No
     await requests.indices.put_settings(index, {_READ_BLOCK: None})
 
 
+class _PolicyRefusalError(RefusedError, PolicyAtWorkError):
+    """A refusal that ends with ILM's work on the index."""
+
+
 def raise_if_obstructed(index: str, obstacle: CopyObstacle | None) -> None:
     if obstacle is not None:
         message = f"Shardlift cannot rebuild {index}: {obstacle.reason} ({obstacle.evidence})"
-        kind = PolicyAtWorkError if obstacle.tag is FindingTag.PASSES_BY_ITSELF else RefusedError
+        kind = _PolicyRefusalError if obstacle.tag is FindingTag.PASSES_BY_ITSELF else RefusedError
         raise kind(message, remedy=obstacle.remedy)

@@ -76,7 +76,7 @@ def disable_last_copy_checks() -> Iterator[None]:
     """Disable the checks for a shard's last started copy, both in the rules and in the shutdown sub-step."""
     with (
         disable_rules("last_started_copy"),
-        patch.object(stop_check, "find_last_copies", report_no_last_copies),
+        patch.object(stop_check, "find_endangered_shards", report_no_last_copies),
         patch_step(SubStep.DATA_MIGRATION, drain_without_waiting),
     ):
         yield
@@ -322,7 +322,7 @@ def skip_shard_recovery_wait() -> Iterator[None]:
     with (
         disabled_rules,
         patch.object(cluster_rejoin, "_wait_until_stable", fetch_health_status),
-        patch.object(stop_check, "find_last_copies", report_no_last_copies),
+        patch.object(stop_check, "find_endangered_shards", report_no_last_copies),
     ):
         yield
 
