@@ -12,7 +12,7 @@ from shardlift.model.lifecycle import ISM_CONFIG_INDEX
 from shardlift.simulator import lifecycle
 from shardlift.simulator.entities import MIB
 from shardlift.simulator.index_creation import SHARDS, create_index, find_write_index, roll_over
-from shardlift.simulator.policy_steps import ISM_PIN
+from shardlift.simulator.policy_steps import ILM_PIN, ISM_PIN
 from shardlift.simulator.world import SimWorld
 from trials.invariants import Invariants
 from trials.scenario import TrialScenario, flip_coin, has_only_policy
@@ -33,7 +33,7 @@ _MERGES_S = (5.0, 20.0, 60.0)
 _LONG_MERGES_S = (900.0, 2500.0, 5000.0)
 _SETTLING_S = 12 * 3600 + 4 * max(_LONG_MERGES_S)  # ILM repeats a shrink that has not started after 12 hours
 _PIN_REMOVAL = re.compile(rf'({SERIES}\S{{0,255}})/_settings \{{[^}}]{{0,255}}require\._(?:id|name)": ?null')
-_ISM_REMOVAL = re.compile(r"POST _plugins/_ism/remove/([\w-]+)")
+_POLICY_REMOVAL = re.compile(r"POST (?:_plugins/_ism/remove/|(?=[\w-]{1,255}/_ilm/remove, and release))([\w-]+)")
 _LAST_CHECK_S = 30.0  # how old the last look at the pins may be when a node stops
 
 
@@ -55,6 +55,7 @@ class LogSeries:
         self._is_only_disturbance = has_only_policy(scenario.seed)
         self._rng = rng = random.Random(scenario.seed ^ 0x11FE)  # noqa: S311  (seeded for reproducibility)
         self._is_ism = next(iter(world.nodes.values())).engine is EngineKind.OPENSEARCH
+        self._pin = ISM_PIN if self._is_ism else ILM_PIN
         self._logged: dict[str, PolicyStep | None] = {}
         self._pinned_s: dict[str, float] = {}
         self._late_pins: set[str] = set()
@@ -124,8 +125,7 @@ class LogSeries:
     def _advance_policy(self) -> None:
         world = self._world
         lifecycle.run_policies(world)
-        if self._is_ism:
-            self._track_late_pins()
+        self._track_late_pins()
         steps = {name: world.surroundings.steps.get(name) for name in world.indices if SERIES in name}
         if steps == self._logged:
             return
@@ -138,26 +138,33 @@ class LogSeries:
         self._logged = steps
 
     def _track_late_pins(self) -> None:
-        """Record the indices that ISM has pinned too late for a wait: as a node stopped, or a spare node started."""
+        """Record the indices that were pinned too late for a wait: as a node stopped, or a spare node started."""
         world = self._world
-        pinned = [name for name, index in world.indices.items() if ISM_PIN in index.settings]
+        pinned = [name for name, index in world.indices.items() if self._pin in index.settings]
         self._pinned_s = {name: self._pinned_s.get(name, world.now_s) for name in pinned}
-        if len({node.release for node in world.nodes.values()}) == 1 and all(n.up for n in world.nodes.values()):
+        is_running = not self._is_ism or len({node.release for node in world.nodes.values()}) == 1
+        if is_running and all(node.up for node in world.nodes.values()):
             self._complete_s = world.now_s
         else:
             late = {name for name in pinned if self._pinned_s[name] >= self._complete_s - _LAST_CHECK_S}
-            for name in sorted(late - self._late_pins):
+            for name in sorted(late - self._late_pins) if self._is_ism else ():
                 self._get_invariants().log_event(f"FAULT ISM has pinned {name} too late for a wait")
             self._late_pins |= late
 
+    def is_unavoidable(self, task: Task | None) -> bool:
+        """Return whether the task has failed at a late pin, and advises releasing it."""
+        reasons = (row.desc for row in task.steps if row.status is StepStatus.FAILED) if task else ()
+        return any(name in self._late_pins for reason in reasons for name in _POLICY_REMOVAL.findall(reason))
+
     def follow_advice(self, text: str) -> list[str]:
-        """Release the late pins that the text names, and attach their policy again. Returns their indices."""
+        """Release the late pins that the text names. Only ISM gets its index back. Returns their indices."""
         world = self._world
-        names = [name for name in _ISM_REMOVAL.findall(text) if name in self._late_pins and name in world.indices]
+        names = [name for name in _POLICY_REMOVAL.findall(text) if name in self._late_pins and name in world.indices]
         for name in names:
             self._get_invariants().log_event(f"a person releases {name}, as advised")
             world.surroundings.steps.pop(name, None)
-            world.put_index_setting(name, ISM_PIN, None)
+            world.indices[name].settings.pop(ILM_POLICY, None)
+            world.put_index_setting(name, self._pin, None)
         return names
 
     # Invariants
@@ -171,7 +178,7 @@ class LogSeries:
             self._get_invariants().report_violation(f"the policy makes Shardlift refuse a request: {reason}")
 
     def handle_failed_task(self, task: Task) -> bool:
-        """Check and follow the remedy. Returns whether a late pin of ISM has made the failure unavoidable."""
+        """Check and follow the remedy. Returns whether a late pin has made the failure unavoidable."""
         reason = "; ".join(row.desc for row in task.steps if row.status is StepStatus.FAILED)
         self._get_invariants().log_event(f"the reason: {reason}")
         self.check_advice(reason)
@@ -179,7 +186,7 @@ class LogSeries:
 
     def check_advice(self, text: str) -> None:
         """Check that no advice removes a pin, unless it detaches the policy first."""
-        if any(pin[1] not in _ISM_REMOVAL.findall(text[: pin.start()]) for pin in _PIN_REMOVAL.finditer(text)):
+        if any(pin[1] not in _POLICY_REMOVAL.findall(text[: pin.start()]) for pin in _PIN_REMOVAL.finditer(text)):
             self._get_invariants().report_violation(f"Shardlift advises removing the policy's pin: {text}")
 
     async def check_completion(self, tasks: Sequence[Task]) -> None:

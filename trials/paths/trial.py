@@ -95,6 +95,8 @@ class PathTrial(TriggeredFaultTrial):
         if self.series is not None and "rebuild" in what and ILM_AT_WORK.search(reason):
             self.invariants.log_event(f"postponed {what}: {reason}")
             return
+        if self.series is not None and self.series.follow_advice(reason):
+            return
         super()._handle_failure(what, reason)
         if not self.staging.repair_host(reason) and self.scenario.is_only_delayed:
             self.invariants.report_violation(f"{what} has failed, but the work was only delayed: {reason}")

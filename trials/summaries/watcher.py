@@ -123,6 +123,8 @@ class SummaryWatcher:
         state = await load_cluster_state(service, cluster, fresh_s=self._rng.choice((0, FRESH_S)))
         summary = await summarize_cluster(service, state, may_act=True, may_rebuild=True)
         problems = list(find_contradictions(state, summary))
+        series = self._trial.series
+        self._has_faults |= series is not None and series.is_unavoidable(state.task)
         if not self._was_fault_injected():
             problems += find_false_alarms(state, summary)
             events = iter_task_events(state.task, state.now) if state.task else ()

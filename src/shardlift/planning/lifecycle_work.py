@@ -77,6 +77,25 @@ def find_pins_to_old_nodes(observation: Observation) -> frozenset[str]:
     return frozenset(blocked)
 
 
+def find_shrinks_without_room(observation: Observation) -> frozenset[str]:
+    """Return the indices that ILM has shrunk, but keeps until a replica of the result starts, which no node can hold.
+
+    That happens while only the node of the new primary is upgraded.
+    """
+    pinned = [name for name, key in find_pinned_indices(observation).items() if key == ILM_PIN]
+    waiting = [
+        copy
+        for copy in observation.shards
+        if copy.node is None and any(other.is_serving for other in observation.groups[copy.group])
+    ]
+    blocked = set()
+    for name in pinned:
+        own = [copy for copy in waiting if copy.index.endswith(f"-{name}")]
+        if len([*_iter_placements(observation, own)]) < len(own):
+            blocked.add(name)
+    return frozenset(blocked)
+
+
 def find_stalled_shrinks(observation: Observation) -> list[str]:
     """Return the indices that ISM has pinned and will never shrink, because they cannot become green again.
 

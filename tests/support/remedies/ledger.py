@@ -133,7 +133,7 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     ),
     "removed_settings._advise_static_setting_removal": VerifiedRemedy(3),
     "policies.advise_on_pin": VerifiedRemedy(2, _FAILED_POLICY),
-    "policies.advise_ism_release": UnverifiedRemedy(2, _NO_ISM),
+    "policies.advise_release": UnverifiedRemedy(4, "it needs ISM, or a real ILM on nodes of two versions"),
     "policies._advise_policy_retries": VerifiedRemedy(2, _FAILED_POLICY, but=_NO_ISM),
     "replica_balance.check_replica_balance": VerifiedRemedy(1),
     "rule_input.format_index_setting_request": VerifiedRemedy(1, _UPGRADED),

@@ -25,12 +25,13 @@ from shardlift.messages.quoting import quote_name
 from shardlift.messages.remedy import advise
 from shardlift.model import EXCLUDE_ID, EXCLUDE_NAME, EngineKind, Observation
 from shardlift.model.lifecycle import PolicyStatus
-from shardlift.planning.advice.policies import ISM_IS_IDLE, advise_ism_release, advise_on_pin
+from shardlift.planning.advice.policies import ISM_IS_IDLE, advise_on_pin, advise_release
 from shardlift.planning.lifecycle_work import (
     ISM_PIN,
     find_indices_pinned_at,
     find_pinned_indices,
     find_pins_to_old_nodes,
+    find_shrinks_without_room,
     find_starting_copies,
 )
 from shardlift.planning.safety import find_last_copies
@@ -42,6 +43,7 @@ _PAUSE_SHARE = 0.1
 _PAUSE_MIN_S = 0.5
 _PAUSE_MAX_S = 15.0
 _ERRORS_MAX = 3
+_NEEDS_UPGRADE = "the shrink needs a shard copy on a node that is not upgraded yet"
 
 
 class LifecycleWait:
@@ -127,7 +129,8 @@ class LifecycleWait:
             wanted = wanted.intersection(self._progress)
         obstacles = await self._find_obstacles(observation, needed | wanted, needed, pins)
         for name in sorted(needed & obstacles.keys() & pins.keys()):
-            remedy = advise_ism_release(name) if obstacles[name] == ISM_IS_IDLE else advise_on_pin(name, pins[name])
+            can_finish = obstacles[name] not in {ISM_IS_IDLE, _NEEDS_UPGRADE}
+            remedy = (advise_on_pin if can_finish else advise_release)(name, pins[name])
             raise StepFailedError(
                 f"a lifecycle policy has pinned {quote_name(name)} for a shrink, and the node has the last started "
                 f"copy of one of its shards; {obstacles[name]}",
@@ -167,13 +170,15 @@ class LifecycleWait:
             await self._update_status(observation.nodes[0].engine)
         is_mixed = len({node.version for node in observation.nodes}) > 1
         limit_s = _STALL_FACTOR * ctx.settings.safety_timeout_s
-        awaiting_upgrade = find_pins_to_old_nodes(observation) if is_mixed else frozenset()
+        awaiting_upgrade = frozenset[str]()
+        if is_mixed:
+            awaiting_upgrade = find_pins_to_old_nodes(observation) | find_shrinks_without_room(observation)
         obstacles = {}
         for name in names:
             if pins.get(name) == ISM_PIN and is_mixed:
                 obstacles[name] = ISM_IS_IDLE
             elif name in awaiting_upgrade:
-                obstacles[name] = "the pinned node is older than a primary, so it cannot get a copy of that shard yet"
+                obstacles[name] = _NEEDS_UPGRADE
             # A failed policy may still be retried, so an index that is needed gets the whole time.
             elif name not in needed and (self._status.is_stopped or name in self._status.failed_indices):
                 obstacles[name] = "the policy is not running"

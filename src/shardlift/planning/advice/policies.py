@@ -28,12 +28,18 @@ def advise_on_pin(index: str, setting: str) -> str:
     return advise(
         "let its policy finish the shrink: fix the cause that {} shows; or {}",
         request("GET _plugins/_ism/explain/{}", index),
-        advise_ism_release(index),
+        advise_release(index, setting),
     )
 
 
-def advise_ism_release(index: str) -> str:
-    """Return the remedy for a pin that ISM cannot release. Unlike ILM, it keeps the pin when it loses the index."""
+def advise_release(index: str, setting: str) -> str:
+    """Return the remedy for a pin that the policy cannot release. The pin stays when the policy is detached."""
+    if setting == ILM_PIN:
+        return advise(
+            "take the index out of its policy, which then no longer deletes it, with {}, and release it with {}",
+            request("POST {}/_ilm/remove", index),
+            format_index_update([index], {ILM_PIN: None}),
+        )
     return advise(
         "note the policy that {} names, detach it with {}, release the index with {}, and attach the policy again",
         request("GET _plugins/_ism/explain/{}", index),
@@ -51,7 +57,7 @@ def iter_policy_remedies(errors: Sequence[PolicyError]) -> Iterator[str]:
             yield advise(
                 "ISM has pinned {} for a shrink, which waits for replicas that the pin keeps unassigned: {}",
                 quote_name(error.index),
-                advise_ism_release(error.index),
+                advise_release(error.index, ISM_PIN),
             )
 
 
