@@ -40,7 +40,7 @@ def test_new_user_can_add_real_or_simulated_cluster(site: WebUiServer, context: 
         page.get_by_label("Node URL").fill(url)
         page.get_by_label("Password", exact=True).fill("open sesame")
         click_button(page, "Check this cluster")
-        expect_headline(page, "books can be upgraded to OpenSearch 3.9.0")
+        expect_headline(page, "books can be upgraded to OpenSearch 3.10.1")
         assert site.call_api("GET", "clusters")["total"] == 0, "a check stores nothing"
         click_button(page, "Add this cluster")
         expect_headline(page, "books is healthy")
