@@ -9,10 +9,10 @@ from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import quote_name, request
 from shardlift.model.backups import Mount
 from shardlift.model.restore import DroppedFilter, IndexSettings, MissingDependency
+from shardlift.planning.lifecycle_work import ILM_PIN
 from shardlift.planning.restore.placement import Placement
 
 FILTER_KIND = "allocation_filter"
-_SHRINK_PIN = "index.routing.allocation.require._id"
 
 
 def format_filters(filters: IndexSettings) -> str:
@@ -30,7 +30,7 @@ def describe_dropped_filters(dropped: Iterable[DroppedFilter], *, is_done: bool)
         indices.setdefault((entry.setting, entry.value), []).append(entry.index)
     verb = "dropped" if is_done else "will drop"
     for (key, value), names in indices.items():
-        pin = ". If ILM set it for a shrink, that shrink cannot continue" if key == _SHRINK_PIN else ""
+        pin = ". If ILM set it for a shrink, that shrink cannot continue" if key == ILM_PIN else ""
         yield f"{describe_unmet_filters(names, {key: value})}, so the restore {verb} that filter{pin}"
 
 
