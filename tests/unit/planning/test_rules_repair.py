@@ -6,8 +6,18 @@ from dataclasses import replace
 
 import pytest
 
-from shardlift.model import ClusterSettings, EngineKind, Health, ObservedHealth, Severity, Strategy, VotingConfig
+from shardlift.model import (
+    ClusterSettings,
+    CopyState,
+    EngineKind,
+    Health,
+    ObservedHealth,
+    Severity,
+    Strategy,
+    VotingConfig,
+)
 from shardlift.planning.rules.registry import check_batches, check_node, check_plan
+from shardlift.planning.rules.rule_input import RuleInput
 from tests.support.clusters.observations import (
     CLUSTER,
     NAMES,
@@ -55,6 +65,26 @@ def test_repair_does_not_wait_for_initializing_copies() -> None:
     assert get_rule_ids(check_plan(busy), WARN) == {"nodes_present", "cluster_healthy"}
     assert get_rule_ids(check_plan(busy), BLOCK) == set()
     assert check_node(replace(busy, node=LAST)) == ()
+
+
+def make_input_with_replica_in_recovery() -> RuleInput:
+    """Return the state once the engine has stopped waiting for the last node, and recreates its replica elsewhere."""
+    replica = replace(make_shard_copy(NAMES[1], primary=False), state=CopyState.INITIALIZING)
+    observation = replace(
+        ONE_MISSING.observation,
+        shards=(make_shard_copy(NAMES[0], primary=True), replica),
+        health=replace(YELLOW, initializing=1, unassigned=0),
+    )
+    return replace(ONE_MISSING, observation=observation, strategy=Strategy.IN_PLACE)
+
+
+def test_replica_that_is_recreated_elsewhere_does_not_block_repair_in_place() -> None:
+    assert get_rule_ids(check_plan(make_input_with_replica_in_recovery()), BLOCK) == set()
+
+
+def test_replica_that_is_recreated_elsewhere_does_not_let_its_primary_stop() -> None:
+    inputs = replace(make_input_with_replica_in_recovery(), node=FIRST)
+    assert "last_started_copy" in get_rule_ids(check_node(inputs), BLOCK)
 
 
 @pytest.mark.parametrize(

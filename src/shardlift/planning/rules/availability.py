@@ -8,7 +8,7 @@ from functools import partial
 from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import quote_name, request
 from shardlift.messages.remedy import advise, join_remedies
-from shardlift.model import Cluster, Finding, Node, ObservedIndex, Strategy, TaskKind
+from shardlift.model import Cluster, CopyState, Finding, Node, ObservedIndex, ShardCopy, Strategy, TaskKind
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.diagnose_commands import advise_diagnosis
 from shardlift.planning.advice.remedy_requests import format_index_update
@@ -263,9 +263,10 @@ def _find_quorum_problem(rule_input: RuleInput, masters: frozenset[str]) -> str 
 def last_started_copy(rule_input: RuleInput) -> Iterator[Finding]:
     """Each shard on a node to be stopped has a started copy on another node.
 
-    An initializing copy does not count. With `in_place`, this must hold for the whole plan, where a replica counts if
-    it is waiting for a node under repair. With every strategy, it is checked again before each stop. Add a replica, or
-    use `auto` or `drain`. Like `auto`, a restart first relocates each shard's only started copy.
+    This is checked before each stop, with every strategy, and an initializing copy does not count. With `in_place`, it
+    must also hold for the whole plan. If that begins with a repair, it counts the replicas that are recovering or
+    waiting for that node. Add a replica, or use `auto` or `drain`. Like `auto`, a restart first relocates each shard's
+    only started copy.
     """
     if not rule_input.skips_evacuation and rule_input.node is None:
         return
@@ -284,8 +285,13 @@ def find_single_copy_shards(rule_input: RuleInput, node: str) -> frozenset[Shard
     copies = [copy for shard in shards for copy in groups[shard]]
     single_copies = find_last_copies(copies, rule_input.batch_peers | {node})
     if rule_input.node is None and rule_input.nodes_to_repair:
-        single_copies -= {copy.group for copy in copies if is_replica_awaiting_rejoin(copy, groups[copy.group])}
+        single_copies -= {copy.group for copy in copies if _is_replica_returning(copy, groups[copy.group])}
     return single_copies
+
+
+def _is_replica_returning(copy: ShardCopy, group: Iterable[ShardCopy]) -> bool:
+    """Return whether a replica waits for its node, or is recovering because the engine has stopped waiting."""
+    return is_replica_awaiting_rejoin(copy, group) or (not copy.primary and copy.state is CopyState.INITIALIZING)
 
 
 @rule(RuleStage.PLAN, mode=RestartMode.ROLLING)
