@@ -42,6 +42,12 @@ class JobContext:
     def get_time_from_now(self, seconds: float) -> datetime:
         return self.admission.clock.now() + timedelta(seconds=seconds)
 
+    def measure_wait(self, job: Job, key: str) -> tuple[str, timedelta]:
+        """Return when a wait began, and how long ago. It begins now, unless the job's wait has this evidence key."""
+        now = self.admission.clock.now()
+        since = str((job.waits and job.waits.evidence.get(key)) or now.isoformat())
+        return since, now - datetime.fromisoformat(since)
+
     def find_next_image(self, job: Job) -> Image | None:
         """Return the image of the next hop, or None if all hops have started."""
         remaining = job.images[len(job.task_ids) :]

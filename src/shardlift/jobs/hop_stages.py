@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import datetime
 from functools import partial
 
 import structlog
@@ -142,9 +141,9 @@ def _handle_refused_hop(ctx: JobContext, job: Job, image: Image, error: Shardlif
         return Wait(WaitKind.OTHER, reason, until=ctx.get_time_from_now(RETRY_DELAY_S))
     evidence: dict[str, object] = {"findings": [finding.as_dict() for finding in blocking]}
     if transient := _find_transient_blocker(job, blocking):
-        now = ctx.get_time_from_now(0)
-        evidence["since"] = since = str((job.waits and job.waits.evidence.get("since")) or now.isoformat())
-        if (now - datetime.fromisoformat(since)).total_seconds() < ctx.admission.settings.safety_timeout_s:
+        since, duration = ctx.measure_wait(job, "since")
+        evidence["since"] = since
+        if duration.total_seconds() < ctx.admission.settings.safety_timeout_s:
             reason = f"the cluster to stabilize before {hop}: {transient.reason}"
             return Wait(WaitKind.OTHER, reason, {"since": since}, ctx.get_time_from_now(_STABILITY_POLL_S))
     prepared = {finding.rule for finding in blocking} & {rule.id for rule in HOST_RULES}

@@ -39,3 +39,8 @@ class PolicyStatus:
     @property
     def failed_indices(self) -> frozenset[str]:
         return frozenset(error.index for error in self.errors or ())
+
+
+def is_named_after(index: str, source: str) -> bool:
+    """Return whether the index has a name that ILM would give to a replacement of `source`: that name with a prefix."""
+    return index.endswith(f"-{source}")

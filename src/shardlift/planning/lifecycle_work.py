@@ -13,7 +13,7 @@ from dataclasses import replace
 
 from shardlift.model import WRITE_BLOCK, CopyState, Health, Observation, ObservedIndex, ShardCopy
 from shardlift.model.cluster_objects import ILM_POLICY
-from shardlift.model.lifecycle import ISM_CONFIG_INDEX
+from shardlift.model.lifecycle import ISM_CONFIG_INDEX, is_named_after
 from shardlift.planning.allocation.node_selector import NodeSelector
 from shardlift.planning.allocation.state import build_allocation_state
 from shardlift.planning.safety import Shard
@@ -90,7 +90,7 @@ def find_shrinks_without_room(observation: Observation) -> frozenset[str]:
     ]
     blocked = set()
     for name in pinned:
-        own = [copy for copy in waiting if copy.index.endswith(f"-{name}")]
+        own = [copy for copy in waiting if is_named_after(copy.index, name)]
         if len([*_iter_placements(observation, own)]) < len(own):
             blocked.add(name)
     return frozenset(blocked)

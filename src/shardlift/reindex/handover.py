@@ -15,6 +15,7 @@ from shardlift.messages.quoting import request
 from shardlift.model import IndexBody
 from shardlift.model.changes import ClusterChange
 from shardlift.model.cluster_objects import ILM_POLICY, INDEXING_COMPLETE, ORIGINATION_DATE, PolicyStep
+from shardlift.model.lifecycle import is_named_after
 from shardlift.model.reindexing import PolicyHandover
 from shardlift.planning.reindex.marker import get_rebuild_marker
 from shardlift.planning.reindex.policies import is_replacing_index
@@ -111,7 +112,7 @@ async def _correct_inherited_date(requests: RebuildRequests, name: str, date_ms:
         return
     objects = await requests.retry(requests.engine.objects.read_metadata)
     for other, links in objects.indices.items():
-        if other.endswith(f"-{name}") and links.settings.get(ORIGINATION_DATE) == _FUTURE_MS:
+        if is_named_after(other, name) and links.settings.get(ORIGINATION_DATE) == _FUTURE_MS:
             await requests.put_settings(other, {ORIGINATION_DATE: date_ms})
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import timedelta
 
 import structlog
 
@@ -211,9 +211,8 @@ async def _explain_refusal(ctx: JobContext, job: Job, image: Image, plan: Reinde
 
 def _wait_for_policy_first(ctx: JobContext, job: Job, blocked: Wait, detail: str) -> Wait:
     """Return an ordinary wait while ILM works on old indices, and `blocked` once that has taken too long."""
-    now = ctx.get_time_from_now(0)
-    since = str((job.waits and job.waits.evidence.get(_POLICY_WAIT_START)) or now.isoformat())
-    if now - datetime.fromisoformat(since) >= _POLICY_WAIT_MAX:
+    since, duration = ctx.measure_wait(job, _POLICY_WAIT_START)
+    if duration >= _POLICY_WAIT_MAX:
         return replace(blocked, evidence={**blocked.evidence, _POLICY_WAIT_START: since})
     reason = f"ILM to finish its work on an index that must be rebuilt: {detail}"
     return Wait(WaitKind.OTHER, reason, {_POLICY_WAIT_START: since}, ctx.get_time_from_now(RETRY_DELAY_S))

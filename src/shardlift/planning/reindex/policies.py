@@ -21,6 +21,7 @@ from shardlift.model.cluster_objects import (
     PolicyStep,
 )
 from shardlift.model.finding import FindingTag
+from shardlift.model.lifecycle import is_named_after
 from shardlift.model.reindexing import PolicyHandover
 from shardlift.planning.lifecycle_dates import find_policy_start_ms, has_rollover_ahead, parse_ms, predict_deletion_ms
 from shardlift.planning.reindex.copy_evidence import CopyObstacle
@@ -58,7 +59,7 @@ def is_replacing_index(step: PolicyStep | None) -> bool:
 
 
 def find_unfinished_replacements(names: Iterable[str], objects: ClusterObjects) -> dict[str, CopyObstacle]:
-    """Return the indices that ILM is still making out of others. It names each after its source, with a prefix."""
+    """Return the indices that ILM is still making out of others."""
     sources = [name for name, links in objects.indices.items() if is_replacing_index(links.policy_step)]
     tag = None if objects.is_ilm_stopped else FindingTag.PASSES_BY_ITSELF
     return {
@@ -67,7 +68,7 @@ def find_unfinished_replacements(names: Iterable[str], objects: ClusterObjects) 
         )
         for name in names
         for source in sources
-        if name.endswith(f"-{source}")
+        if is_named_after(name, source)
     }
 
 

@@ -15,6 +15,7 @@ from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name
 from shardlift.model import Finding, IndexBody
 from shardlift.model.cluster_objects import ILM_POLICY, ROLLOVER_ALIAS, ClusterObjects, IndexLinks
+from shardlift.model.lifecycle import is_named_after
 from shardlift.planning.lifecycle_dates import has_rollover_ahead
 from shardlift.planning.reindex.names import get_original_name, is_rebuilt_name
 from shardlift.planning.reindex.templates import MatchingTemplate, find_templates
@@ -105,7 +106,7 @@ class SeriesCheck:
     def _is_write_index(self, index: IndexBody, alias: str) -> bool:
         if alias == get_original_name(index.name):  # an earlier rebuild has added it
             return False
-        if index.name.endswith(f"-{alias}") and _ENGINE_COUNTER.fullmatch(_split_counter(alias)[1]):
+        if is_named_after(index.name, alias) and _ENGINE_COUNTER.fullmatch(_split_counter(alias)[1]):
             return False  # ILM has given it the name of the index that it has replaced, as after a shrink
         is_alone = self._members.get(alias, {}).keys() <= {index.name}
         return index.aliases[alias].get("is_write_index", is_alone) is True
