@@ -118,7 +118,7 @@ async def _create_index(requests: RebuildRequests, old: IndexBody, definition: I
             status=error.status,
             remedy=advise(
                 "fix that and try again, or reindex it into an index with a corrected definition; "
-                "`shardlift docs paths#old-indices` shows how, and when a write block is enough"
+                "`shardlift docs rebuilds#alternatives` shows how, and when a write block is enough"
             ),
         ) from error
     created = await requests.fetch_index(definition.name)

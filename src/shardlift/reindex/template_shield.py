@@ -82,7 +82,7 @@ async def require_requested_definition(
     objects = await requests.retry(requests.engine.objects.read_metadata)
     names = [quote_name(template.name) for template in find_templates(objects, created.name) if template.name != SHIELD]
     cause = f"the index template {format_names(names)}" if names else "the engine or a plugin"
-    manual = advise("reindex it manually, as `shardlift docs paths#old-indices` describes")
+    manual = advise("reindex it manually, as `shardlift docs rebuilds#alternatives` describes")
     raise RefusedError(
         f"Shardlift cannot rebuild {old}, which is unchanged: in its copy, {cause} changes {format_names(differences)}",
         remedy=f"change the template's index patterns so that they do not match {created.name}, and try again; or "

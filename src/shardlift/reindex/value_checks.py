@@ -38,7 +38,7 @@ async def require_same_values(requests: RebuildRequests, old: IndexBody, new: st
     if difference is not None:
         raise RefusedError(
             f"the copy of {old.name} has indexed different values: {difference}; {old.name} was not deleted",
-            remedy=advise("reindex it manually, as `shardlift docs paths#indexed-values` describes"),
+            remedy=advise("reindex it manually, as `shardlift docs rebuilds#alternatives` describes"),
         )
 
 

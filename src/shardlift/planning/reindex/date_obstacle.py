@@ -38,7 +38,7 @@ def find_date_obstacle(old: IndexBody, manual: ManualRebuild | None) -> Finding 
     if manual is None:
         remedy = advise(
             "reindex it manually with a java.time pattern, such as {}, and compare the dates before you replace it; "
-            "`shardlift docs paths#date-patterns` shows how",
+            "`shardlift docs rebuilds#date-patterns` shows how",
             quote_name(translate_joda_format(inexact[0][1])),
         )
     else:
@@ -66,7 +66,7 @@ def _advise_manual_rebuild(old: IndexBody, manual: ManualRebuild, names: Collect
     )
     return advise(
         "copy it with the closest pattern, and compare the dates: {}. Only if both indices have the same numbers{}, "
-        "{}, which deletes the original{}. If they differ, see `shardlift docs paths#date-patterns`",
+        "{}, which deletes the original{}. If they differ, see `shardlift docs rebuilds#date-patterns`",
         join_remedies(", then ", preparation),
         f", and your queries on {format_names(unchecked)} find the same documents" if unchecked else "",
         request("POST _aliases", body={"actions": [{"remove_index": {"index": old.name}}, *added]}),

@@ -145,7 +145,7 @@ def index_compatible(rule_input: RuleInput) -> Iterator[Finding]:
 
     A single index that is too old prevents all upgraded nodes from joining. An unreadable `index.version.created` also
     blocks. The rule runs again before each node, because restoring a snapshot can bring back an old index. See
-    `shardlift docs paths#old-indices` for the remedies. In an upgrade path, it warns about each index that Shardlift
+    `shardlift docs rebuilds` for the remedies. In an upgrade path, it warns about each index that Shardlift
     cannot rebuild between the hops, and about Elasticsearch roles that do not cover a rebuilt index. It also
     names each index that the target version opens only for reading, such as a closed index from Elasticsearch 7 on 9.
     """
