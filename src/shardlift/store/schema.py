@@ -12,7 +12,7 @@ _MIGRATIONS = Path(__file__).parent / "migrations"
 # Alembic keeps global state, so only one thread can use it at a time.
 _MIGRATING = threading.Lock()
 # The schema of the first release. Only development builds wrote earlier ones.
-_FIRST_RELEASED_REVISION = "0025"
+_FIRST_RELEASED_REVISION = "0030"
 _log = structlog.get_logger(__name__)
 
 
@@ -30,7 +30,7 @@ def warn_about_development_build(old_revision: str) -> None:
     if "" < old_revision < _FIRST_RELEASED_REVISION:
         _log.warning(
             "update_needs_manual_steps",
-            reason="the database is from a development build",
+            reason="the database is from a development build, and such builds could lose data in an index rebuild",
             remedy=f"follow the steps for schema {old_revision} in `shardlift docs development-builds`",
         )
 

@@ -9,6 +9,7 @@ import pytest
 from sqlalchemy import NullPool, create_engine
 from structlog.testing import capture_logs
 
+from shardlift.manual import load_manual_pages
 from shardlift.store import postgresql, schema
 from tests.support.databases.old_state_dirs import unpack_state_dir
 from tests.support.databases.postgresql import get_shared_server
@@ -16,7 +17,16 @@ from tests.support.databases.postgresql import get_shared_server
 pytestmark = pytest.mark.slow
 
 PAGE = "development-builds"
-SCHEMAS = {"55dc6a5": "0007", "5a164b9": "0016", "3e474f9c": "0017", "1f3a1b29": "0022", "46806acb": "0023"}
+SCHEMAS = {
+    "55dc6a5": "0007",
+    "5a164b9": "0016",
+    "3e474f9c": "0017",
+    "1f3a1b29": "0022",
+    "46806acb": "0023",
+    "d123409e": "0025",
+    "3c2dd91d": "0025",
+    "eb35e7c6": "0028",
+}
 
 
 def list_reported_schemas(output: object) -> list[str]:
@@ -32,10 +42,16 @@ def test_sqlite_migration_refers_to_steps_once(shardlift, fast_home: Path, commi
     assert PAGE not in shardlift("project", "list")[2]
 
 
-@pytest.mark.parametrize("commit", [None, "d123409e", "3c2dd91d", "eb35e7c6"])
-def test_new_database_and_released_schema_get_no_warning(shardlift, fast_home: Path, commit: str | None) -> None:
-    if commit:
-        unpack_state_dir(commit, fast_home)
+def test_every_schema_with_manual_steps_gets_the_warning() -> None:
+    revisions = re.findall(r"schema (\d{4})", load_manual_pages()[PAGE])
+    with capture_logs() as logs:
+        for revision in revisions:
+            schema.warn_about_development_build(revision)
+    assert "0028" in revisions
+    assert list_reported_schemas(logs) == revisions
+
+
+def test_new_database_gets_no_warning(shardlift, fast_home: Path) -> None:
     code, _, err = shardlift("project", "list")
     assert (code, PAGE in err) == (0, False)
 
@@ -49,7 +65,7 @@ def test_restored_backup_refers_to_steps(shardlift, fast_home: Path, tmp_path: P
     assert (code, list_reported_schemas(err)) == (0, ["0023"])
 
 
-@pytest.mark.parametrize(("revision", "expected"), [(None, []), ("0017", ["0017"]), ("0024", ["0024"]), ("0025", [])])
+@pytest.mark.parametrize(("revision", "expected"), [(None, []), ("0017", ["0017"]), ("0029", ["0029"]), ("0030", [])])
 def test_postgresql_migration_refers_to_steps_once(revision: str | None, expected: list[str]) -> None:
     url = get_shared_server().create_database("template0")
     if revision:
