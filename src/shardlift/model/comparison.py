@@ -240,7 +240,7 @@ class Difference:
     `lines`: their line numbers in the operator's query file.
     `shape`, `old`, `new`: an example query and its two responses, with values removed.
     `scoring`: whether the difference concerns scores and the resulting order.
-    `sources`: the number of queries, by source. It is empty in records written by Shardlift at commit 1f3a1b29.
+    `sources`: the number of queries, by source. It is empty if the stored record does not have this field.
     """
 
     change: Change
