@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import signal
+from collections.abc import Callable
 from pathlib import Path
+
+import psycopg
 
 from shardlift.backends.composite import open_home_service
 from shardlift.config.settings import Settings
@@ -16,10 +19,34 @@ from tests.support.databases.postgresql import run_postgres_server
 _LATE_S = 9
 
 
-async def wait_for_late_renewal(worker: Worker, late_before: int) -> None:
+async def interrupt(worker: Worker, url: str, pause: Callable[[], None], resume: Callable[[], None]) -> None:
+    """Pause the worker between two transactions until its lease has expired, and wait for the late renewal.
+
+    PostgreSQL ends a write transaction that is idle for 4 s. The worker then claims a new epoch, as after a crash.
+    """
+    async with asyncio.timeout(60):
+        pause()
+        while await has_open_transaction(url):
+            resume()
+            await asyncio.sleep(0.3)
+            pause()
+    late_before = count_late_renewals(worker)
+    await asyncio.sleep(_LATE_S)
+    resume()
     async with asyncio.timeout(60):
         while count_late_renewals(worker) == late_before:  # noqa: ASYNC110
             await asyncio.sleep(0.2)
+
+
+async def has_open_transaction(url: str) -> bool:
+    """Return whether another session is in a transaction, once the statements on their way have arrived."""
+    await asyncio.sleep(1)
+    async with await psycopg.AsyncConnection.connect(url, autocommit=True) as connection:
+        sessions = await connection.execute(
+            "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND backend_type = 'client backend' "
+            "AND pid <> pg_backend_pid() AND xact_start IS NOT NULL"
+        )
+        return await sessions.fetchone() is not None
 
 
 def count_late_renewals(worker: Worker) -> int:
@@ -43,17 +70,8 @@ async def test_frozen_or_disconnected_worker_keeps_lease_epoch(fast_home: Path) 
                     task = await service.wait_for_task_change(task.id, task.revision, 5)
             before = load_worker_log(workers.url)
 
-            late = count_late_renewals(worker)
-            worker.freeze()
-            await asyncio.sleep(_LATE_S)
-            worker.send_signal(signal.SIGCONT)
-            await wait_for_late_renewal(worker, late)
-
-            late = count_late_renewals(worker)
-            worker.relay.block_traffic()
-            await asyncio.sleep(_LATE_S)
-            worker.relay.resume_traffic()
-            await wait_for_late_renewal(worker, late)
+            await interrupt(worker, workers.url, worker.freeze, lambda: worker.send_signal(signal.SIGCONT))
+            await interrupt(worker, workers.url, worker.relay.block_traffic, worker.relay.resume_traffic)
             assert load_worker_log(workers.url) == before, (
                 "the epoch has not changed, and no sub-step has started again"
             )

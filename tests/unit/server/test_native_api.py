@@ -55,6 +55,8 @@ async def create_task_in_progress(world: ApiProject) -> tuple[Task, datetime]:
 
 async def test_cluster_detail_includes_live_node_status(world: ApiProject) -> None:
     await world.service.backend.get_driver("sim").stop(world.cluster.nodes[1], timeout_s=60)
+    # A response waits only briefly for the first reading, and would otherwise have the summary `unknown`.
+    await world.service.monitor.read(world.cluster, timeout_s=60)
     body = (await world.call("GET", make_cluster_path(world), token=True)).json()
     assert body["cluster_id"] == world.cluster.id
     states = [(node["pid"] is not None, node["version"], node["answers"]) for node in body["nodes"]]
