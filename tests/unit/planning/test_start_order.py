@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -117,7 +119,21 @@ def test_runbook_starts_the_node_first_and_waits_for_it(wording):
     assert [action.until for action in starts] == wording
 
 
-def test_manual_instructions_name_all_first_nodes(wording):
+@pytest.mark.parametrize("first", [[], ["h1"], ["h1", "h2"]])
+@pytest.mark.parametrize(
+    "describe",
+    [
+        partial(describe_full_restart_upgrade, None, NEW),
+        partial(describe_manual_restart, None, Policy(downtime=True)),
+        partial(describe_manual_restart, None, Policy(downtime=True, reboot=True)),
+    ],
+    ids=["upgrade", "restart", "reboot"],
+)
+def test_manual_instructions_name_all_first_nodes(describe, first):
+    assert re.findall(r"\bh\d\b", describe(first)) == first
+
+
+def test_manual_instructions_explain_the_order(wording):
     assert describe_full_restart_upgrade(None, NEW, ["h1"]) == wording
     assert describe_manual_restart(None, Policy(downtime=True), ["h1", "h2"]) == wording
     assert describe_manual_restart(None, Policy(downtime=True, reboot=True), ["h1"]) == wording
