@@ -39,7 +39,11 @@ class UpgradePeriodRecorder:
     _started_at_s: float = field(init=False)
 
     def __post_init__(self) -> None:
-        self._started_at, self._started_at_s = self._context.clock.now(), self._context.clock.elapsed_s()
+        self._started_at, self._started_at_s = self._context.clock.now(), self._read_elapsed_s()
+
+    def _read_elapsed_s(self) -> float:
+        """Read this process's clock, because that of a simulated cluster runs faster than the times of snapshots."""
+        return self._context.journal.lease.clock.elapsed_s()
 
     async def record_earlier_upgrade(self) -> None:
         """Record the period of nodes that were upgraded without a task, before this one restarts them.
@@ -75,7 +79,7 @@ class UpgradePeriodRecorder:
         """Close the open periods if all nodes run the same version again."""
         context = self._context
         # If the clock was set back during this run, the snapshots from before that moment must stay in the period.
-        duration = timedelta(seconds=context.clock.elapsed_s() - self._started_at_s)
+        duration = timedelta(seconds=self._read_elapsed_s() - self._started_at_s)
         at = max(context.clock.now(), self._started_at + duration)
         if (succeeded and self._task.kind in IMAGE_CHANGING_KINDS) or await self._have_nodes_same_version():
             await context.journal.update_upgrade_periods(lambda periods: end_periods(periods, at))

@@ -89,6 +89,11 @@ def test_exit_code_is_nonzero_only_if_repository_verification_fails(books, fast_
     assert (code, report["snapshots"]["failed_repositories"]) == (0, ["shardlift"])
 
 
+def test_snapshot_right_after_a_simulated_upgrade_is_not_marked(books) -> None:
+    assert books("upgrade", "books", "--to", "opensearch:3.4.0", "--watch")[0] == 0
+    assert books("snapshot", "create", "books", "--json")[1]["required_version"] == ""
+
+
 def test_snapshot_of_mixed_cluster_is_marked(books) -> None:
     assert books("snapshot", "create", "books", "--name", "before")[0] == 0
     assert "needs" not in books("snapshot", "list", "books")[1]
