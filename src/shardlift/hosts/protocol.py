@@ -481,8 +481,19 @@ class Provisioner(Driver):
         """Return (address, HTTP port, transport port) for each new node. No address is in `taken`."""
 
     @abstractmethod
-    async def create_node(self, node: Node, image: Image, *, seeds: tuple[Node, ...], heap_mib: int) -> None:
-        """Create the node's files: configuration, data, logs, engine link. `seeds` are all nodes of its cluster."""
+    async def create_node(
+        self,
+        node: Node,
+        image: Image,
+        *,
+        seeds: tuple[Node, ...],
+        heap_mib: int,
+        attributes: Mapping[str, str] | None = None,
+    ) -> None:
+        """Create the node's files: configuration, data, logs, engine link.
+
+        `seeds` are all nodes of its cluster. `attributes` are node attributes, which never override its zone.
+        """
 
     @abstractmethod
     async def transfer_data(self, source: Node, target: Node, *, task_id: str) -> bool:

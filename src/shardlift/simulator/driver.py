@@ -63,7 +63,15 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
         free = (f"127.77.0.{last}" for last in range(2, 255) if f"127.77.0.{last}" not in taken)
         return tuple((next(free), 9200, 9300) for _ in range(count))
 
-    async def create_node(self, node: Node, image: Image, *, seeds: tuple[Node, ...], heap_mib: int) -> None:
+    async def create_node(
+        self,
+        node: Node,
+        image: Image,
+        *,
+        seeds: tuple[Node, ...],
+        heap_mib: int,
+        attributes: Mapping[str, str] | None = None,
+    ) -> None:
         world = self._get_world(node)
         world.advance()
         simulated = world.nodes.get(node.name)
@@ -73,6 +81,9 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
             simulated = build_extra_node(world, node, image)
             async with self._simulate_host_change("create", node):
                 world.nodes[node.name] = simulated
+                world.attributes[node.name] = {
+                    name: value for name, value in (attributes or {}).items() if name != world.zone_attribute
+                }
         elif not simulated.extra:
             simulated.image_id = image.id
 
@@ -323,6 +334,7 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
         if simulated.extra:
             async with self._simulate_host_change("delete", node):
                 del world.nodes[node.name]
+                world.attributes.pop(node.name, None)
 
     def _get_world(self, node: Node) -> SimWorld:
         return self._world

@@ -117,6 +117,18 @@ async def test_zone_awareness_adds_one_spare_node_per_zone(lab: SimulationLab) -
 
 
 @pytest.mark.slow
+async def test_spare_node_gets_the_attributes_that_allocation_filters_require(lab: SimulationLab) -> None:
+    warm = lab.cluster.nodes[1].name
+    lab.world.attributes[warm] = {"box_type": "warm"}
+    lab.world.create_index(IndexSpec("old", 1, 0, MIB, settings={"index.routing.allocation.require.box_type": "warm"}))
+    await lab.clock.sleep(60)
+    task = await lab.submit_upgrade(Strategy.SURGE)
+    await lab.run_tasks()
+    await assert_upgraded_without_spares(lab, task)
+    assert [copy.node for copy in lab.world.copies if copy.index == "old"] == [warm]
+
+
+@pytest.mark.slow
 async def test_surge_preserves_new_index_without_replicas(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade(Strategy.SURGE)
     last = task.plan.nodes[-1]

@@ -231,6 +231,14 @@ async def test_missing_data_directory_is_recreated(host: FakeLocalHost) -> None:
     assert not list(host.root.glob("data.*"))
 
 
+async def test_spare_node_gets_attributes_but_keeps_its_own_zone(host: FakeLocalHost) -> None:
+    spare = replace(host.node, name="spare", zone="zone-b")
+    attributes = {"box_type": "warm", "zone": "zone-a"}
+    await host.driver.create_node(spare, host.target, seeds=(host.node,), heap_mib=256, attributes=attributes)
+    lines = (host.root.parent / "spare" / "config" / "opensearch.yml").read_text().splitlines()
+    assert [line for line in lines if "node.attr" in line] == ['node.attr.box_type: "warm"', 'node.attr.zone: "zone-b"']
+
+
 async def test_data_transfer_from_spare_node_is_idempotent(host: FakeLocalHost, wording) -> None:
     spare = replace(host.node, name="spare")
     await host.create_node()

@@ -28,6 +28,7 @@ from shardlift.execution.undo_log import VOTING, UndoLog
 from shardlift.hosts.guards import StopGuard
 from shardlift.messages.formatting import pluralize
 from shardlift.model import EXCLUDE_ID, Health, InstanceType, Node
+from shardlift.planning.allocation.limits import select_custom_attributes
 from shardlift.planning.plan.spare_nodes import choose_spare_roles, needs_master_eligible_spare
 from shardlift.planning.plan.temporary_master import get_temporary_master_roles
 from shardlift.planning.roles import is_data_node
@@ -59,10 +60,19 @@ async def ensure_spare_node(ctx: StepContext, name: str) -> Node:
     if spare is None:
         spare = await _register_spare(ctx, name)
     if await ctx.hosts.find_process(spare) is None:  # never touch the files of a running node
+        attributes = {} if ctx.plan.has_temporary_master else await _fetch_attributes(ctx)
         ctx.check_lease()
-        await ctx.provisioner.create_node(spare, ctx.image, seeds=ctx.cluster.nodes, heap_mib=ctx.cluster.heap_mib)
+        await ctx.provisioner.create_node(
+            spare, ctx.image, seeds=ctx.cluster.nodes, heap_mib=ctx.cluster.heap_mib, attributes=attributes
+        )
     await _start_spare(ctx, spare)
     return spare
+
+
+async def _fetch_attributes(ctx: StepContext) -> Mapping[str, str]:
+    """Return the node's attributes. With them, its spare node meets the same allocation filters, and no others."""
+    member = (await ctx.engine.fetch_members()).details.get(ctx.node.name)
+    return {} if member is None else select_custom_attributes(member)
 
 
 async def take_over_spare_node_data(ctx: StepContext) -> None:

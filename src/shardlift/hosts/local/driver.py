@@ -88,7 +88,15 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
 
     # Node lifecycle
 
-    async def create_node(self, node: Node, image: Image, *, seeds: tuple[Node, ...], heap_mib: int) -> None:
+    async def create_node(
+        self,
+        node: Node,
+        image: Image,
+        *,
+        seeds: tuple[Node, ...],
+        heap_mib: int,
+        attributes: Mapping[str, str] | None = None,
+    ) -> None:
         def create_files(paths: NodePaths) -> None:
             make_dirs(paths.run)
             for directory in (paths.data, paths.logs, paths.tmp):
@@ -103,7 +111,7 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
                     initial_config.render_defaults(engine, paths, self._select_java(image, user), heap_mib), paths
                 )
                 (fresh / get_settings_filename(image.engine)).write_text(
-                    initial_config.render_yml(engine, node, seeds, paths), "utf-8"
+                    initial_config.render_yml(engine, node, seeds, paths, attributes or {}), "utf-8"
                 )
                 write_json(fresh / MARKER, {"image": image.id})
                 flush_tree(fresh)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shutil
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from shardlift.config.state_dir import flush_tree, rename_durably, validate_path_component
@@ -70,7 +70,9 @@ def _render_jvm_options(text: str, paths: NodePaths, jvm: Jvm, heap_mib: int) ->
     return "\n".join([*lines, "", f"-Xms{heap_mib}m", f"-Xmx{heap_mib}m", ""])
 
 
-def render_yml(image: UnpackedImage, node: Node, seeds: Sequence[Node], paths: NodePaths) -> str:
+def render_yml(
+    image: UnpackedImage, node: Node, seeds: Sequence[Node], paths: NodePaths, attributes: Mapping[str, str]
+) -> str:
     """Render the node's settings file for the image's version. The initial master nodes are passed at startup."""
     release = get_image_release(image)
     managers = [seed for seed in seeds if not seed.roles or _MANAGERS & set(seed.roles)]
@@ -79,6 +81,7 @@ def render_yml(image: UnpackedImage, node: Node, seeds: Sequence[Node], paths: N
     settings: dict[str, object] = {
         "cluster.name": node.cluster_id,
         "node.name": node.name,
+        **{f"node.attr.{name}": value for name, value in attributes.items()},
         ZONE: node.zone,
         "path.data": str(paths.data),
         "path.logs": str(paths.logs),

@@ -41,6 +41,11 @@ def parse_list_setting(text: str | None) -> tuple[str, ...]:
     return tuple(item for item in map(str.strip, (text or "").split(",")) if item)
 
 
+def select_custom_attributes(node: ObservedNode) -> dict[str, str]:
+    """Return the attributes that an operator has set with `node.attr.*`."""
+    return {name: value for name, value in node.attributes.items() if not name.startswith(_BUILT_IN_ATTRIBUTES)}
+
+
 def detect_zone_attribute(
     settings: ClusterSettings, members: Collection[ObservedNode] = (), known: Iterable[Node] = ()
 ) -> str:
@@ -70,8 +75,6 @@ def _guess_zone_attribute(settings: ClusterSettings, members: Collection[Observe
             (name for name in aware if settings.get_effective_value(get_forced_awareness_key(name)) is not None),
             aware[0],
         )
-    attributes = {
-        pair for node in members for pair in node.attributes.items() if not pair[0].startswith(_BUILT_IN_ATTRIBUTES)
-    }
+    attributes = {pair for node in members for pair in select_custom_attributes(node).items()}
     places = {name for name, _ in attributes} - {name for name, value in attributes if value in _TIERS}
     return places.pop() if len(places) == 1 and not aware else DEFAULT_ZONE_ATTRIBUTE

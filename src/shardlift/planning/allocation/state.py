@@ -238,9 +238,13 @@ class AllocationState:
 
     def change_zone(self, node: AllocationNode, zone: str) -> None:
         """Assign a stopped node to the zone in which it will rejoin."""
-        node.attributes = {**node.attributes, self.zone_attribute: zone}
-        node.location = tuple(node.attributes.get(name) for name in self.attributes)
+        self.set_attributes(node, {**node.attributes, self.zone_attribute: zone})
         node.joining = True
+
+    def set_attributes(self, node: AllocationNode, attributes: Mapping[str, str]) -> None:
+        """Replace the attributes of a node that is not running."""
+        node.attributes = attributes
+        node.location = tuple(attributes.get(name) for name in self.attributes)
 
     def count_zones(self) -> None:
         """Count the values of each awareness attribute among the cluster's data nodes, including forced values."""

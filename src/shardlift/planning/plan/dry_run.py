@@ -29,13 +29,14 @@ from shardlift.planning.allocation.evacuation import (
     simulate_node_rejoin,
     simulate_node_stop,
 )
+from shardlift.planning.allocation.limits import select_custom_attributes
 from shardlift.planning.allocation.node_selector import NodeSelector
 from shardlift.planning.allocation.state import AllocationCopy, AllocationNode, AllocationState, build_allocation_state
 from shardlift.planning.estimates.final_balancing import estimate_final_rebalancing
 from shardlift.planning.plan.canary import report_single_copy_indices
 from shardlift.planning.plan.full_restart import forecast_full_restart
 from shardlift.planning.plan.planner import build_draft_plan, plan_upgrade
-from shardlift.planning.plan.spare_nodes import build_spare_nodes
+from shardlift.planning.plan.spare_nodes import build_spare_nodes, find_first_nodes
 from shardlift.planning.rules.availability import find_single_copy_shards
 from shardlift.planning.rules.full_restart import add_full_restart_remedy
 from shardlift.planning.rules.placement import list_overreplicated_indices
@@ -104,6 +105,10 @@ def simulate_plan(rule_input: RuleInput, plan: Plan, on_move: Callable[[Move], N
     state = build_allocation_state(
         observation, (*rule_input.cluster.nodes, *build_spare_nodes(plan, rule_input)), release
     )
+    for name, first in find_first_nodes(plan).items():
+        spare, member = state.nodes[name], observation.find_node(first)
+        if member is not None and not spare.present:
+            state.set_attributes(spare, {**select_custom_attributes(member), **spare.attributes})
     return _PlanSimulation(state, plan, on_move, _make_evacuation_filter(rule_input)).run(
         rule_input.observation.settings
     )

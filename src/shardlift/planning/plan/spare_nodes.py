@@ -67,16 +67,23 @@ def choose_spare_roles(first: Node, *, votes: bool) -> tuple[str, ...]:
     return tuple(role for role in first.roles if role not in _MASTERS) or ("data", "ingest")
 
 
+def find_first_nodes(plan: Plan) -> dict[str, str]:
+    """Return for each spare data node the first node that it stands in for, whose roles and attributes it gets."""
+    first: dict[str, str] = {}
+    for planned in plan.nodes:
+        if planned.spare is not None and not planned.has_temporary_master:
+            first.setdefault(planned.spare, planned.name)
+    return first
+
+
 def build_spare_nodes(plan: Plan, rule_input: RuleInput) -> tuple[Node, ...]:
     """Build the plan's spare data nodes for use in the dry run. They have no address yet."""
-    nodes = {node.name: node for node in rule_input.cluster.nodes}
-    spares: dict[str, Node] = {}
-    for planned in plan.nodes:
-        if planned.spare is not None and planned.spare not in spares and not planned.has_temporary_master:
-            first = nodes[planned.name]
-            roles = choose_spare_roles(first, votes=needs_master_eligible_spare(rule_input))
-            spares[planned.spare] = replace(first, id="", name=planned.spare, roles=roles, address="")
-    return tuple(spares.values())
+    spares = []
+    for spare, name in find_first_nodes(plan).items():
+        first = rule_input.cluster.get_node(name)
+        roles = choose_spare_roles(first, votes=needs_master_eligible_spare(rule_input))
+        spares.append(replace(first, id="", name=spare, roles=roles, address=""))
+    return tuple(spares)
 
 
 def _make_spare_name(node: Node, rule_input: RuleInput, *, aware: bool) -> str:
