@@ -206,6 +206,7 @@ async def test_index_created_just_before_the_stop_gets_its_replica_first(lab: Si
         lab.world.create_index(IndexSpec("logs-2", 6, 1, MIB, {ILM_POLICY: "idle"}))
 
     await lab.finish_upgrade(task, trigger_once(StepEvent("begun", task.total[0], SubStep.NODE_SHUTDOWN), roll_over))
+    assert "logs-2" in lab.world.indices, "the rollover has happened"
 
 
 @pytest.mark.slow

@@ -68,7 +68,7 @@ def choose_spare_roles(first: Node, *, votes: bool) -> tuple[str, ...]:
 
 
 def find_first_nodes(plan: Plan) -> dict[str, str]:
-    """Return for each spare data node the first node that it stands in for, whose roles and attributes it gets."""
+    """Map each spare data node to the first node whose shards it receives. It gets that node's roles and attributes."""
     first: dict[str, str] = {}
     for planned in plan.nodes:
         if planned.spare is not None and not planned.has_temporary_master:
