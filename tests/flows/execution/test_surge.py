@@ -129,6 +129,30 @@ async def test_spare_node_gets_the_attributes_that_allocation_filters_require(la
 
 
 @pytest.mark.slow
+async def test_spare_node_is_not_created_until_its_node_reports_its_attributes(lab: SimulationLab) -> None:
+    task = await lab.submit_upgrade(Strategy.SURGE)
+    first = task.plan.nodes[0]
+    lab.world.attributes[first.name] = {"box_type": "warm"}
+
+    def crash(when: str, what: str, _where: str) -> None:
+        if (when, what) == ("before", "host.create"):
+            raise Crash
+
+    lab.fault = crash
+    with pytest.raises(Crash):
+        await lab.run_tasks()
+    lab.fault = lambda *_: None
+    slow_down = trigger_once(StepEvent("begun", first.name, 0), lambda: lab.world.ailments.slow.add(first.name))
+    async with lab.run_tasks_in_background(slow_down) as driving:
+        await lab.wait_until_blocked(task, WaitKind.OTHER, where=lambda wait: first.name in wait.reason)
+        lab.world.ailments.slow.clear()
+        while not lab.spares:
+            await lab.clock.sleep(1)
+        assert lab.world.attributes[first.spare] == {"box_type": "warm"}
+        assert (await driving).status is TaskStatus.SUCCESS
+
+
+@pytest.mark.slow
 async def test_surge_preserves_new_index_without_replicas(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade(Strategy.SURGE)
     last = task.plan.nodes[-1]
@@ -162,6 +186,54 @@ async def test_dead_spare_node_with_last_shard_copies_is_restarted(lab: Simulati
     assert lab.spares == []
     assert lab.world.count_lost_writes() == {}
     assert all(copy.node is not None for copy in lab.world.copies)
+
+
+@pytest.mark.slow
+@pytest.mark.lab(replicas=0, shards=6)
+@pytest.mark.parametrize(
+    ("at", "step"),
+    [
+        (0, SubStep.SAFETY_CHECK),
+        (0, SubStep.NODE_SHUTDOWN),
+        (1, SubStep.NODE_REPLACEMENT),
+        (1, SubStep.TASK_STATUS_UPDATE),
+        (2, SubStep.CLUSTER_REJOIN),
+    ],
+)
+async def test_task_restarts_spare_node_that_dies_with_last_copies(lab: SimulationLab, at: int, step: SubStep) -> None:
+    task = await lab.submit_upgrade(Strategy.SURGE)
+    event = StepEvent("begun", task.total[at], step)
+    await lab.run_tasks(trigger_once(event, lambda: lab.world.kill_node(*lab.spares)))
+    await lab.assert_success(task.id)
+
+
+@pytest.mark.slow
+@pytest.mark.lab(nodes=2)
+async def test_task_restarts_spare_node_that_dies_while_its_vote_is_needed(lab: SimulationLab) -> None:
+    task = await lab.submit_upgrade(Strategy.SURGE)
+    event = StepEvent("begun", task.total[0], SubStep.NODE_REPLACEMENT)
+    await lab.run_tasks(trigger_once(event, lambda: lab.world.kill_node(*lab.spares)))
+    await lab.assert_success(task.id)
+
+
+@pytest.mark.slow
+@pytest.mark.lab(replicas=0, shards=6)
+async def test_failed_task_restarts_spare_node_that_died_during_the_sub_step(lab: SimulationLab) -> None:
+    task = await lab.submit_upgrade(Strategy.SURGE)
+    lab.world.nodes[task.total[0]].starts = False
+
+    def kill_spare() -> str:
+        lab.world.kill_node(*lab.spares)
+        return "the spare node dies"
+
+    event = StepEvent("begun", task.total[0], SubStep.NODE_START)
+    failed = await lab.run_tasks(trigger_once(event, lambda: lab.world.schedule_callback(0.5, kill_spare)))
+    assert failed.status is TaskStatus.FAILED
+    assert all(copy.is_active for copy in lab.world.copies)
+    lab.world.repair()
+    await lab.service.retry(task.id)
+    await lab.run_tasks()
+    await lab.assert_success(task.id)
 
 
 @pytest.mark.slow

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 
 from shardlift.errors import EngineError
@@ -38,6 +39,7 @@ from shardlift.store.journal import TaskControlState
 
 _LEAVE_TIMEOUT_S = 60.0
 _HANDOVER_TIMEOUT_S = 60.0
+_RECOVERY_TIMEOUT_S = 60.0
 
 
 async def add_temporary_master(ctx: StepContext) -> None:
@@ -70,9 +72,30 @@ async def ensure_spare_node(ctx: StepContext, name: str) -> Node:
 
 
 async def _fetch_attributes(ctx: StepContext) -> Mapping[str, str]:
-    """Return the node's attributes. With them, its spare node meets the same allocation filters, and no others."""
-    member = (await ctx.engine.fetch_members()).details.get(ctx.node.name)
+    """Return the node's attributes. With them, its spare node meets the same allocation filters, and no others.
+
+    Raises UnresponsiveMemberError, because the spare node keeps the configuration with which it is created.
+    """
+    member = await ctx.engine.fetch_node(ctx.node.name)
     return {} if member is None else select_custom_attributes(member)
+
+
+async def restart_dead_spare(ctx: StepContext) -> None:
+    """Start the node's spare node again if it has died, and the cluster is red or has no master without it.
+
+    No service manager watches a spare node, and operators have no command that starts one. Raises StepFailedError.
+    """
+    spare = None if ctx.plan.spare is None else await find_spare_node(ctx, ctx.plan.spare)
+    if spare is None or await ctx.hosts.find_process(spare) is not None:
+        return
+    with suppress(EngineError):  # the cluster may have lost its master
+        await _wait_for_spare_to_leave(ctx, spare)
+        if (await ctx.engine.fetch_health()).status is not Health.RED:
+            return
+    await _start_spare(ctx, spare)
+    async for _ in ctx.poll_until_timeout(_RECOVERY_TIMEOUT_S):  # the sub-step reports a cluster that stays red
+        if (await ctx.engine.fetch_health()).status is not Health.RED:
+            return
 
 
 async def take_over_spare_node_data(ctx: StepContext) -> None:
@@ -120,19 +143,12 @@ async def describe_remaining_spares(undo_log: UndoLog) -> tuple[str, ...]:
 
 
 async def decommission_all_spares(ctx: StepContext) -> tuple[str, ...]:
-    """Evacuate and remove all spare nodes, and return a note for each one that cannot be removed.
-
-    This runs outside of any sub-step, so it does not report progress.
-    """
-
-    async def ignore_progress(_progress: Mapping[str, object]) -> None:
-        return None
-
+    """Evacuate and remove all spare nodes, and return a note for each one that cannot be removed."""
     notes = []
     for change in await ctx.undo_log.list_spare_nodes():
         spare = decode_spare_node(change.ours)
         try:
-            await decommission_spare(replace(ctx, report=ignore_progress, waits_for_absent_nodes=False), spare)
+            await decommission_spare(replace(omit_progress(ctx), waits_for_absent_nodes=False), spare)
         except StepFailedError as error:
             reason = "its shards cannot be relocated" if is_data_node(spare, None) else "the cluster needs its vote"
             notes.append(f"the spare node {spare.name} stays in the cluster, because {reason}: {error.message}")
@@ -324,6 +340,15 @@ def create_spare_context(ctx: StepContext, spare: Node, *, also_down: frozenset[
         ctx.plan, name=spare.name, drained=True, moves_last_copies=False, repair=False, canary=False, spare=None
     )
     return replace(ctx, node=spare, plan=plan, also_down=also_down)
+
+
+def omit_progress(ctx: StepContext) -> StepContext:
+    """Return a copy of the context that reports no progress, for work outside of any sub-step."""
+
+    async def ignore_progress(_progress: Mapping[str, object]) -> None:
+        return None
+
+    return replace(ctx, report=ignore_progress)
 
 
 def _make_unabortable(ctx: StepContext) -> StepContext:

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections import ChainMap
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import ClassVar
 
 import structlog
 
 from shardlift.errors import DriverError, EngineError, ShardliftError
-from shardlift.execution.context import NewExecutorNeededError, StepContext, StepResult, Steps
+from shardlift.execution.context import NewExecutorNeededError, StepContext, StepFailedError, StepResult, Steps
 from shardlift.execution.nodes.revert import NodeRevertResult, revert_failed_node
+from shardlift.execution.nodes.spare_nodes import omit_progress, restart_dead_spare
 from shardlift.execution.procedures.procedure import STEPS, Batch, FailureRecoveryResult, Procedure
 from shardlift.execution.rejection.restart import restart_canary
 from shardlift.execution.rejection.steps import REJECTION_STEPS
@@ -52,10 +54,17 @@ class RollingProcedure(Procedure):
         return self.run.resume_state.has_replacement_started(node)
 
     async def run_step(self, ctx: StepContext, step: SubStep, *, resuming: bool) -> StepResult:
+        if step > SubStep.DATA_MIGRATION:  # that sub-step creates and starts the spare node
+            await self._restart_dead_spare(ctx)
         if resuming:
             await self._repeat_checks(ctx, step)
         skipped = await self.run.retry(lambda: self.run.resume_state.find_result_if_step_skippable(ctx.node.name, step))
         return skipped or await self._run_with_retries(ctx, step)
+
+    async def _restart_dead_spare(self, ctx: StepContext) -> None:
+        """Restart a spare node that the cluster needs, unless it may have given its data directory to the node."""
+        if not (ctx.plan.takes_over and self.run.resume_state.has_replacement_started(ctx.node.name)):
+            await self.run.retry(lambda: restart_dead_spare(ctx))
 
     async def _run_with_retries(self, ctx: StepContext, step: SubStep) -> StepResult:
         return await self.run.retry(lambda: self._steps[step](ctx))
@@ -110,6 +119,8 @@ class RollingProcedure(Procedure):
         return (result.note,)
 
     async def _restart_failed_node(self, ctx: StepContext, failed: SubStep) -> NodeRevertResult | None:
+        with suppress(StepFailedError, DriverError):  # a retry reports why the spare node does not start
+            await self._restart_dead_spare(omit_progress(ctx))
         return await revert_failed_node(ctx, failed)
 
 
