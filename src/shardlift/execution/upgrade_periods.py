@@ -20,6 +20,7 @@ from shardlift.model.upgrade_periods import (
     UpgradePeriod,
     end_periods,
     estimate_period,
+    find_last_start,
     is_upgrade_over,
     start_period,
 )
@@ -78,11 +79,23 @@ class UpgradePeriodRecorder:
     async def record_task_end(self, *, succeeded: bool) -> None:
         """Close the open periods if all nodes run the same version again."""
         context = self._context
-        # If the clock was set back during this run, the snapshots from before that moment must stay in the period.
-        duration = timedelta(seconds=self._read_elapsed_s() - self._started_at_s)
-        at = max(context.clock.now(), self._started_at + duration)
+        at = await self._find_end_time()
         if (succeeded and self._task.kind in IMAGE_CHANGING_KINDS) or await self._have_nodes_same_version():
             await context.journal.update_upgrade_periods(lambda periods: end_periods(periods, at))
+
+    async def _find_end_time(self) -> datetime:
+        """Return the current time. If the clock was set back, return one that keeps the task's snapshots in the period.
+
+        Only the journal shows that this happened in an earlier run. The nodes then tell when the last one started.
+        """
+        duration = timedelta(seconds=self._read_elapsed_s() - self._started_at_s)
+        now = max(self._context.clock.now(), self._started_at + duration)
+        recorded = max((row.begin for row in self._task.steps if row.begin), default=now)
+        if recorded <= now:
+            return now
+        with suppress(EngineError):
+            return max(recorded, find_last_start(await self._context.engine.fetch_nodes()))
+        return recorded
 
     async def _have_nodes_same_version(self) -> bool:
         """Return whether the nodes show that an open period is over. A spare node may be down, and return."""

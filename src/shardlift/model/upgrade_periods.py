@@ -115,7 +115,7 @@ def reconcile_periods(recorded: UpgradePeriods, nodes: Sequence[ObservedNode]) -
     """Return the recorded periods, corrected for the nodes that someone has upgraded or reverted without a task."""
     ongoing = [period for period in recorded if period.until is None]
     if ongoing and is_upgrade_over(recorded, nodes):
-        last_start = max(map(_get_start_time, nodes))
+        last_start = find_last_start(nodes)
         if all(period.since < last_start for period in ongoing):  # otherwise, the new version has yet to join
             return end_periods(recorded, last_start)
     estimated = estimate_period(nodes)
@@ -152,6 +152,11 @@ def mark_required_versions(
 def can_restore(version: Version, snapshot: ObservedSnapshot) -> bool:
     """Return whether `version` is new enough for a snapshot that `mark_required_versions` has returned."""
     return not snapshot.needs_newer_version(version)
+
+
+def find_last_start(nodes: Sequence[ObservedNode]) -> datetime:
+    """Return when the most recent process started, by its own host's clock."""
+    return max(map(_get_start_time, nodes), default=_UNKNOWN_START)
 
 
 def _get_start_time(node: ObservedNode) -> datetime:

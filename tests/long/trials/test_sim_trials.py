@@ -138,6 +138,7 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
         1_020_306,
         1_020_321,
         4_020_190,
+        1983,
     ],
     ids=[
         "the wait for requests ends",
@@ -164,6 +165,7 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
         "a rebuilt index is shrunk at once",
         "a shrink replaces an index that is to be rebuilt",
         "the replica of a shrunk index needs another upgraded node",
+        "the clock is set back before a crash",
     ],
 )
 def test_regression_seed_finds_no_violations(seed: int, template: Path) -> None:
