@@ -32,6 +32,17 @@ async def run_until_second_node_fails(lab: SimulationLab) -> tuple[Task, str]:
     return task, second
 
 
+async def crash_before_spare_is_created(lab: SimulationLab) -> None:
+    def crash(when: str, what: str, _where: str) -> None:
+        if (when, what) == ("before", "host.create"):
+            raise Crash
+
+    lab.fault = crash
+    with pytest.raises(Crash):
+        await lab.run_tasks()
+    lab.fault = lambda *_: None
+
+
 async def repair_and_start_node(lab: SimulationLab, node: str) -> None:
     lab.world.repair()
     lab.world.start(lab.world.nodes[node])
@@ -133,15 +144,7 @@ async def test_spare_node_is_not_created_until_its_node_reports_its_attributes(l
     task = await lab.submit_upgrade(Strategy.SURGE)
     first = task.plan.nodes[0]
     lab.world.attributes[first.name] = {"box_type": "warm"}
-
-    def crash(when: str, what: str, _where: str) -> None:
-        if (when, what) == ("before", "host.create"):
-            raise Crash
-
-    lab.fault = crash
-    with pytest.raises(Crash):
-        await lab.run_tasks()
-    lab.fault = lambda *_: None
+    await crash_before_spare_is_created(lab)
     slow_down = trigger_once(StepEvent("begun", first.name, 0), lambda: lab.world.ailments.slow.add(first.name))
     async with lab.run_tasks_in_background(slow_down) as driving:
         await lab.wait_until_blocked(task, WaitKind.OTHER, where=lambda wait: first.name in wait.reason)
@@ -245,14 +248,7 @@ async def test_spare_node_is_recorded_in_undo_log_before_creation(fast_home: Pat
             await lab.service.start_move(MigrateRequest(lab.cluster.id, "zone-a", "zone-d", "ess-master"))
         else:
             await lab.submit_upgrade(Strategy.SURGE)
-
-        def crash(when: str, what: str, _where: str) -> None:
-            if (when, what) == ("before", "host.create"):
-                raise Crash
-
-        lab.fault = crash
-        with pytest.raises(Crash):
-            await lab.run_tasks()
+        await crash_before_spare_is_created(lab)
         lease = await lab.service.leases.claim(lab.cluster.id)
         assert lease is not None
         kinds = [change.kind for change in await Journal(lab.service.store.database, lease).list_unrestored_changes()]
