@@ -2,13 +2,14 @@
 
 The release's processes are killed in the middle of their work. `populate_state_dir` defines the state of each cluster,
 and `tests/flows/store/test_earlier_state_dirs.py` resumes each one with the current code. The clusters exist only in
-the archive, so its keys are not sensitive.
+the archive, so its keys and passwords are not sensitive.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import shlex
 import sqlite3
 import subprocess
 import sys
@@ -23,11 +24,13 @@ from typing import Any
 from earlier_release import ensure_release_python
 
 from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
+from tests.support.clusters.rolling_server import serve_rolling_cluster
+from tests.support.clusters.rolling_state import RollingState
 
 ROOT = Path(__file__).parents[1]
 OUTPUT_DIR = ROOT / "tests" / "data" / "homes"
 _STRATEGIES = ("auto", "in_place", "drain", "surge")
-_TIMEOUT_S = 300
+_TIMEOUT_S = 120
 _OS_1 = "opensearch:1.3.20"
 _OS_2 = "opensearch:2.19.4"
 _OS_3 = "opensearch:3.4.0"
@@ -36,46 +39,44 @@ _RUNNING_TASKS = 6  # one task per strategy, a second hop, and the first task of
 _STEPS = 26  # finished sub-steps after which a cluster's third node starts
 _FINISHED_STEPS_QUERY = """SELECT count(*) FROM step JOIN task ON task.id = step.task_id
 WHERE step.status = 'SUCCESS' AND task.status = 'RUNNING' GROUP BY task_id"""
-_IMPORT_SERVICE = """
-try:
-    from shardlift.server.backends import open_home_service  # up to d123409e
-except ModuleNotFoundError:
-    from shardlift.backends.composite import open_home_service
-"""
+_IMPORT_SERVICE = "from shardlift.backends.composite import open_home_service\n"
 # Only the web UI can start a group upgrade, so this script makes the same call.
 _QUEUE_GROUP_SCRIPT = f"""
 import asyncio
-from dataclasses import replace
 from shardlift.config.settings import Settings
 from shardlift.model.requests import UpgradeRequest
 
 async def queue():
     async with open_home_service(Settings()) as service:
-        load_cluster = getattr(service, "load_cluster", None) or service.cluster  # its name up to 46806acb
-        clusters = [await load_cluster(name) for name in ("group-1", "group-2")]
-        requests = [UpgradeRequest(one.id, "{_OS_3}", batch_size=2) for one in clusters]
-        if hasattr(service, "upgrades"):
-            await service.upgrades.enqueue([replace(one, snapshot=True) for one in requests])
-        else:  # up to 46806acb
-            await service.upgrade_paths.queue(requests, snapshot=True)
+        clusters = [await service.load_cluster(name) for name in ("group-1", "group-2")]
+        await service.upgrades.enqueue(
+            [UpgradeRequest(cluster.id, "{_OS_3}", batch_size=2, snapshot=True) for cluster in clusters]
+        )
 
 asyncio.run(queue())
 """
 # Simulated indices have no documents, so this script makes the calls with which a rebuild saves a system index.
-_SAVE_INDEX_SCRIPT = """
+_SAVE_INDEX_SCRIPT = f"""
 import asyncio
+from dataclasses import replace
 from shardlift.config.settings import Settings
-from shardlift.model import IndexBody
+from shardlift.jobs.operations import build_job
+from shardlift.model import IndexBody, Rebuild
+from shardlift.model.job import JobKind
 from shardlift.model.system_indices import DocumentSet, IndexDocument, SavedIndex
 from shardlift.store.encryption import Encryption
+from shardlift.store.jobs import JobStore
 from shardlift.store.saved_indices import SavedIndexJournal
 
 async def save():
     async with open_home_service(Settings()) as service:
         cluster, encryption = await service.load_cluster("saved-index"), Encryption(service.settings.master_key_path)
+        job = build_job(cluster, JobKind.REINDEX, service.backend.get_image("{_OS_3}").id, service.clock.now())
+        rebuild = Rebuild(".kibana_1", ".kibana_1", 1024, uuid="index-uuid")
+        await JobStore(service.store.database).add(replace(job, rebuilds=(rebuild,)))
         async with service.leases.hold(cluster.id) as lease:
             journal = SavedIndexJournal(service.store.database, lease, encryption, cluster.project_id, "cluster-uuid")
-            await journal.save_page(".kibana_1", 1, [IndexDocument("config", {"theme": "dark"})])
+            await journal.save_page(".kibana_1", 1, [IndexDocument("config", {{"theme": "dark"}})])
             await journal.save_state(SavedIndex(IndexBody(".kibana_1"), False, DocumentSet("index-uuid", (1,), 1)))
 
 asyncio.run(save())
@@ -140,7 +141,7 @@ class ReleaseRunner:
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("SHARDLIFT_")}
         self._environment = {**inherited, "SHARDLIFT_HOME": str(home)}
         self._python = python
-        self._state_dir = home
+        self.state_dir = home
 
     def run_python(self, *args: str, code: int = 0) -> bytes:
         result = subprocess.run([self._python, *args], env=self._environment, check=False, stdout=subprocess.PIPE)
@@ -149,7 +150,7 @@ class ReleaseRunner:
         return result.stdout
 
     def run_command(self, line: str, code: int = 0) -> Any:
-        return json.loads(self.run_python("-m", "shardlift", *line.split(), "--json", code=code))
+        return json.loads(self.run_python("-m", "shardlift", *shlex.split(line), "--json", code=code))
 
     def create_cluster(self, name: str, image: str, more: str = "--data 10MiB --indices 1 --speed 500") -> str:
         return str(
@@ -172,7 +173,7 @@ class ReleaseRunner:
                 process.kill()
 
     def has_enough_progress(self) -> bool:
-        with closing(sqlite3.connect(self._state_dir / "shardlift.db")) as connection:
+        with closing(sqlite3.connect(self.state_dir / "shardlift.db")) as connection:
             done = [count for (count,) in connection.execute(_FINISHED_STEPS_QUERY)]
         return len(done) == _RUNNING_TASKS and max(done) >= _STEPS
 
@@ -184,7 +185,7 @@ class ReleaseRunner:
 
     def make_reindex_predicate(self, cluster_id: str) -> Callable[[], bool]:
         """Return a function that reports whether the simulated cluster has started to copy an index."""
-        (file,) = self._state_dir.glob(f"*/{cluster_id}.json")
+        (file,) = self.state_dir.glob(f"*/{cluster_id}.json")
         return lambda: bool(json.loads(file.read_text())["world"]["reindexing"])
 
 
@@ -195,7 +196,7 @@ def populate_state_dir(release: ReleaseRunner) -> None:
     release.run_command(f"upgrade failed-hop {_TWO_HOPS} --watch", code=1)
     release.create_cluster("blocked-hop", _OS_1)
     release.run_first_hop("blocked-hop", f"--to {_OS_3} --yes")
-    usual = "--data 100MiB --speed 100"
+    usual = "--data 100MiB --speed 12"  # no task may end before the group has taken its snapshot
     release.create_cluster("second-hop", "elasticsearch:7.10.2", usual)
     release.run_first_hop("second-hop", _TWO_HOPS)
     for strategy in _STRATEGIES:
@@ -222,6 +223,10 @@ def populate_state_dir(release: ReleaseRunner) -> None:
     release.run_python("-c", _IMPORT_SERVICE + _SAVE_INDEX_SCRIPT)
     create_dead_canary(release)
     create_failed_comparison(release)
+    create_pending_upgrades(release)
+    create_secret_commands(release)
+    key = release.run_command("key create --name reader --viewer")
+    (release.state_dir / "read-only-token").write_text(key["token"])
     cluster = RestCluster([RestNode(f"data-{at}") for at in range(3)])
     with serve_cluster(cluster) as url:
         cluster.http_address = url.removeprefix("http://")
@@ -268,6 +273,26 @@ def create_failed_comparison(release: ReleaseRunner) -> None:
     release.run_command("snapshot create failed-comparison")
     options = "--backup-check --load-check --batch-size 2 --ignore-rule known_faults"
     release.run_command(f"upgrade failed-comparison --to {_OS_3} {options}")
+
+
+def create_pending_upgrades(release: ReleaseRunner) -> None:
+    """Create a full-cluster restart, an upgrade with a snapshot and one with a system index rebuild. None has run."""
+    for name, options in {"full-restart": "--downtime", "pending-snapshot": "--snapshot"}.items():
+        release.create_cluster(name, _OS_2)
+        release.run_command(f"upgrade {name} --to {_OS_3} {options}")
+    release.create_cluster("system-indices", _OS_1)
+    release.run_command(f"upgrade system-indices --to {_OS_3} --reindex --system-indices --yes")
+
+
+def create_secret_commands(release: ReleaseRunner) -> None:
+    """Create an upgrade path with passwords in its hook and its host command, which printed them and failed."""
+    hook = "/bin/echo -u admin:hook-password {action} {node}"
+    script = """/bin/sh -c 'echo "$@"; exit 1' sh -e ansible_become_password=command-password"""
+    options = f"--via opensearch:3.3.2 --to {_OS_3} --no-canary --host-command {shlex.quote(script)}"
+    with serve_rolling_cluster(RollingState(nodes=3, dedicated_masters=False)) as fake:
+        release.run_command(f"cluster adopt secret-commands {fake.url}")
+        release.run_command(f"cluster hook secret-commands --command {shlex.quote(hook)}")
+        release.run_command(f"upgrade secret-commands {options} --yes --watch", code=1)
 
 
 def main(commit: str) -> None:

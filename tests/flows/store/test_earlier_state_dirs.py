@@ -23,6 +23,7 @@ from shardlift.model import (
     ALLOCATION_ENABLE,
     EXCLUDE_NAME,
     NewHost,
+    Rebuild,
     SnapshotState,
     Task,
     TaskStatus,
@@ -34,11 +35,13 @@ from shardlift.model.changes import IndexResult
 from shardlift.model.comparison import DataCoverage
 from shardlift.model.defaults import ChangedDefault
 from shardlift.model.rule_options import RuleOptions
+from shardlift.model.task import Mode
 from shardlift.model.values.renaming import RenamePattern
 from shardlift.model.wait import CANARY_INCIDENTS, CanaryProblem
 from shardlift.service.home.profile import read_credentials
 from shardlift.service.service import Service
 from shardlift.store.encryption import Encryption
+from shardlift.store.hooks import HookStore
 from shardlift.store.jobs import JobStore
 from shardlift.store.pending_changes import PendingChanges
 from shardlift.store.saved_indices import SavedIndexJournal
@@ -58,13 +61,21 @@ SCHEMAS = {
     "d123409e": "0025",
     "3c2dd91d": "0025",
     "eb35e7c6": "0028",
+    "7dba942f": "0030",
 }
 WITH_PATHS = pytest.mark.parametrize("commit", SCHEMAS)
-WITH_PENDING_CHANGES = ("eb35e7c6",)
+WITH_COMMANDS = ("7dba942f",)
+WITH_PENDING_CHANGES = ("eb35e7c6", *WITH_COMMANDS)
 WITH_CLAIMS = ("3c2dd91d", *WITH_PENDING_CHANGES)
 WITH_SAVED_INDEX = ("d123409e", *WITH_CLAIMS)
 WITH_SNAPSHOTS = ("46806acb", *WITH_SAVED_INDEX)
 WITH_RECOVERIES = pytest.mark.parametrize("commit", ["1f3a1b29", *WITH_SNAPSHOTS])
+PENDING = {
+    "full-restart": ([RUNNING], None),
+    "pending-snapshot": ([], (1, None, False, True)),
+    "system-indices": ([RUNNING], (2, None, True, False)),
+    "secret-commands": ([FAILED], (2, WaitKind.HOP_FAILED, False, False)),
+}
 RECOVERIES = {"rollback-data": [SUCCESS], "failed-rollback": [SUCCESS, FAILED], "waiting-canary": [RUNNING]}
 
 
@@ -200,6 +211,7 @@ async def test_all_recorded_clusters_tasks_and_paths_are_loaded(commit: str, fas
         **({"saved-index": ([], None)} if commit in WITH_SAVED_INDEX else {}),
         **{name: ([RUNNING], None) for name in ("dead-canary", "failed-comparison") if commit in WITH_CLAIMS},
         **({"unanswered-swap": ([SUCCESS], None)} if commit in WITH_PENDING_CHANGES else {}),
+        **(PENDING if commit in WITH_COMMANDS else {}),
     }
 
 
@@ -433,3 +445,48 @@ async def test_upgrade_periods_are_loaded(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service:
         periods = (await service.load_cluster("second-hop")).upgrade_periods
     assert [(str(period.new), period.until is None) for period in periods] == [("1.3.20", False), ("2.19.4", True)]
+
+
+@pytest.mark.parametrize("commit", WITH_COMMANDS)
+async def test_full_cluster_restart_that_has_not_run_completes(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        assert (await _get_latest_task(service, "full-restart")).mode is Mode.FULL_RESTART
+        async with resume_clusters(service, "full-restart"):
+            await _wait_for_task_success(service, "full-restart")
+
+
+@pytest.mark.parametrize("commit", WITH_COMMANDS)
+async def test_pending_upgrade_takes_its_snapshot_and_completes(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "pending-snapshot"):
+        path = await _wait_for_path_success(service, "pending-snapshot", OS_3)
+        snapshots = await service.snapshots.list(await service.load_cluster("pending-snapshot"))
+    assert [snapshot.observed.name for snapshot in snapshots] == [f"before-{path.id[:8]}"]
+
+
+@pytest.mark.parametrize("commit", WITH_COMMANDS)
+async def test_system_index_rebuilds_are_loaded(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        jobs = JobStore(service.store.database)
+        (rebuild,) = await jobs.list_running((await service.load_cluster("saved-index")).id)
+        (path,) = await jobs.list_running((await service.load_cluster("system-indices")).id)
+    assert rebuild.rebuilds == (Rebuild(".kibana_1", ".kibana_1", 1024, uuid="index-uuid"),)
+    assert (path.request.reindex, path.request.system_indices) == (True, True)
+
+
+@pytest.mark.parametrize("commit", WITH_COMMANDS)
+async def test_read_only_key_stays_read_only(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        key = await service.keys.find_by_token((fast_home / "read-only-token").read_text())
+    assert key.viewer
+
+
+@pytest.mark.parametrize("commit", WITH_COMMANDS)
+async def test_hook_and_host_command_keep_their_arguments(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        cluster = await service.load_cluster("secret-commands")
+        hook = await HookStore(service.store.database, Encryption(service.settings.master_key_path)).read(cluster.id)
+        task = await _get_latest_task(service, "secret-commands")
+        (job,) = await JobStore(service.store.database).list_running(cluster.id)
+    assert hook.argv == ("/bin/echo", "-u", "admin:hook-password", "{action}", "{node}")
+    assert task.policy.host_command[-1] == "ansible_become_password=command-password"
+    assert job.request.policy.host_command == task.policy.host_command

@@ -35,7 +35,7 @@ _REJECT = ("task", "reject", "books", "--watch")
 _RETRY = ("task", "retry", "books", "--watch")
 _UNSAFE = {"empty", "discard"}
 _WITH_UNSAFE_AGENT = ("3e474f9c", "1f3a1b29")
-_WITH_ROLLBACK = ("1f3a1b29", "46806acb", "d123409e", "3c2dd91d", "eb35e7c6")
+_WITH_ROLLBACK = ("1f3a1b29", "46806acb", "d123409e", "3c2dd91d", "eb35e7c6", "7dba942f")
 _UPDATE = "shardlift host agent"
 
 

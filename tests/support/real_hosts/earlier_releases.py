@@ -19,7 +19,7 @@ from tests.support.real_hosts.books import HOSTS
 from tests.support.real_hosts.rack import PROJECT
 from tests.support.real_hosts.upgrades import UPGRADE_TIMEOUT_S
 
-COMMITS = ("3e474f9c", "1f3a1b29", "46806acb", "d123409e", "3c2dd91d", "eb35e7c6")
+COMMITS = ("3e474f9c", "1f3a1b29", "46806acb", "d123409e", "3c2dd91d", "eb35e7c6", "7dba942f")
 
 
 @cache
