@@ -1,7 +1,7 @@
 """Record a release's public interface: `describe_program.py COMMIT` writes `tests/data/offers/COMMIT.json`.
 
-`tests/unit/project/test_backward_compatibility.py` compares these files with the current code. Run this tool once per
-release.
+The file has only the names that the release's user docs show. `tests/unit/project/test_backward_compatibility.py`
+compares it with the current code. Run this tool once per release, and delete the previous release's file.
 """
 
 from __future__ import annotations
@@ -10,22 +10,25 @@ import inspect
 import io
 import json
 import os
+import re
 import subprocess
 import sys
 import tempfile
 import urllib.request
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import redirect_stderr, redirect_stdout
 from enum import Enum
 from importlib import import_module
 from pathlib import Path
 from typing import Any, get_args
 
-from earlier_release import ensure_release_python
+from earlier_release import ensure_release_python, install_release
 
 ROOT = Path(__file__).parents[1]
 OUTPUT_DIR = ROOT / "tests" / "data" / "offers"
 _MAX_DEPTH = 6  # nesting depth of response fields
+_CODE = re.compile(r"^```.*?^```|`[^`]+`", re.DOTALL | re.MULTILINE)
+_NAME = re.compile(r"[\w-]+")
 
 # Commands that run in order, with --json, on one state directory. TASK is replaced by the latest task ID. Some are
 # invalid on purpose.
@@ -59,7 +62,7 @@ check books --to opensearch:2.19.4
 migrate books --from a --to d --check
 replace books books-ess-esn-1-1 --check
 restart books --check
-upgrade books --to opensearch:3.4.0
+upgrade books --to opensearch:3.4.0 --canary
 task list books
 task show TASK
 task retry TASK
@@ -143,10 +146,7 @@ snapshot list mail
 
 def described() -> dict[str, Any]:
     """Return the public interface of the Shardlift release that this process imports."""
-    try:
-        settings = import_module("shardlift.config.settings").Settings
-    except ModuleNotFoundError:
-        settings = import_module("shardlift.settings").Settings  # up to 3e474f9c
+    settings = import_module("shardlift.config.settings").Settings
     run = import_module("shardlift.cli.main").run
     settings = {name: _to_json_value(field.default) for name, field in settings.model_fields.items()}
     return {
@@ -162,12 +162,8 @@ def described() -> dict[str, Any]:
 
 def describe_commands() -> dict[str, dict[str, Any]]:
     """Return the parameters of each command, keyed by its full name."""
-    from typer.main import get_command  # noqa: PLC0415 - `main` runs without it
-
     main = import_module("shardlift.cli.main")
-    names: Mapping[str, object] = getattr(main, "COMMANDS", {})
-    load = "load_command" if hasattr(main, "load_command") else "load"  # its name up to 46806acb
-    tops = {name: getattr(main, load)(name) for name in names} or getattr(get_command(main.app), "commands", {})
+    tops = {name: main.load_command(name) for name in main.COMMANDS}
     return {
         " ".join(command_path): parameters
         for name, top in tops.items()
@@ -342,6 +338,49 @@ def _to_json_value(value: object) -> Any:
     return value if isinstance(value, str | int | float | bool | None) else str(value)
 
 
+# ---- the documented part ---------------------------------------------------------------------------------------------
+
+
+def read_documented_names(tree: Path) -> set[str]:
+    """Return the words in the code spans and code blocks of a checkout's pages for users."""
+    pages = (tree / "README.md", *tree.glob("docs/*.md"))
+    text = "\n".join(page.read_text("utf-8") for page in pages if page.name != "development-builds.md")
+    return set(_NAME.findall(" ".join(_CODE.findall(text))))
+
+
+def select_documented(interface: Mapping[str, Any], names: set[str]) -> dict[str, Any]:
+    """Return the interface without the options, settings, fields and members that contain an undocumented name."""
+
+    def select(items: Iterable[str]) -> list[str]:
+        return [item for item in items if names.issuperset(_NAME.findall(item.partition("=")[0]))]
+
+    return {
+        "commands": {
+            command: {
+                spelling: spec
+                for spellings, spec in parameters.items()
+                for spelling in spellings.split()
+                if spelling in names or not spelling.startswith("-")
+            }
+            for command, parameters in interface["commands"].items()
+        },
+        "settings": {
+            name: default for name, default in interface["settings"].items() if f"SHARDLIFT_{name.upper()}" in names
+        },
+        "answers": {line: {**was, "fields": select(was["fields"])} for line, was in interface["answers"].items()},
+        "routes": {
+            route: {
+                "takes": [name for name in parts["takes"] if name.endswith("!") or name in names],
+                "answers": select(parts["answers"]),
+            }
+            for route, parts in interface["routes"].items()
+        },
+        "testing": {
+            name: select(members) for name, members in interface["testing"].items() if name.rpartition(".")[2] in names
+        },
+    }
+
+
 def main(commit: str) -> None:
     """Record the interface of the given commit, by running its code in a subprocess."""
     code = "import describe_program, json; print(json.dumps(describe_program.described()))"
@@ -349,7 +388,7 @@ def main(commit: str) -> None:
     result = subprocess.run(
         [ensure_release_python(commit), "-c", code], env=environment, check=True, stdout=subprocess.PIPE
     )
-    interface = json.loads(result.stdout)
+    interface = select_documented(json.loads(result.stdout), read_documented_names(install_release(commit)))
     OUTPUT_DIR.mkdir(parents=True, exist_ok=True)
     parts = (
         f'"{part}": {{\n' + ",\n".join(f"{json.dumps(name)}: {json.dumps(about)}" for name, about in of.items()) + "\n}"

@@ -1,13 +1,12 @@
-"""Tests that the commands, JSON output, routes, settings and pytest fixture of earlier releases still exist.
+"""Tests that the commands, JSON output, routes, settings and pytest fixture in the last release's docs still work.
 
-`tools/describe_program.py COMMIT` records the public interface of a release.
+`tools/describe_program.py COMMIT` records them.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 from typing import Any
@@ -16,20 +15,17 @@ import pytest
 
 from shardlift.cli.connection.session import LocalConnection, Session
 from shardlift.cli.main import run
-from shardlift.config.settings import OLD_NAMES, Settings
+from shardlift.config.settings import Settings
 from tests.support.tool_loader import load_tool
 
 pytestmark = pytest.mark.slow
 
-FILES = sorted((Path(__file__).parents[2] / "data" / "offers").glob("*.json"))
+ROOT = Path(__file__).parents[3]
+RELEASED = json.loads((ROOT / "tests/data/offers/7dba942f.json").read_text())
 Interface = Mapping[str, Any]
 
-# Intentional differences and their reasons. See docs/dev/decisions/compatibility.md for the policy.
-DIFFERENT = {
-    "setting boot_timeout_s is 900 by default, not 300": "a node with much data must not fail while it recovers",
-    "setting node_user is '' by default, not 'nobody'": "no cluster can read the data of another one",
-    "setting project_streams_max is 100 by default, not 32": "it also counts long polls now",
-}
+# The permitted breaks, each with the heading of its upgrade step in CHANGELOG.md.
+BREAKS: dict[str, str] = {}
 
 
 class PersistentSession(Session):
@@ -75,8 +71,7 @@ def diff_commands(old: Interface, new: Interface) -> Iterator[str]:
             was = before.get(option, {})
             if spec.get("required") and not was.get("required"):
                 yield f"{name}: {option} is required"
-            # An option that accepts a unit has a string default, so compare numerically.
-            if option in before and _normalize_default(was.get("default")) != _normalize_default(spec.get("default")):
+            if option in before and was.get("default") != spec.get("default"):
                 yield f"{name}: {option} is {spec.get('default')} by default, not {was.get('default')}"
             if option in before and any(was.get(key, False) != spec.get(key, False) for key in ("flag", "many")):
                 yield f"{name}: {option} takes other values"
@@ -87,23 +82,16 @@ def diff_commands(old: Interface, new: Interface) -> Iterator[str]:
             )
 
 
-def _normalize_default(default: object) -> object:
-    with suppress(TypeError, ValueError):
-        return float(default)  # type: ignore[arg-type]
-    return default
-
-
 def _index_by_option(parameters: Interface) -> dict[str, Any]:
     return {option: spec for names, spec in parameters.items() for option in names.split()}
 
 
 def diff_settings(old: Interface, new: Interface) -> Iterator[str]:
     for name, default in old.items():
-        now = OLD_NAMES.get(f"SHARDLIFT_{name.upper()}", name)
-        if now not in new:
+        if name not in new:
             yield f"setting {name} is gone"
-        elif new[now] != default:
-            yield f"setting {name} is {new[now]!r} by default, not {default!r}"
+        elif new[name] != default:
+            yield f"setting {name} is {new[name]!r} by default, not {default!r}"
 
 
 def diff_command_results(old: Interface, new: Interface) -> Iterator[str]:
@@ -111,7 +99,7 @@ def diff_command_results(old: Interface, new: Interface) -> Iterator[str]:
     for line, was in old.items():
         now = new[line]
         if now["code"] not in (0, was["code"]):
-            yield f"`{line}` ends with {now['code']}, not {was['code']}"
+            yield f"`{line}` exits with code {now['code']}, not {was['code']}"
         elif now["code"] == was["code"]:
             yield from (f"`{line}` has no {field}" for field in was["fields"] if field not in now["fields"])
 
@@ -123,7 +111,7 @@ def diff_routes(old: Interface, new: Interface) -> Iterator[str]:
         known = {name.rstrip("!") for name in now["takes"]}
         yield from (f"{route} ignores {name}" for name in was["takes"] if name.rstrip("!") not in known)
         yield from (f"{route} requires {name}" for name in now["takes"] if name[-1] == "!" and name not in was["takes"])
-        yield from (f"{route} answers no {field}" for field in was["answers"] if field not in now["answers"])
+        yield from (f"{route} returns no {field}" for field in was["answers"] if field not in now["answers"])
 
 
 def diff_testing_api(old: Interface, new: Interface) -> Iterator[str]:
@@ -141,22 +129,30 @@ PARTS: dict[str, Callable[[Interface, Interface], Iterator[str]]] = {
 }
 
 
-def test_interfaces_of_earlier_releases_are_still_supported(today: Interface) -> None:
-    releases = [json.loads(file.read_text()) for file in FILES]
-    assert len(releases) == 8
-    differences = set(chain.from_iterable(PARTS[part](old[part], today[part]) for old in releases for part in PARTS))
-    assert sorted(differences - DIFFERENT.keys()) == [], (
-        "restore compatibility, or give the reason in DIFFERENT and docs/development-builds.md"
-    )
-    assert sorted(DIFFERENT.keys() - differences) == [], "remove these obsolete entries from DIFFERENT"
+def test_documented_interface_has_only_permitted_breaks(today: Interface) -> None:
+    differences = set(chain.from_iterable(diff(RELEASED[part], today[part]) for part, diff in PARTS.items()))
+    assert sorted(differences - BREAKS.keys()) == [], "restore it, or list it in BREAKS and CHANGELOG.md"
+    assert sorted(BREAKS.keys() - differences) == [], "remove these obsolete entries from BREAKS"
+
+
+def test_changelog_has_an_upgrade_step_for_each_break() -> None:
+    lines = (ROOT / "CHANGELOG.md").read_text().splitlines()
+    assert [heading for heading in BREAKS.values() if f"#### {heading}" not in lines] == []
+
+
+def test_undocumented_names_are_not_compared(today: Interface, tool: Any) -> None:
+    selected = tool.select_documented(today, {"--to", "task_id", "SHARDLIFT_HOME"})
+    assert [name for name in selected["commands"]["upgrade"] if name.startswith("-")] == ["--to"]
+    assert list(selected["settings"]) == ["home"]
+    assert selected["answers"]["task show TASK"]["fields"] == ["task_id"]
 
 
 def test_compatibility_baseline_includes_successful_upgrade_path_and_reindex() -> None:
     """If the recording script only sees a command fail, none of that command's output fields are checked."""
-    results = json.loads(FILES[0].with_name("3e474f9c.json").read_text())["answers"]
+    results = RELEASED["answers"]
     for line, field in {
-        "upgrade maps --to opensearch:3.4.0 --yes": "hops[].task_id",
-        "route resume maps": "waits.evidence.task_id",
+        "upgrade maps --to opensearch:3.4.0 --yes": "task_id",
+        "route resume maps": "waits.evidence",
         "reindex maps --for opensearch:3.4.0 --yes": "rebuilds[].new",
         "upgrade news --to opensearch:3.4.0 --reindex --yes --watch": "reindex",
     }.items():

@@ -21,6 +21,7 @@ from shardlift.planning.advice import blocked_copies
 from shardlift.planning.estimates import new_indices
 from shardlift.planning.gates import report_unknown_gates
 from shardlift.service.tasks.moves import ZONE_KNOWN
+from tests.support.databases.old_state_dirs import STATE_DIR_ARCHIVES
 from tests.support.manual_tables import ROOT, read_table_rows
 from tests.support.tool_loader import load_tool
 
@@ -104,8 +105,8 @@ def test_command_reference_lists_every_visible_option(reference: Any):
 
 
 def test_only_development_builds_page_mentions_earlier_builds():
-    builds = [path.stem for path in (ROOT / "tests/data/offers").glob("*.json")]
-    assert [name for name, text in load_manual_pages().items() if any(build in text for build in builds)] == [
+    pages = {name: text for name, text in load_manual_pages().items() if name != "changelog"}
+    assert [name for name, text in pages.items() if any(build in text for build in STATE_DIR_ARCHIVES)] == [
         "development-builds"
     ]
 
