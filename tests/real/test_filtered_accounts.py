@@ -19,12 +19,17 @@ from tests.support.engine.secured import SecuredCluster, SecuredNode, run_secure
 from tests.support.fake_hosts.certificates import make_client_ssl_context
 
 CREATED_ON, RUNNING, TARGET = "opensearch:1.3.20", "opensearch:2.19.4", "opensearch:3.4.0"
-PROTECTED, PROTECTED_EMPTY = ".opendistro-alerting-config", ".opendistro-alerting-alerts"
+PROTECTED, PROTECTED_EMPTY, SAVED_OBJECTS = ".opendistro-alerting-config", "webhooks", ".kibana_1"
 BOOKS = {
     str(number): {"shelf": number % 10, "author": f"author {number}", "notes": [{"page": 1}, {"page": number}]}
     for number in range(1000)
 }
-DOCUMENTS = {"books": BOOKS, PROTECTED: {"1": {"monitor": "disk"}}, PROTECTED_EMPTY: {}}
+DOCUMENTS = {
+    "books": BOOKS,
+    PROTECTED: {"1": {"monitor": "disk"}},
+    PROTECTED_EMPTY: {},
+    SAVED_OBJECTS: {"1": {"title": "sales"}},
+}
 FILTERS = {
     "document-level security": {"dls": '{"term": {"shelf": 0}}'},
     "field-level security": {"fls": ["~author"]},
@@ -76,6 +81,14 @@ class ReindexSite:
         login = ("--user", account[0], "--password-file", str(password), "--ca", str(self.cluster.ca.file))
         run_cli_command(self.home, "cluster", "adopt", "shop", self.cluster.nodes[0].url, *login)
 
+    def adopt_with_admin_certificate(self) -> None:
+        certs = self.cluster.directory / "certs"
+        (both := self.home / "admin.pem").write_text(
+            (certs / "admin.pem").read_text() + (certs / "admin.key").read_text()
+        )
+        login = ("--client-cert", str(both), "--ca", str(self.cluster.ca.file))
+        run_cli_command(self.home, "cluster", "adopt", "shop", self.cluster.nodes[0].url, *login)
+
     def grant_role(self, restriction: dict[str, Any], pattern: str = "boo*", *, hidden: bool = False) -> None:
         """Define the role that ACCOUNT has in addition to all_access."""
         permission = {"index_patterns": [pattern], "allowed_actions": ["read"], **restriction}
@@ -93,12 +106,12 @@ class ReindexSite:
     def put_template(self, body: dict[str, Any]) -> None:
         self.root.put("/_template/copies", json={"index_patterns": ["rebuilt-*"], **body}).raise_for_status()
 
-    def run_reindex(self) -> tuple[int, str, str]:
+    def run_reindex(self, *options: str) -> tuple[int, str, str]:
         """Run `shardlift reindex`, and return its exit code, stdout and stderr."""
         output, errors = self.home / "output", self.home / "errors"
         output.unlink(missing_ok=True)
         errors.unlink(missing_ok=True)
-        args = ("reindex", "shop", "--for", TARGET, "--yes", "--json")
+        args = ("reindex", "shop", "--for", TARGET, "--yes", "--json", *options)
         code = ShardliftProcess(self.home, *args, output=output, errors=errors).wait(300)
         return code, output.read_text(), errors.read_text()
 
@@ -112,8 +125,8 @@ class ReindexSite:
         assert set(self.root.get("/*rebuilt-*?expand_wildcards=all").json()) == set(copies)
 
 
-def assert_refused(site: ReindexSite, evidence: str) -> None:
-    code, output, errors = site.run_reindex()
+def assert_refused(site: ReindexSite, evidence: str, *options: str) -> None:
+    code, output, errors = site.run_reindex(*options)
     site.assert_intact()
     assert code != 0
     assert evidence in output + errors
@@ -139,6 +152,10 @@ def test_index_rebuild_requires_unfiltered_account(tmp_path: Path) -> None:
             site = ReindexSite(cluster, home, root)
             user = {"password": ACCOUNT[1], "backend_roles": ["admin"]}
             root.put(f"{SECURITY}/internalusers/{ACCOUNT[0]}", json=user).raise_for_status()
+            site.adopt_with_admin_certificate()  # without host access, so any index may be protected
+            assert_refused(site, "the security plugin's settings are unknown")
+            assert_refused(site, "the security plugin's settings are unknown", "--system-indices")
+
             site.adopt(ACCOUNT)
             site.grant_role(FILTERS["document-level security"])
             assert_refused(site, f"cannot rebuild {PROTECTED_EMPTY}")  # it is empty, so only the rebuild notices
@@ -156,8 +173,15 @@ def test_index_rebuild_requires_unfiltered_account(tmp_path: Path) -> None:
 
             site.grant_role(FILTERS["field masking"], "orders-*")  # does not affect the other indices
             site.adopt(ACCOUNT)
+            root.put("/_search/pipeline/mask", json={"response_processors": []}).raise_for_status()
+            root.put("/books/_settings", json={"index.search.default_pipeline": "mask"}).raise_for_status()
+            assert_refused(site, "index.search.default_pipeline is mask")
+            findings = json.loads(site.run_reindex("--check")[1])["findings"]
+            (command,) = next(finding["commands"] for finding in findings if finding["subject"] == "books")
+            method, path, body = command.split(" ", 2)
+            root.request(method, path, json=json.loads(body)).raise_for_status()
+
             code, output, errors = site.run_reindex()
             site.assert_intact("rebuilt-2-books")
-            assert (code, [finding["subject"] for finding in json.loads(output)["findings"]]) == (3, [PROTECTED]), (
-                errors
-            )
+            refused = {finding["subject"] for finding in json.loads(output)["findings"]}
+            assert (code, refused) == (3, {PROTECTED, SAVED_OBJECTS}), errors

@@ -103,6 +103,9 @@ class RestObjects:
     async def read_metadata(self) -> ClusterObjects:
         return await self._fetch(STATE, parse_cluster_objects)
 
+    async def fetch_ism_policies(self) -> Mapping[str, Body]:
+        return await self._fetch(ISM_POLICIES, parse_ism_policies)
+
     async def create(self, kind: ObjectKind, name: str, body: Body) -> None:
         await self._apply_change(build_create_object_call(kind, name, body))
 

@@ -277,6 +277,9 @@ class ObjectsApi(Protocol):
     async def read_metadata(self) -> ClusterObjects:
         """Return only what the cluster state has, which lacks alias definitions and ISM data. This is one request."""
 
+    async def fetch_ism_policies(self) -> Mapping[str, Body]:
+        """Return OpenSearch's ISM policies by ID. There are none without the plugin."""
+
     async def create(self, kind: ObjectKind, name: str, body: Body) -> None:
         """Create an object. The caller must ensure that the name is not in use."""
 

@@ -6,19 +6,22 @@ from collections.abc import Sequence
 from contextlib import suppress
 from http import HTTPStatus
 
-from shardlift.engine.protocol import IndicesApi
+from shardlift.engine.protocol import Engine, IndicesApi
 from shardlift.errors import EngineError, RefusedError
-from shardlift.model import IndexBody
+from shardlift.model import EngineKind, IndexBody, Observation
 from shardlift.model.finding import FindingTag
+from shardlift.model.lifecycle import ISM_CONFIG_INDEX
 from shardlift.planning.reindex.copy_evidence import (
     FOLLOWED_INDEX,
     CopyObstacle,
     build_protected_index_obstacle,
     find_filter_obstacle,
+    find_search_pipeline_obstacle,
     find_visibility_obstacle,
 )
 from shardlift.planning.reindex.date_obstacle import DATE_REASON, find_date_obstacle
 from shardlift.planning.reindex.index_conversion import is_from_version_6
+from shardlift.planning.reindex.ism_takeover import IsmTakeoverCheck
 from shardlift.reindex.precondition import PolicyAtWorkError
 from shardlift.reindex.requests import RebuildRequests
 
@@ -48,6 +51,21 @@ async def find_copy_obstacles(indices: IndicesApi, bodies: Sequence[IndexBody]) 
     return obstacles
 
 
+async def fetch_ism_check(engine: Engine, observation: Observation) -> IsmTakeoverCheck:
+    """Read the ISM policies, if the cluster has ever had one."""
+    kind = min(observation.nodes, key=lambda node: node.release).engine
+    if all(index.name != ISM_CONFIG_INDEX for index in observation.indices):
+        return IsmTakeoverCheck(kind, {})
+    if kind is not EngineKind.OPENSEARCH:
+        return IsmTakeoverCheck(kind, {}, "Shardlift cannot read the policies of Open Distro")
+    try:
+        return IsmTakeoverCheck(kind, await engine.objects.fetch_ism_policies())
+    except EngineError as error:
+        if error.is_retryable:
+            raise
+        return IsmTakeoverCheck(kind, {}, f"the policies cannot be read: {error.message}")
+
+
 async def check_document_visibility(indices: IndicesApi, index: IndexBody) -> CopyObstacle | None:
     """Return an obstacle if none of the index's documents are visible to the account.
 
@@ -65,6 +83,7 @@ async def require_copyable(requests: RebuildRequests, old: IndexBody) -> None:
     """Raise RefusedError for an obstacle that the job's plan did not see, or that an earlier release accepted."""
     if is_from_version_6(old) and (finding := find_date_obstacle(old, None)) is not None:
         raise_if_obstructed(old.name, CopyObstacle(DATE_REASON, finding.evidence, finding.remedy))
+    raise_if_obstructed(old.name, find_search_pipeline_obstacle(old))
     await require_readable(requests, old)
     if await requests.retry(lambda: requests.indices.list_followed_indices([old.name])):
         raise_if_obstructed(old.name, FOLLOWED_INDEX)

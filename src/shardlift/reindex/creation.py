@@ -10,21 +10,23 @@ from shardlift.admission.checks.threads import run_in_thread_if_large
 from shardlift.errors import EngineError, RefusedError
 from shardlift.messages.quoting import request
 from shardlift.messages.remedy import advise
-from shardlift.model import IndexBody, Observation, Rebuild
+from shardlift.model import EngineKind, IndexBody, Observation, Rebuild
 from shardlift.model.changes import ClusterChange, IndexResult
 from shardlift.model.cluster_objects import ClusterObjects, IndexLinks
 from shardlift.model.reindexing import TASKS_INDEX
+from shardlift.planning.advice.system_indices import is_plugin_index_name
 from shardlift.planning.reindex.copy_evidence import CopyObstacle
 from shardlift.planning.reindex.definitions import build_replacement_index, keep_shard_routing
 from shardlift.planning.reindex.differences import find_setting_corrections
 from shardlift.planning.reindex.disk_space import CopyPlacement
 from shardlift.planning.reindex.index_conversion import convert_definition
 from shardlift.planning.reindex.marker import RebuildOwner, add_rebuild_marker, get_rebuild_marker, is_replacement_for
+from shardlift.planning.reindex.obstacles import build_plugin_index_obstacle
 from shardlift.planning.reindex.plan import find_lifecycle_obstacle
 from shardlift.planning.reindex.policies import plan_policy_handover
 from shardlift.planning.reindex.series import SeriesCheck
 from shardlift.planning.reindex.templates import MatchingTemplate, find_templates
-from shardlift.reindex.copy_checks import raise_if_obstructed
+from shardlift.reindex.copy_checks import fetch_ism_check, raise_if_obstructed
 from shardlift.reindex.precondition import IndexCopy
 from shardlift.reindex.requests import RebuildRequests
 from shardlift.reindex.swap import format_swap_subject
@@ -40,6 +42,7 @@ async def create_copy(requests: RebuildRequests, owner: RebuildOwner, rebuild: R
     """
     await requests.changes.settle(format_swap_subject(name))  # the swap of an undone copy must not meet this one
     observation = await _observe_with_room(requests, rebuild.index)
+    await _require_harmless_name(requests, rebuild.index, name, observation)
     old, objects = await _leave_series(requests, rebuild, observation)
     oldest = min(observation.nodes, key=lambda node: node.release)
     definition = convert_definition(build_replacement_index(old, name), oldest.engine, oldest.version)
@@ -80,6 +83,15 @@ async def _observe_with_room(requests: RebuildRequests, index: str) -> Observati
 
 def _find_disk_obstacle(observation: Observation, index: str) -> CopyObstacle | None:
     return CopyPlacement(observation).find_obstacle(index)
+
+
+async def _require_harmless_name(requests: RebuildRequests, old: str, new: str, observation: Observation) -> None:
+    """Raise RefusedError if a plugin would treat the copy differently. The job's plan can be hours old."""
+    engine = min(observation.nodes, key=lambda node: node.release).engine
+    if engine is EngineKind.OPENSEARCH and is_plugin_index_name(old):
+        raise_if_obstructed(old, build_plugin_index_obstacle(engine))
+    ism = await requests.retry(lambda: fetch_ism_check(requests.engine, observation))
+    raise_if_obstructed(old, ism.find_obstacle(await requests.fetch_index(old), new))
 
 
 async def _leave_series(

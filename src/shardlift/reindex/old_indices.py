@@ -13,6 +13,7 @@ from datetime import timedelta
 import structlog
 
 from shardlift.admission.checks.check import check_cluster_only
+from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, FencedError, RefusedError, ShardliftError
 from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.context import AbortedError
@@ -21,7 +22,7 @@ from shardlift.jobs.snapshot_stages import take_snapshot_before_rebuild
 from shardlift.messages.formatting import format_names
 from shardlift.messages.rebuilds import describe_new_names
 from shardlift.messages.remedy import Remedy, advise
-from shardlift.model import Cluster, EngineKind, Image, ReindexPlan, Wait, WaitKind
+from shardlift.model import Cluster, EngineKind, Image, IndexBody, Observation, ReindexPlan, Wait, WaitKind
 from shardlift.model.finding import FindingTag
 from shardlift.model.index_roles import IndexRoles
 from shardlift.model.job import Job
@@ -37,7 +38,7 @@ from shardlift.planning.reindex.plan import (
 )
 from shardlift.planning.reindex.roles import check_role_coverage
 from shardlift.planning.rules.impossible_target import find_impossible_target
-from shardlift.reindex.copy_checks import find_copy_obstacles
+from shardlift.reindex.copy_checks import fetch_ism_check, find_copy_obstacles
 from shardlift.reindex.job_rebuilds import cancel_rebuilds, run_rebuilds
 from shardlift.reindex.precondition import PolicyAtWorkError
 from shardlift.reindex.system_indices.checks import SystemIndexChecker, can_read_protected_indices
@@ -85,19 +86,30 @@ async def find_old_indices(
             body = None if index.closed or is_unreadable else await engine.indices.fetch_index(index.name)
             if body is not None:
                 bodies[index.name] = body
+        checker = SystemIndexChecker(cluster, engine, backend.get_cluster_driver(cluster))
         if system_indices and all(node.engine is EngineKind.OPENSEARCH for node in observation.nodes):
-            checker = SystemIndexChecker(cluster, engine, backend.get_cluster_driver(cluster))
             in_place = await checker.select_indices(observation, bodies)
             plan = plan_rebuilds(observation, image, bodies, in_place, objects=objects)
             plan = await checker.exclude_unready_indices(plan, bodies)
         else:
             plan = plan_rebuilds(observation, image, bodies, secured=roles.may_be_secured, objects=objects)
-            if plan.rebuilds and await can_read_protected_indices(engine, observation):
-                checker = SystemIndexChecker(cluster, engine, backend.get_cluster_driver(cluster))
-                plan = await checker.exclude_protected_indices(plan)
+        if plan.rebuilds and await can_read_protected_indices(engine, observation):
+            plan = await checker.exclude_protected_indices(plan)
+        plan = await _exclude_ism_takeovers(plan, engine, observation, bodies)
         copied = [bodies[rebuild.index] for rebuild in plan.rebuilds if rebuild.is_renaming and rebuild.index in bodies]
         plan = exclude_blocked_rebuilds(plan, await find_copy_obstacles(engine.indices, copied))
         return replace(plan, warnings=(*plan.warnings, *check_role_coverage(plan.rebuilds, roles, oldest.version)))
+
+
+async def _exclude_ism_takeovers(
+    plan: ReindexPlan, engine: Engine, observation: Observation, bodies: Mapping[str, IndexBody]
+) -> ReindexPlan:
+    names = {rebuild.index: rebuild.new for rebuild in plan.rebuilds if rebuild.new and rebuild.index in bodies}
+    if not names:
+        return plan
+    ism = await fetch_ism_check(engine, observation)
+    obstacles = {old: obstacle for old, new in names.items() if (obstacle := ism.find_obstacle(bodies[old], new))}
+    return exclude_blocked_rebuilds(plan, obstacles)
 
 
 async def find_indices_without_backup(

@@ -14,7 +14,7 @@ from shardlift.errors import ShardliftError
 from shardlift.messages.formatting import pluralize
 from shardlift.model import IndexBody
 from shardlift.model.cluster_objects import ILM_POLICY
-from shardlift.planning.reindex.copy_evidence import UNFILTERED_ACCOUNT
+from shardlift.planning.reindex.copy_evidence import UNFILTERED_ACCOUNT, find_search_pipeline_obstacle
 from shardlift.planning.reindex.definitions import has_same_mappings_and_policy
 from shardlift.planning.reindex.policies import is_replacing_index
 from shardlift.reindex.requests import POLL_INTERVAL_S, RebuildRequests
@@ -88,6 +88,8 @@ async def _require_unchanged(
     current = await _fetch_same_index(requests, original)
     if not has_same_mappings_and_policy(original, current):
         raise OutdatedCopyError(f"changed the mapping or the lifecycle policy of {name}")
+    if obstacle := find_search_pipeline_obstacle(current):
+        raise UnusableCopyError(f"{name} was not deleted, because {obstacle.reason}", remedy=obstacle.remedy)
     if not current.is_write_blocked:
         raise OutdatedCopyError(f"removed the write block on {name}")
     if max_seq_nos not in (None, await requests.indices.fetch_max_seq_nos(name, original.primaries)):

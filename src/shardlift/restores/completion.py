@@ -27,6 +27,7 @@ from shardlift.model.restore import (
     SnapshotContents,
     Suspension,
 )
+from shardlift.planning.ism_templates import ISM_OFF
 from shardlift.planning.restore import remedies
 from shardlift.planning.restore.aliases import plan_aliases
 from shardlift.planning.restore.dependencies import (
@@ -38,7 +39,6 @@ from shardlift.planning.restore.dependencies import (
     sort_by_creation_order,
 )
 from shardlift.planning.restore.lifecycle import (
-    ISM_OFF,
     PolicyAssignment,
     find_policy_assignments,
     list_indices_without_step,

@@ -30,6 +30,13 @@ class SimObjects:
             objects = _build_objects(world)
             return replace(objects, aliases={name: dict.fromkeys(own) for name, own in objects.aliases.items()})
 
+    async def fetch_ism_policies(self) -> Mapping[str, Body]:
+        async with self._calls.read("ism_policies") as world:
+            return {
+                name: {"policy": {"ism_template": [template]}}
+                for name, template in world.surroundings.ism_templates.items()
+            }
+
     async def create(self, kind: ObjectKind, name: str, body: Body) -> None:
         del body
         raise EngineError(f"a simulated cluster cannot store {kind.path.format(name)}", status=_REFUSED)

@@ -15,6 +15,7 @@ class Surroundings:
     `templates`: the composable index templates, with flat settings.
     `policies`: the phases of each policy. Those of ISM have the same form as those of ILM.
     `ism_policies`: the policy of each index that ISM manages. Unlike ILM, it does not keep that in an index setting.
+    `ism_templates`: the `ism_template` of each policy that has one. It is only reported, and attaches nothing.
     `steps`: the position of each index that a policy has started on.
     `step_times_s`: when each index reached its current step.
     `failed_steps`: the step that has failed, for each index in the error step.
@@ -32,6 +33,7 @@ class Surroundings:
     policies: dict[str, Body] = field(default_factory=dict)
     steps: dict[str, PolicyStep] = field(default_factory=dict)
     ism_policies: dict[str, str] = field(default_factory=dict)
+    ism_templates: dict[str, Body] = field(default_factory=dict)
     step_times_s: dict[str, float] = field(default_factory=dict)
     failed_steps: dict[str, str] = field(default_factory=dict)
     merges: dict[str, SimForceMerge] = field(default_factory=dict)

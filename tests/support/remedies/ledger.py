@@ -87,6 +87,14 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     ),
     "cluster_state._suggest_fewer_replicas": VerifiedRemedy(1),
     "full_restart.no_transient_settings": VerifiedRemedy(1, _DOWNTIME),
+    "copy_evidence.find_search_pipeline_obstacle": VerifiedRemedy(
+        1, "real/test_filtered_accounts.py::test_index_rebuild_requires_unfiltered_account"
+    ),
+    "ism_takeover.find_obstacle": VerifiedRemedy(
+        1,
+        "unit/reindex/test_refused_indices.py::test_index_is_refused_if_ism_template_matches_its_copy",
+        but=_SIMULATED,
+    ),
     "old_indices.alternatives": VerifiedRemedy(1, _RUNBOOK),
     "archived_settings.no_archived_settings": VerifiedRemedy(3, _ARCHIVED),
     "archived_settings.format_archived_settings_removal": VerifiedRemedy(1, _ARCHIVED),

@@ -53,7 +53,7 @@ class OldIndices:
 
     @cached_property
     def plugin_indices(self) -> frozenset[str]:
-        """The indices that need --system-indices. Without it, a rebuild would refuse or rename them."""
+        """The indices that need --system-indices. Without it, a rebuild would refuse them."""
         if self._oldest.engine is not EngineKind.OPENSEARCH:
             return frozenset()
         return frozenset(

@@ -10,6 +10,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from shardlift.messages.formatting import format_names, pluralize
+from shardlift.messages.quoting import request
+from shardlift.messages.remedy import advise
 from shardlift.model import IndexBody
 from shardlift.model.finding import FindingTag
 from shardlift.model.read_filters import ReadFilters
@@ -19,6 +21,7 @@ UNFILTERED_ACCOUNT = (
     "the admin certificate, or an account whose only roles are all_access and own_index. On Elasticsearch, use a user "
     "whose only role is superuser"
 )
+_SEARCH_PIPELINE = "index.search.default_pipeline"
 _PROTECTED_INDEX = (
     "if the index belongs to an OpenSearch plugin, use --system-indices with the admin certificate; otherwise "
     + UNFILTERED_ACCOUNT
@@ -57,6 +60,20 @@ def find_filter_obstacle(index: IndexBody, filters: ReadFilters) -> CopyObstacle
     if filters.unknown_reason:
         return CopyObstacle("it is unknown whether the account has filters that hide data", filters.unknown_reason)
     return None
+
+
+def find_search_pipeline_obstacle(index: IndexBody) -> CopyObstacle | None:
+    """Return a `CopyObstacle` if a pipeline can rewrite the search results from which the copy is made."""
+    pipeline = index.settings.get(_SEARCH_PIPELINE, "_none")
+    if pipeline == "_none":
+        return None
+    remedy = advise(
+        "if searches may bypass the pipeline meanwhile, send {}, rebuild the index, and set it again",
+        request("PUT {}/_settings", index.name, body={_SEARCH_PIPELINE: None}),
+    )
+    return CopyObstacle(
+        "its search pipeline could change the copied documents", f"{_SEARCH_PIPELINE} is {pipeline}", remedy
+    )
 
 
 def find_visibility_obstacle(*, stored: int, visible: int, only_empty: bool) -> CopyObstacle | None:

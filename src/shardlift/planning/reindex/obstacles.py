@@ -25,10 +25,12 @@ from shardlift.planning.advice.remedy_requests import format_index_deletion
 from shardlift.planning.advice.system_indices import (
     UPGRADE_ASSISTANT,
     describe_system_index_rebuild,
+    is_plugin_index_name,
     is_stack_index,
     is_system_index,
 )
 from shardlift.planning.paths.versions import can_open_read_only
+from shardlift.planning.reindex.copy_evidence import CopyObstacle, find_search_pipeline_obstacle
 from shardlift.planning.reindex.disk_space import CopyPlacement
 from shardlift.planning.reindex.index_conversion import iter_unconvertible_parts
 from shardlift.planning.rules.rule_input import blocks, format_index_setting_request
@@ -67,6 +69,10 @@ class RebuildCheck:
             evidence = "the engine or a plugin stores its own data in it"
             remedy = describe_system_index_rebuild(index, self._observation)
             return build_rebuild_finding(index.name, "it is a system index", evidence, remedy)
+        is_plugins = self._image.engine is EngineKind.OPENSEARCH and is_plugin_index_name(index.name)
+        if is_plugins and new_name != index.name:
+            obstacle = build_plugin_index_obstacle(self.oldest.engine)
+            return build_rebuild_finding(index.name, obstacle.reason, obstacle.evidence, obstacle.remedy)
         read_only = advise_write_block(index, self._image, self.oldest.version)
         alternative = read_only + "; or " if read_only else ""
         obstacles = (
@@ -97,6 +103,16 @@ def advise_write_block(index: ObservedIndex, image: Image, running: Version) -> 
         when,
         request("PUT {}/_block/write", index.name),
         rollover,
+    )
+
+
+def build_plugin_index_obstacle(running: EngineKind) -> CopyObstacle:
+    """Return the obstacle to renaming an index that a plugin finds, and may protect, by its name."""
+    first = "" if running is EngineKind.OPENSEARCH else "upgrade to OpenSearch 1 first; then "
+    return CopyObstacle(
+        "a plugin may depend on its name",
+        "the name starts with a dot",
+        f"{first}add --system-indices to rebuild it under its own name",
     )
 
 
@@ -172,6 +188,8 @@ def _check_index_content(
             f"_source is {json.dumps(body.mappings['_source'])}",
             advise("{}fill a new index from the original data source{}", alternative, deletion),
         )
+    if obstacle := find_search_pipeline_obstacle(body):
+        yield obstacle.reason, obstacle.evidence, obstacle.remedy
     if parts := list(iter_unconvertible_parts(body.mappings, oldest.engine, oldest.version)):
         yield (
             f"{oldest.engine} {oldest.version} rejects its mapping in a new index",

@@ -7,11 +7,9 @@ from dataclasses import dataclass
 
 from shardlift.messages.quoting import request
 from shardlift.model.cluster_objects import ILM_POLICY, Body, ClusterObjects, IndexLinks, ObjectKind
+from shardlift.planning.ism_templates import ISM_OFF, IsmTemplates
 from shardlift.planning.lifecycle_dates import parse_ms, predict_deletion_ms
-from shardlift.planning.restore.patterns import PatternIndex
 
-# Before OpenSearch 3.4, the first of these has no effect without the second.
-ISM_OFF = {f"index.{prefix}.index_state_management.auto_manage": False for prefix in ("plugins", "opendistro")}
 _GRACE_MS = 24 * 3600 * 1000  # an operator needs time to use the data, or to change the policy
 
 
@@ -47,7 +45,7 @@ def find_policy_assignments(
     """Yield the lifecycle policy of each restored index that has one. `restored` maps old names to new ones."""
     streams = {index: stream for stream, members in target.data_streams.items() for index in members}
     write_indices = _find_write_indices(target)
-    ism_templates = _IsmTemplates(target)
+    ism_templates = IsmTemplates(target.get_definitions(ObjectKind.ISM_POLICY))
     for old, new in restored.items():
         if (index := target.indices.get(new)) is None:
             continue
@@ -101,27 +99,6 @@ def _find_write_indices(target: ClusterObjects) -> set[str]:
         for index, definition in members.items()
         if (definition or {}).get("is_write_index", len(members) == 1)
     }
-
-
-class _IsmTemplates:
-    """The `ism_template` entries of all policies."""
-
-    def __init__(self, target: ClusterObjects) -> None:
-        self._templates = [
-            (policy, template)
-            for policy, body in target.get_definitions(ObjectKind.ISM_POLICY).items()
-            for template in body["policy"].get("ism_template") or ()
-        ]
-        self._patterns = PatternIndex(template["index_patterns"] for _, template in self._templates)
-
-    def find_policy(self, name: str, created_ms: int) -> str | None:
-        """Return the policy that ISM will attach automatically. A template applies only to indices created after it."""
-        candidates = [
-            (template.get("priority", 0), policy)
-            for policy, template in (self._templates[at] for at in self._patterns.find(name))
-            if template.get("last_updated_time", 0) < created_ms
-        ]
-        return max(candidates)[1] if candidates and not name.startswith(".") else None
 
 
 def _predict_ism_deletion_ms(policy: Body, created_ms: int, rolled_ms: int) -> int | None:

@@ -27,6 +27,11 @@ from shardlift.store.saved_indices import list_saved_indices
 from shardlift.timing.deadlines import Deadline
 
 _POLL_INTERVAL_S = 1.0
+_PROTECTED = CopyObstacle(
+    "a copy under a new name would not be protected",
+    "the security plugin's settings list this index",
+    "add --system-indices to rebuild it under its own name",
+)
 
 
 class SystemIndexChecker:
@@ -65,19 +70,24 @@ class SystemIndexChecker:
         return replace(plan, rebuilds=rebuilds, findings=(*plan.findings, *findings))
 
     async def exclude_protected_indices(self, plan: ReindexPlan) -> ReindexPlan:
-        """Return the plan without the indices that the security plugin protects, adding a finding for each.
+        """Return the plan without the copies of indices that the security plugin may protect, with a finding for each.
 
-        A copy under a new name would not be protected, so other users could read it.
+        A copy under a new name would not be protected, so other users could read it. Only the nodes' settings tell
+        which indices these are, because the admin certificate can read them all.
         """
         await self._read_settings()
-        obstacle = CopyObstacle(
-            "a copy under a new name would not be protected",
-            "the security plugin's settings list this index",
-            "add --system-indices to rebuild it under its own name",
-        )
-        copied = (rebuild.index for rebuild in plan.rebuilds if rebuild.new)
-        protected = (name for name in copied if is_protected_index(name, self._settings.values()))
-        return exclude_blocked_rebuilds(plan, dict.fromkeys(protected, obstacle))
+        nodes = self._settings.values()
+        copied = [rebuild.index for rebuild in plan.rebuilds if rebuild.is_renaming]
+        protected = {name: _PROTECTED for name in copied if is_protected_index(name, nodes)}
+        if all(node.unknown_reason for node in nodes):
+            unknown = CopyObstacle(
+                "it may be protected, and a copy under a new name would not be",
+                f"the security plugin's settings are unknown: {next(iter(nodes)).unknown_reason}",
+                "let Shardlift read them with host access; or adopt the cluster with an account whose only role is "
+                "all_access instead of the admin certificate, so that the engine refuses a protected index",
+            )
+            protected = dict.fromkeys(copied, unknown) | protected
+        return exclude_blocked_rebuilds(plan, protected)
 
     async def require_ready(self, index: IndexBody) -> None:
         """Raise RefusedError unless the index may be deleted now. First waits for members that are stalled."""
