@@ -11,6 +11,7 @@ import signal
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -159,8 +160,10 @@ def shardlift(
 ) -> Callable[..., tuple[int, Any, str]]:
     """A function that runs a CLI command in a temporary state directory.
 
-    It returns the exit code, stdout (parsed if --json is given) and stderr.
+    It returns the exit code, stdout (parsed if --json is given) and stderr. With `submit_only`, a server accepts the
+    request and exits before it has run anything.
     """
+    from shardlift.cli.connection.in_process import InProcessConnection
     from shardlift.cli.connection.session import Session
     from shardlift.cli.main import run
 
@@ -168,8 +171,11 @@ def shardlift(
     for name in ("SHARDLIFT_URL", "SHARDLIFT_TOKEN"):
         monkeypatch.delenv(name, raising=False)
 
-    def run_command(*arguments: str, application: ApiConnection | None = None) -> tuple[int, Any, str]:
-        code = run(arguments, Session(application))
+    def run_command(
+        *arguments: str, application: ApiConnection | None = None, submit_only: bool = False
+    ) -> tuple[int, Any, str]:
+        with closing(InProcessConnection()) if submit_only else nullcontext(application) as connection:
+            code = run(arguments, Session(connection))
         out, err = capsys.readouterr()
         assert "Traceback" not in out + err
         return code, json.loads(out) if "--json" in arguments else out, err

@@ -199,6 +199,7 @@ async def _remove_exclusion(stage: FaultTarget, fault: ScenarioFault) -> None:
     del fault
     for layer in ("persistent", "transient"):
         if _EXCLUDE_ID in getattr(stage.world, layer):
+            stage.invariants.canary.permit_shards()
             stage.world.put_cluster_setting(layer, _EXCLUDE_ID, None)
 
 

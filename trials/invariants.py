@@ -17,6 +17,7 @@ from shardlift.model import AWARENESS_ATTRIBUTES, Plan, StepStatus, Task, TaskSt
 from shardlift.model.claim import CLAIM_PREFIX
 from shardlift.simulator.entities import SimShardCopy
 from shardlift.simulator.world import SimWorld
+from trials.canaries import CanaryInvariant
 from trials.process import SimulatedProcess
 from trials.redundancy import MoveInvariant
 from trials.virtual_time import VirtualClock
@@ -62,10 +63,12 @@ class Invariants:
     is_claimed_by_request: bool = False
     on_violation: Callable[[], None] = lambda: None
     moves: MoveInvariant = field(init=False)
+    canary: CanaryInvariant = field(init=False)
     _reader: sqlite3.Connection | None = None
 
     def __post_init__(self) -> None:
         self.moves = MoveInvariant(self.world, self.report_violation)
+        self.canary = CanaryInvariant(self.world, self.report_violation)
 
     def log_event(self, line: str) -> None:
         """Add a line to the transcript."""
@@ -94,6 +97,7 @@ class Invariants:
     def record_plan(self, plan: Plan) -> None:
         """Record which nodes the new task may take down at the same time."""
         self.is_claimed_by_request = False
+        self.canary.record_plan(plan)
         self.batches = tuple(
             frozenset(name for node in batch for name in (node.name, node.spare if node.takes_over else None) if name)
             for batch in plan.batches
@@ -123,6 +127,7 @@ class Invariants:
 
     def record_side_effect(self, call: str, where: str) -> None:
         self.log_event(f"  did {call} {where}".rstrip())
+        self.canary.check()
         if _starts_moves(call, where):
             self.moves.check_started_moves()
 
@@ -205,6 +210,7 @@ class Invariants:
             self.left_at_s = self.clock.elapsed_s()
             self.moves.record_departure()
         self.moves.check_running_moves()
+        self.canary.check()
 
     # Final checks
 

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import structlog
 
+from trials.groups import FIRST_GROUP_SEED, GroupTrial
 from trials.paths.scenario import FIRST_SEED, generate_path_scenario
 from trials.paths.trial import PathTrial
 from trials.rebuilds.scenario import FIRST_REBUILD_SEED, generate_rebuild_scenario
@@ -43,23 +44,32 @@ def run_trial(seed: int, home: Path, template: Path) -> TrialResult:
     """Run the scenario of one seed in virtual time. `template`: an empty database with the schema."""
     random.seed(seed)  # the runner's jitter uses the global generator
 
-    async def select_and_run() -> TrialResult:
-        if seed >= FIRST_REBUILD_SEED:
-            return await RebuildTrial(generate_rebuild_scenario(seed), home, template).run()
-        if seed >= FIRST_SUMMARY_SEED:
-            return await create_summary_trial(seed, home, template).run()
-        if seed >= FIRST_REVERT_SEED:
-            return await RevertTrial(seed, home, template).run()
-        if is_recovery_seed(seed) and not has_only_returning_node(seed):
-            return await RecoveryTrial(generate_recovery_scenario(seed), home, template).run()
-        if seed >= FIRST_SEED:
-            return await PathTrial(generate_path_scenario(seed), home, template).run()
-        return await Trial(generate_scenario(seed), home, template).run()
+    async def create_and_run() -> TrialResult:
+        return await _create_trial(seed, home, template).run()
 
     try:
-        return run_in_virtual_time(select_and_run())
+        return run_in_virtual_time(create_and_run())
     except DeadlockError as error:
         return TrialResult(seed, "broken", violations=(str(error),), virtual_s=0.0, kills=0, retries=0, transcript=())
+
+
+def _create_trial(seed: int, home: Path, template: Path) -> Trial:
+    trial: Trial
+    if seed >= FIRST_GROUP_SEED:
+        trial = GroupTrial(seed, home, template)
+    elif seed >= FIRST_REBUILD_SEED:
+        trial = RebuildTrial(generate_rebuild_scenario(seed), home, template)
+    elif seed >= FIRST_SUMMARY_SEED:
+        trial = create_summary_trial(seed, home, template)
+    elif seed >= FIRST_REVERT_SEED:
+        trial = RevertTrial(seed, home, template)
+    elif is_recovery_seed(seed) and not has_only_returning_node(seed):
+        trial = RecoveryTrial(generate_recovery_scenario(seed), home, template)
+    elif seed >= FIRST_SEED:
+        trial = PathTrial(generate_path_scenario(seed), home, template)
+    else:
+        trial = Trial(generate_scenario(seed), home, template)
+    return trial
 
 
 def run_trials(seeds: Iterable[int], state_dir: Path, jobs: int) -> Iterator[TrialResult]:

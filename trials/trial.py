@@ -246,6 +246,7 @@ class Trial:
             self._send_scheduled_requests(service, task),
         )
         task = await self._monitor_task(service, task)
+        await self._decide_on_held_canary(service)
         await self._wait_for_cleanup(service)
         self.invariants.check_final_state(task)
         return str(task.status)
@@ -336,8 +337,38 @@ class Trial:
                 self._check_canary_empty(task)
             await self.clock.sleep(self.rng.uniform(0, 30))
             with suppress(RefusedError):  # the task has already ended
+                if self.aborts_at_canary:
+                    await service.abort(task.id)
+                    self.invariants.log_event("a person aborts the task at its canary")
+                    return
+                self.invariants.canary.permit_shards()
                 await service.approve(task.id)
                 self.invariants.log_event("a person approves the canary")
+
+    @property
+    def aborts_at_canary(self) -> bool:
+        return self.scenario.seed % 3 == 1 and not self.scenario.must_succeed
+
+    async def _decide_on_held_canary(self, service: Service) -> None:
+        """Wait for the rejection after an abort. Repair the cluster and reject a held canary, or finally approve it."""
+        tries = 0
+        while self.clock.elapsed_s() < _TRIAL_TIMEOUT_S * self.time_factor and not self.invariants.violations:
+            record = await service.load_cluster(self.cluster.id)
+            if (held := record.held_canary) is None:
+                return
+            if record.running_task is not None:
+                await self._sleep(_POLL_INTERVAL_S)
+                continue
+            await self._repair_cluster(service)
+            tries += 1
+            is_rejecting = held.is_rejectable and tries <= _RETRIES_MAX
+            self.invariants.log_event(f"a person {'rejects' if is_rejecting else 'approves'} the held canary")
+            if not is_rejecting:
+                self.invariants.canary.permit_shards()
+            try:
+                await (service.reject if is_rejecting else service.approve)(held.task_id)
+            except ShardliftError as error:
+                self.invariants.log_event(f"refused: {error.message}")
 
     def _check_canary_empty(self, task: Task) -> None:
         canary = next(node.name for node in task.plan.nodes if node.canary)

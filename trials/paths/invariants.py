@@ -26,7 +26,7 @@ from trials.virtual_time import VirtualClock
 # Shardlift generates these IDs independently of the seed.
 _ID = re.compile(r"(?<=before-)[0-9a-f]{8}|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _SNAPSHOT_AGE_MAX = timedelta(hours=1)
-_LATEST_TASK_QUERY = "SELECT {} FROM task ORDER BY sequence DESC LIMIT 1"
+_LATEST_TASK_QUERY = "SELECT {} FROM task WHERE kind = 'UPGRADING' ORDER BY sequence DESC LIMIT 1"
 
 
 class PathInvariants(Invariants):

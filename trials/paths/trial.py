@@ -141,6 +141,7 @@ class PathTrial(TriggeredFaultTrial):
             await self._sleep(_POLL_INTERVAL_S)
         if self.invariants.violations:
             return "broken"
+        await self._decide_on_held_canary(service)
         await self._wait_for_cleanup(service)
         await self._check_outcome(service, outcome)
         return outcome or "RUNNING"
@@ -198,6 +199,10 @@ class PathTrial(TriggeredFaultTrial):
             await self.clock.sleep(self.rng.uniform(5, 30))
             await self._send_request("resume the task", lambda service: service.resume(task.id))
         elif task.waits and task.waits.kind is WaitKind.APPROVAL and not task.approved:
+            if self.aborts_at_canary:
+                await self._send_control_request(self.rng.choice(("abort", "abort the task")))
+                return
+            self.invariants.canary.permit_shards()
             await self._send_request("approve the canary", lambda service: service.approve(task.id))
 
     async def _retry_task(self, task: Task) -> None:

@@ -33,7 +33,6 @@ class RecoveryInvariants(Invariants):
     `kept`: the ID of the upgrade that has rollback data, from `Cluster.kept`.
     `requested`: all actions that the operator has requested.
     `changed`: whether a node has received the new version since the rollback data was saved.
-    `unguarded`: whether another client has removed the canary's allocation exclusion.
     """
 
     def __init__(self, scenario: RecoveryScenario, world: SimWorld, clock: VirtualClock, database: Path) -> None:
@@ -43,7 +42,7 @@ class RecoveryInvariants(Invariants):
         self.plan = Plan("", scenario.strategy, "", ())
         self.kept: str | None = None
         self.requested: set[RequestedAction] = set()
-        self.changed = self.unguarded = False
+        self.changed = False
         self._scenario = scenario
         self._pids: set[int] = set()  # node processes that were running when the task started
         self._started: set[int] = set()  # node processes that the task has started since its last retry
@@ -53,7 +52,6 @@ class RecoveryInvariants(Invariants):
         self._documents_at_stop: dict[ShardId, int] = {}
         self._documents_found: dict[ShardId, int] | None = None
         self._settings_at_stop: dict[tuple[str, str], str] = {}
-        self._empty_canary: SimNode | None = None
 
     def log_event(self, line: str) -> None:
         super().log_event(_ID.sub("ID", line))
@@ -93,8 +91,6 @@ class RecoveryInvariants(Invariants):
             self._confirmed |= not self.plan.automatic
             if self.kept is None:
                 self.report_violation("a rollback begins, but nothing is kept")
-        if self.action is RequestedAction.REJECTION:
-            self._empty_canary = self.world.nodes[self.plan.nodes[0].name]
 
     def _check_rollback_availability(self) -> None:
         """Check that a rollback remains possible once a node has the new version (invariant 3).
@@ -143,7 +139,6 @@ class RecoveryInvariants(Invariants):
     def check_side_effect(self, process: SimulatedProcess, call: str, where: str) -> None:
         self.world.advance()
         super().check_side_effect(process, call, where)
-        self._check_canary_empty()
         if call == "host.free kept" and set(self.world.nodes[where].kept) == {self.kept}:
             self.report_violation(f"the rollback data of {where} is deleted, but the cluster may still roll back")
         if not self.plan.downtime:
@@ -246,17 +241,6 @@ class RecoveryInvariants(Invariants):
             self._returns, self._documents_found = self.world.returns, self._count_documents()
             self.expected = dict(self._settings_at_stop)
             self.log_event(f"the cluster has its kept state again; {self.world.undone_writes} writes are undone")
-        self._check_canary_empty()
-
-    def _check_canary_empty(self) -> None:
-        canary = self._empty_canary
-        if canary is None or self.unguarded or canary.image_id == self._scenario.source.id:
-            return
-        if (
-            self.world.get_allocated_copies(canary.name)
-            and not self.query_first_row(_LATEST_TASK_QUERY.format("aborting"))[0]
-        ):
-            self.report_violation(f"the rejected canary {canary.name} takes a shard copy with the new version")
 
     # Final checks
 

@@ -84,6 +84,8 @@ class RecoveryTrial(TriggeredFaultTrial):
         world.advance()
         self._active_faults += 1
         if fault.kind == "abort":
+            if self.scenario.canary:
+                self.invariants.requested.add(RequestedAction.REJECTION)
             await self._send_request("abort the task", lambda service: service.abort(task_id))
         elif fault.kind == "pause":
             await self._send_request("pause the task", lambda service: service.pause(task_id))
@@ -92,7 +94,6 @@ class RecoveryTrial(TriggeredFaultTrial):
         elif fault.kind not in _CLIENT_FAULTS or (
             world.elected is not None and world.nodes[world.elected].is_active_member
         ):
-            self.invariants.unguarded |= fault.kind == "exclusion removed"
             await inject_fault(self, fault)
         self._active_faults -= 1
 
@@ -199,11 +200,15 @@ class RecoveryTrial(TriggeredFaultTrial):
             await self._send_request("resume the task", lambda service: service.resume(task.id))
         elif task.waits and task.waits.kind is WaitKind.APPROVAL:
             self.invariants.requested.add(RequestedAction.REJECTION)
+            if self.aborts_at_canary:
+                await self._send_request("abort the task", lambda service: service.abort(task.id))
+                return
             if await self._send_request("reject the canary", lambda service: service.reject(task.id)) is not None:
                 return
             await self._repair_hosts(start=True)
             self._refusals += 1
             if self._refusals >= _TRIES_MAX or self.world.list_node_copies(task.plan.nodes[0].name):
+                self.invariants.canary.permit_shards()
                 await self._send_request("approve the canary", lambda service: service.approve(task.id))
 
     async def _retry_or_roll_back(self, task: Task, failures: int) -> None:
@@ -269,6 +274,7 @@ class RecoveryTrial(TriggeredFaultTrial):
         while self._active_faults and self._should_continue:
             await self._sleep(_POLL_INTERVAL_S)
         await self._drive_to_completion(service)
+        await self._decide_on_held_canary(service)
         self.world.repair()
         task = await service.load_task(self.invariants.task_id)
         failed = any(row.status is StepStatus.FAILED for row in task.steps)

@@ -64,8 +64,7 @@ class StepFailedError(ShardliftError):
 class NewExecutorNeededError(Exception):
     """Raised when the task must continue with a new executor.
 
-    This happens when a node's address or the credentials have changed, or when the task was aborted before its canary's
-    rejection could start.
+    This happens when a node's address or the credentials have changed.
     """
 
 
@@ -128,6 +127,7 @@ class ClusterContext:
 
     `with_node_address`: returns the cluster with the named node at the given address, on either its new or its old
     host.
+    `get_image`: returns the release with the given image ID.
     """
 
     journal: Journal
@@ -139,6 +139,7 @@ class ClusterContext:
     settings: Settings
     clock: Clock
     with_node_address: Callable[[Cluster, str, str, NewHost | None], Cluster]
+    get_image: Callable[[str], Image]
     claim: ClusterClaim
     snapshots: RequestedSnapshots
 

@@ -144,7 +144,7 @@ class Executor:
 
         An operator can do so even while the canary is down, or while no process is running the task.
         """
-        if self._task.rejected and not self._task.aborting:
+        if self._task.rejected:
             raise RejectedError("an operator rejected the canary")
 
     async def _run_deferred_preparation(self) -> None:

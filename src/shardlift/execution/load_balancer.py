@@ -81,9 +81,9 @@ class ClusterLoadBalancer:
         """Add all removed nodes that are up back to the load balancer.
 
         Returns a note for each node that could not be added. Such nodes stay in the undo log for the next attempt. A
-        rejected canary is not added back. Raises EngineError if the cluster does not report which nodes are up.
+        held canary is not added back. Raises EngineError if the cluster does not report which nodes are up.
         """
-        changes = await self.journal.omit_canary_exclusions(await self._load_unreverted_changes())
+        changes = await self.journal.omit_held_changes(await self._load_unreverted_changes())
         if not changes:
             return ()
         if self.hook_error is not None:

@@ -11,14 +11,19 @@ from shardlift.execution.cluster_settings import (
     describe_empty_forced_zones,
     restore_cluster_settings,
 )
-from shardlift.execution.context import NewExecutorNeededError, SuspendedError
+from shardlift.execution.context import SuspendedError
 from shardlift.execution.downtime.rollback import create_rollback_task
 from shardlift.execution.last_step import LastStep
 from shardlift.execution.nodes.new_hosts import write_forced_zones
 from shardlift.execution.nodes.spare_nodes import decommission_all_spares, describe_remaining_spares
 from shardlift.execution.policy_errors import fetch_new_policy_errors
 from shardlift.execution.procedures.procedure import Procedure
-from shardlift.execution.rejection.transition import start_canary_rejection
+from shardlift.execution.rejection.transition import (
+    describe_held_canary,
+    find_rejection_problem,
+    start_canary_rejection,
+    update_held_canary,
+)
 from shardlift.execution.task_run import StopRun
 from shardlift.execution.undo_log import VOTING
 from shardlift.messages.cleanup import describe_cleanup_retry
@@ -52,6 +57,7 @@ class TaskFinisher:
         except UnresponsiveMemberError as error:
             zones = (f"update the zone awareness settings yourself, because {error.message}",)
         zones += await write_forced_zones(context, self._task)
+        await update_held_canary(self._run)
         notes = (
             *zones,
             *await self.remove_spare_nodes(),
@@ -73,8 +79,7 @@ class TaskFinisher:
 
     async def start_rejection(self) -> TaskStatus:
         await self._context.snapshots.finish(self._task.id, cancel=True)  # the canary cannot stop while one runs
-        if not await start_canary_rejection(self._context, self._task):
-            raise NewExecutorNeededError
+        await start_canary_rejection(self._context, self._task)
         return TaskStatus.FAILED
 
     async def fail(self, stop: StopRun) -> TaskStatus:
@@ -92,8 +97,10 @@ class TaskFinisher:
                 rollback, "; ".join((message, *recovery.notes))
             )
             return TaskStatus.FAILED
+        held = await update_held_canary(self._run)
         notes = (
             *recovery.notes,
+            *describe_held_canary(context, held),
             *await self._restore_cluster(timeout_s=0),
             *await describe_remaining_spares(self._run.undo_log),
         )
@@ -107,16 +114,26 @@ class TaskFinisher:
     async def abort(self, active_nodes: Sequence[str]) -> TaskStatus:
         """Clean up and end an aborted task.
 
-        `active_nodes` lists the nodes whose sub-steps have started, but which have not been modified yet.
+        `active_nodes` lists the nodes whose sub-steps have started, but which have not been modified yet. The
+        exception is an upgrade's unapproved canary, which is rejected if possible.
         """
+        held = await update_held_canary(self._run)
+        notes = describe_held_canary(self._context, held)
+        if held is not None and self._task.kind is TaskKind.UPGRADING:
+            if not (problem := await find_rejection_problem(self._run)):
+                return await self.start_rejection()
+            notes = problem, *notes
+            await self._leave_canary(held.node)
+            active_nodes = ()
         await self._context.snapshots.finish(self._task.id)
         await self._procedure.abort()
-        notes = *await self.remove_spare_nodes(), *await self._restore_cluster(timeout_s=0)
+        notes += (*await self.remove_spare_nodes(), *await self._restore_cluster(timeout_s=0))
         notes += await self._report_policy_errors()
         for name in active_nodes:
             await self._context.journal.record_node_revert(self._task.id, name)
         done = self._run.list_finished_nodes()
-        details = [f"aborted on request: {describe_partial_progress(self._task, done, self._context.image)}"]
+        progress = describe_partial_progress(self._task, done, self._context.image)
+        details = [f"aborted on request: {progress if held is None else 'only the canary has been changed'}"]
         if keys := await self._context.journal.list_restored_settings(self._task.id):
             details.append(f"settings restored: {', '.join(keys)}")
         details += () if done else await self._procedure.describe_leftovers()
@@ -126,6 +143,12 @@ class TaskFinisher:
         return await self._record_final_status(
             TaskStatus.PARTIAL_FAILED if done else TaskStatus.FAILED, *details, *notes
         )
+
+    async def _leave_canary(self, name: str) -> None:
+        """Record that the canary runs the new version, but has not finished its last sub-steps."""
+        journal, node = self._context.journal, self._context.cluster.get_node(name)
+        await journal.record_node_image(node.id, self._context.image.id, None)
+        await journal.reopen_steps(self._task.id, [name], last=-1)
 
     async def suspend(self, suspended: SuspendedError) -> TaskStatus:
         if not any(row.begin for row in self._run.rows.values()):

@@ -167,7 +167,7 @@ class TaskRun:
         if self.is_step_done(canary.name, SubStep.DATA_MIGRATION) and not self.is_step_done(
             canary.name, SubStep.CLUSTER_REJOIN
         ):
-            # If the task failed before this retry, Shardlift removed the exclusion with all other settings.
+            # If the task failed before the canary was changed, Shardlift removed the exclusion with all other settings.
             await self.undo_log.add_list_item(EXCLUDE_NAME, canary.name)
 
     def list_finished_nodes(self) -> list[str]:

@@ -313,15 +313,18 @@ class UndoLog:
     ) -> tuple[str, ...]:
         """Revert open changes, newest first, optionally only those with the given key, kind or list item.
 
-        A rejected canary's exclusion is reverted only if its key is given. Returns a note for each setting that another
-        client has changed since.
+        A held canary's exclusion is reverted only by its own task, and if its key is given. Returns a note for each
+        setting that another client has changed since.
         """
         notes: list[str] = []
         voting_cleared = False
-        changes = await self._list_setting_changes()
-        for change in changes if key or kind else await self._journal.omit_canary_exclusions(changes):
-            if key not in {None, change.key} or kind not in {None, change.kind} or item not in {None, change.ours}:
-                continue
+        changes = [
+            change
+            for change in await self._list_setting_changes()
+            if key in {None, change.key} and kind in {None, change.kind} and item in {None, change.ours}
+        ]
+        is_own_request = bool(key or kind) and all(change.task_id == self._task_id for change in changes)
+        for change in changes if is_own_request else await self._journal.omit_held_changes(changes):
             self._journal.lease.check()
             # One request clears all voting exclusions.
             note = "" if change.kind == VOTING and voting_cleared else await self._undo_change(change)
@@ -333,10 +336,10 @@ class UndoLog:
 
     async def revert_leftover_changes(self) -> None:
         """Revert the changes that earlier tasks have left."""
-        for change in await self._list_setting_changes():
-            if change.task_id != self._task_id:
-                self._journal.lease.check()
-                await self._journal.mark_change_restored(change.id, await self._undo_change(change))
+        leftovers = [change for change in await self._list_setting_changes() if change.task_id != self._task_id]
+        for change in await self._journal.omit_held_changes(leftovers):
+            self._journal.lease.check()
+            await self._journal.mark_change_restored(change.id, await self._undo_change(change))
 
     # Rollback
 

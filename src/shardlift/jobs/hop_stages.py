@@ -45,21 +45,16 @@ def make_queue_wait(previous: Cluster) -> Wait:
 async def wait_for_previous_job(ctx: JobContext, job: Job) -> Wait | None:
     """Wait for the previous job in the group, and abort this job if that one was aborted.
 
-    A previous job that was aborted before it started a task is skipped instead.
-
-    Checks first: the status of the previous job. May run twice: the only write records this job's predecessor.
+    Checks first: the status of the previous job. May run twice: the only write removes this job's predecessor.
     """
-    after = job.after
-    while after is not None:
-        previous = await ctx.jobs.get(after)
-        if previous is None or (previous.task_ids and (previous.aborting or previous.status is JobStatus.ABORTED)):
-            raise AbortedError("the previous upgrade in its group was aborted")
-        if previous.status is JobStatus.RUNNING and not previous.aborting:
-            await ctx.journal.set_job_predecessor(job.id, after)
-            return make_queue_wait(await ctx.admission.store.load_cluster(previous.cluster_id))
-        after = previous.after
-    if job.after is not None:
-        await ctx.journal.set_job_predecessor(job.id, None)
+    if job.after is None:
+        return None
+    previous = await ctx.jobs.get(job.after)
+    if previous is None or previous.aborting or previous.status is JobStatus.ABORTED:
+        raise AbortedError("the previous upgrade in its group was aborted")
+    if previous.status is JobStatus.RUNNING:
+        return make_queue_wait(await ctx.admission.store.load_cluster(previous.cluster_id))
+    await ctx.journal.leave_queue(job.id)
     return None
 
 

@@ -8,6 +8,7 @@ from datetime import datetime
 from enum import StrEnum
 
 from shardlift.model.abandoned_history import AbandonedHistory
+from shardlift.model.held_canary import HeldCanary
 from shardlift.model.image import EngineKind, Version
 from shardlift.model.rollback_data import RollbackData
 from shardlift.model.running_task import RunningTask
@@ -101,6 +102,7 @@ class Cluster:
     `access`: the encrypted connection settings of an adopted cluster (`model.Access`).
     `site`: only processes at this site can reach its hosts.
     `kept`: the rollback data on its hosts, if any.
+    `held_canary`: the canary that an ended upgrade has left undecided, if any.
     `abandoned`: the histories discarded by rollbacks, oldest first.
     `verifications`: the recorded results for its snapshot repositories.
     `upgrade_periods`: when its tasks let it run two versions, oldest first.
@@ -126,6 +128,7 @@ class Cluster:
     access: str | None = field(default=None, repr=False)
     site: str = ""
     kept: RollbackData | None = None
+    held_canary: HeldCanary | None = None
     abandoned: tuple[AbandonedHistory, ...] = ()
     verifications: Verifications = field(default_factory=Verifications)
     upgrade_periods: UpgradePeriods = ()

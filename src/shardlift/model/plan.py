@@ -253,6 +253,7 @@ class Plan:
     hosts save rollback data.
     `undoes`: the ID of the upgrade that a rollback or rejection undoes.
     `automatic`: whether this is a rollback that no operator confirmed. Such a rollback must not lose any writes.
+    `follows_abort`: whether this is a rejection that the abort of its upgrade has started.
     `warnings`: sentences that describe risks to the operator.
     `findings`: the warnings from the admission check.
     `stages`: one line for each stage before the task, such as the rehearsal.
@@ -278,6 +279,7 @@ class Plan:
     keeps: str | None = None
     undoes: str | None = None
     automatic: bool = False
+    follows_abort: bool = False
     warnings: tuple[str, ...] = ()
     findings: tuple[Finding, ...] = ()
     stages: tuple[str, ...] = ()

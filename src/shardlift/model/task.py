@@ -304,6 +304,14 @@ class Task:
         return self.status is TaskStatus.RUNNING or (self.status is TaskStatus.FAILED and not self.aborting)
 
     @property
+    def has_undecided_canary(self) -> bool:
+        """Whether this is an upgrade that has begun to replace its canary, and whose abort would reject it."""
+        canary = self.plan.canary
+        if self.kind is not TaskKind.UPGRADING or canary is None or canary.spare is not None or self.approved:
+            return False
+        return canary.name in self.current and self.get_node_steps(canary.name)[SubStep.NODE_SHUTDOWN].begin is not None
+
+    @property
     def rejection_id(self) -> str:
         """The ID of the task that would revert the canary. It is deterministic, and known before that task exists."""
         return str(uuid.uuid5(uuid.NAMESPACE_URL, f"shardlift:rejection:{self.id}"))

@@ -30,6 +30,7 @@ from shardlift.model import (
     Version,
 )
 from shardlift.model.discovery import BOOTSTRAP, SEED_SETTINGS
+from shardlift.model.held_canary import HeldCanary
 from shardlift.planning.roles import is_data_node, is_master_eligible
 from shardlift.planning.safety import format_shard_names
 
@@ -159,7 +160,7 @@ def is_bootstrap_impossible(observation: Observation, canary: str) -> bool:
     return BOOTSTRAP.isdisjoint(settings) and not SEED_SETTINGS.isdisjoint(settings)
 
 
-def build_rejection_task(upgrade: Task, old_image_id: str, new: Image, now: datetime) -> Task:
+def build_rejection_task(upgrade: Task, old_image_id: str, new: Image, now: datetime, *, follows_abort: bool) -> Task:
     """Build the task that reverts the canary.
 
     Work on the node has already started, so gates and maintenance windows do not apply.
@@ -168,7 +169,15 @@ def build_rejection_task(upgrade: Task, old_image_id: str, new: Image, now: date
     assert canary is not None, "only a canary is rejected"
     node = NodePlan(canary.node_id, canary.name, from_version=str(new.version), fresh_data=True)
     plan = Plan(
-        upgrade.cluster_id, Strategy.DRAIN, old_image_id, ((node,),), undoes=upgrade.id, warnings=upgrade.plan.warnings
+        upgrade.cluster_id,
+        Strategy.DRAIN,
+        old_image_id,
+        ((node,),),
+        zone_attribute=upgrade.plan.zone_attribute,
+        balancing_max_s=upgrade.plan.balancing_max_s,
+        undoes=upgrade.id,
+        follows_abort=follows_abort,
+        warnings=upgrade.plan.warnings,
     )
     return Task(
         id=upgrade.rejection_id,
@@ -178,7 +187,7 @@ def build_rejection_task(upgrade: Task, old_image_id: str, new: Image, now: date
         status=TaskStatus.RUNNING,
         image_id=old_image_id,
         strategy=plan.strategy,
-        plan=replace(plan, zone_attribute=upgrade.plan.zone_attribute, balancing_max_s=upgrade.plan.balancing_max_s),
+        plan=plan,
         agency=upgrade.agency,
         created_at=now,
         ended_at=None,
@@ -186,4 +195,22 @@ def build_rejection_task(upgrade: Task, old_image_id: str, new: Image, now: date
         revision=1,
         bytes_moved=0,
         policy=replace(upgrade.policy, canary=False, gates=None, windows=()),
+    )
+
+
+def describe_rejection(rejection: Task) -> str:
+    """Return the message with which the rejected upgrade ends."""
+    canary = quote_name(rejection.total[0])
+    if rejection.plan.follows_abort:
+        return (
+            f"aborted on request, which rejects the canary {canary}; task {rejection.id} reverts it to its old version"
+        )
+    return f"an operator rejected the canary {canary}; task {rejection.id} reverts it to its old version"
+
+
+def advise_held_canary(cluster: Cluster, held: HeldCanary) -> str:
+    """Return the commands that decide on a held canary."""
+    approve = advise("`shardlift task approve {}` lets it receive shards, which cannot be undone", cluster.name)
+    return (
+        advise("`shardlift task reject {}` reverts it; or {}", cluster.name, approve) if held.is_rejectable else approve
     )

@@ -7,6 +7,7 @@ import random
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
+from functools import partial
 
 import structlog
 
@@ -340,6 +341,7 @@ class Runner:
             settings=self.settings,
             clock=self.backend.get_clock(cluster, self.clock),
             with_node_address=self.backend.replace_node_address,
+            get_image=partial(self.backend.get_target_image, cluster),
             claim=self._create_claim(cluster),
             snapshots=CanarySnapshotTaker(self._snapshot_starter, journal.lease, cluster, engine),
         )
@@ -365,10 +367,11 @@ class Runner:
     async def _clean_up_hosts(self, cluster: Cluster, journal: Journal, engine: Engine) -> None:
         """Delete the files that ended tasks left on the hosts.
 
-        The latest task's files are kept as long as that task can be retried.
+        The latest task's files are kept as long as that task can be retried, and a held canary keeps those that its
+        rejection needs.
         """
         changes = await UndoLog(journal, engine, "").list_host_file_changes()
-        for task_id in dict.fromkeys(change.task_id for change in changes):
+        for task_id in dict.fromkeys(change.task_id for change in await journal.omit_held_changes(changes)):
             task = await self.store.load_task(task_id)
             if task_id == changes[0].task_id and task.can_continue:
                 continue

@@ -320,6 +320,8 @@ class Service(Subsystems):
     @needs_permission(Permission.SEE)
     async def choose_task_reference(self, task: Task, name: str, project_id: str | None) -> str:
         """Return the cluster name if it resolves to this task within the project, and the task ID otherwise."""
+        if task.plan.follows_abort:  # to `abort`, the name means the upgrade
+            return task.id
         with suppress(NotFoundError, UsageError):
             if not name.startswith("-") and await resolve_task_id(self.store.database, name, project_id) == task.id:
                 return name
@@ -375,7 +377,8 @@ class Service(Subsystems):
 
     @needs_permission(Permission.RUN_TASKS)
     async def abort(self, task_id: str, project_id: str | None = None) -> Task:
-        return await self._apply_task_action("abort", self._control.abort, task_id, project_id)
+        """Abort a task. The unapproved canary of an upgrade is rejected, or stays excluded from allocation."""
+        return await self._apply_task_action("abort", self._abort_task, task_id, project_id)
 
     @needs_permission(Permission.RUN_TASKS)
     async def set_policy(self, task_id: str, change: PolicyChange, project_id: str | None = None) -> Task:

@@ -19,6 +19,7 @@ from shardlift.jobs.operations import Operations
 from shardlift.model import (
     Cluster,
     Task,
+    TaskStatus,
 )
 from shardlift.polling.membership import MembershipCache
 from shardlift.polling.monitor import Monitor
@@ -108,7 +109,7 @@ class Subsystems:
         self.adoption = Adoption(self.store, backend, self._encryption, clock, settings, hold_lease=self.leases.hold)
         self._objects = SnapshotObjectStore(database, self._encryption)
         self._jobs = JobStore(database)
-        self.upgrade_paths = UpgradePaths(self.store, self._jobs, clock, self._control, self._clean_up_hosts)
+        self.upgrade_paths = UpgradePaths(self.store, self._jobs, clock, self._abort_task, self._clean_up_hosts)
 
     @needs_permission(Permission.INTERNAL)
     def build_subsystems(self) -> None:
@@ -119,6 +120,11 @@ class Subsystems:
 
     async def _clean_up_hosts(self, cluster: Cluster) -> None:
         await self.admission.clean_up_hosts(cluster)
+
+    async def _abort_task(self, task: Task) -> None:
+        await self._control.abort(task)
+        if task.status is TaskStatus.FAILED and not task.aborting:
+            await self._rejections.reject_after_abort(task)
 
     async def _add_queue_position(self, task: Task) -> Task:
         return (await self._control.add_queue_positions((task,)))[0]
@@ -212,7 +218,7 @@ class Subsystems:
     def _rejections(self) -> RejectionService:
         from shardlift.service.tasks.rejection import RejectionService
 
-        return RejectionService(self.store, self.backend, self.clock)
+        return RejectionService(self.store, self.backend, self.clock, self._create_claim)
 
     @cached_property
     def rollbacks(self) -> RollbackService:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import asdict, replace
+from dataclasses import asdict, astuple, replace
 from datetime import datetime
 from functools import cache, lru_cache
 from typing import Any, TypeVar
@@ -28,6 +28,7 @@ from shardlift.model import (
     Window,
     make_pause_wait,
 )
+from shardlift.model.held_canary import HeldCanary
 from shardlift.model.requests import UpgradeRequest
 from shardlift.model.upgrade_periods import UpgradePeriod, UpgradePeriods
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
@@ -89,9 +90,16 @@ def decode_cluster(row: Row[Any], nodes: Iterable[Node], busy_with: str | None) 
     version = Version.parse(row.version)
     snapshots = row.snapshot_settings or {}
     other = {"busy_with": busy_with, "snapshots": snapshots, "kept": row.kept and from_json(RollbackData, row.kept)}
+    other["held_canary"] = row.canary_node and HeldCanary(row.canary_node, row.canary_task_id, row.canary_old_image_id)
     other["upgrade_periods"] = decode_upgrade_periods(row.mixed_versions)
     verifications = decode_verifications(row.repository_verifications)
     return from_row(Cluster, row, version=version, nodes=tuple(nodes), verifications=verifications, **other)
+
+
+def encode_held_canary(held: HeldCanary | None) -> dict[str, str | None]:
+    """Return the values of the cluster's columns."""
+    columns = "canary_node", "canary_task_id", "canary_old_image_id"
+    return dict.fromkeys(columns) if held is None else dict(zip(columns, astuple(held), strict=True))
 
 
 @lru_cache(maxsize=_CLUSTER_CACHE_SIZE)

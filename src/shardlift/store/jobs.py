@@ -112,9 +112,14 @@ class JobStore:
         await write_rows(self._database, update(job).where(job.c.id == job_id).values(values))
 
     async def abort(self, job_id: str, at: datetime) -> None:
-        """Abort a job. It ends immediately, unless the runner has to clean up first."""
+        """Abort a job and the later ones in its group. Each ends immediately, unless the runner has to clean up."""
         async with self._database.write() as connection:
             await abort_job(connection, job_id, at)
+
+    async def cancel_after_task(self, task_id: str, at: datetime) -> None:
+        """Abort the jobs that follow the job of this task in its group."""
+        async with self._database.write() as connection:
+            await _abort_later_jobs(connection, job.c.task_id == task_id, at)
 
     async def end_finished_upgrade(self, cluster_id: str, at: datetime) -> None:
         """End the cluster's upgrade path if its last hop has succeeded, and no runner has noticed that yet."""
@@ -143,12 +148,9 @@ class JobJournal(Journal):
     async def record_job_progress(self, job_id: str, progress: Mapping[str, object]) -> None:
         await self._update_active_job(job_id, progress=dict(progress))
 
-    async def set_job_predecessor(self, job_id: str, after: str | None) -> None:
-        """Queue a job behind another job.
-
-        `after` is the ID of the job to wait for, or None to let the job start.
-        """
-        await self._update_active_job(job_id, after=after, **_NO_WAIT)
+    async def leave_queue(self, job_id: str) -> None:
+        """Record that the previous job in the group has succeeded."""
+        await self._update_active_job(job_id, after=None, **_NO_WAIT)
 
     async def record_job_rebuilds(self, job_id: str, rebuilds: Sequence[Rebuild]) -> bool:
         """Record the indices that a job is rebuilding. Return False if the job was aborted.
@@ -195,6 +197,19 @@ class JobJournal(Journal):
 
 async def abort_job(connection: AsyncConnection, job_id: str, at: datetime) -> None:
     """Abort a job within an existing transaction. See `JobStore.abort`."""
+    await _abort_later_jobs(connection, job.c.id == job_id, at)
+    await _mark_aborted(connection, job_id, at)
+
+
+async def _abort_later_jobs(connection: AsyncConnection, is_first: ColumnElement[bool], at: datetime) -> None:
+    first = (await connection.execute(select(job.c.group_id, job.c.sequence).where(is_first, ACTIVE_JOB))).first()
+    if first is not None and first.group_id is not None:
+        later = select(job.c.id).where(job.c.group_id == first.group_id, job.c.sequence > first.sequence)
+        for job_id in (await connection.scalars(later)).all():
+            await _mark_aborted(connection, job_id, at)
+
+
+async def _mark_aborted(connection: AsyncConnection, job_id: str, at: datetime) -> None:
     match = (job.c.id == job_id, ACTIVE_JOB)
     row = (await connection.execute(select(job.c.rebuilds, job.c.comparison).where(*match).with_for_update())).first()
     status = JobStatus.RUNNING if row and (row.rebuilds or row.comparison) else JobStatus.ABORTED

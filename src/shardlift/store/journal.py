@@ -42,7 +42,7 @@ from shardlift.store.database import Database, fetch_column, fetch_rows, fetch_v
 from shardlift.store.interruptions import add_failure, record_wait_interruption
 from shardlift.store.leases import Lease
 from shardlift.store.pending_changes import PendingChanges
-from shardlift.store.scheduling import IS_CANARY_EXCLUSION, SPARE
+from shardlift.store.scheduling import IS_KEPT_FOR_CANARY, SPARE
 from shardlift.store.tables import UtcTime, cluster, node, recovery, setting_change, step, task
 
 # These statements are built once, because every journal write uses them. PostgreSQL needs the row lock: after a plain
@@ -275,8 +275,7 @@ class Journal:
 
     async def load_control_state(self, task_id: str) -> TaskControlState:
         for row in await fetch_rows(self._database, _CONTROL, {"of_task": task_id}):
-            rejected = row.rejected and not row.aborting  # An abort takes precedence.
-            return TaskControlState(row.aborting, row.paused, row.approved, decode_policy(row.policy), rejected)
+            return TaskControlState(row.aborting, row.paused, row.approved, decode_policy(row.policy), row.rejected)
         raise FencedError(f"the task {task_id} and its cluster were deleted")
 
     async def load_access(self) -> str | None:
@@ -393,12 +392,12 @@ class Journal:
         rows = await fetch_rows(self._database, _UNRESTORED, {"of_cluster": self.lease.cluster_id})
         return tuple(from_row(SettingChange, row) for row in rows)
 
-    async def omit_canary_exclusions(self, changes: Sequence[SettingChange]) -> tuple[SettingChange, ...]:
-        """Filter out the changes that keep shards and client traffic off a rejected canary."""
+    async def omit_held_changes(self, changes: Sequence[SettingChange]) -> tuple[SettingChange, ...]:
+        """Filter out the changes that stay while the cluster has a `HeldCanary`."""
         if not changes:
             return ()
         query = select(setting_change.c.id).join(task, task.c.id == setting_change.c.task_id)
-        query = query.where(setting_change.c.id.in_([change.id for change in changes]), IS_CANARY_EXCLUSION)
+        query = query.where(setting_change.c.id.in_([change.id for change in changes]), IS_KEPT_FOR_CANARY)
         staying = set(await fetch_column(self._database, query))
         return tuple(change for change in changes if change.id not in staying)
 

@@ -34,7 +34,7 @@ async def resolve_task_id(database: Database, ref: str, project_id: str | None, 
 
     Raises NotFoundError if nothing matches, and UsageError if the reference is ambiguous.
     """
-    prefix = ref.lower().replace("_", "-")
+    prefix = _normalize_id(ref)
     async with database.read() as connection:
         is_named = (cluster.c.name == ref) | (cluster.c.id == prefix)
         query = select(cluster.c.id, cluster.c.name).where(is_named, *build_project_filter(cluster, project_id))
@@ -74,6 +74,16 @@ async def resolve_task_id(database: Database, ref: str, project_id: str | None, 
         "`shardlift task list CLUSTER` lists all tasks"
     )
     raise NotFoundError(f"task or cluster {ref!r} not found", field="task", value=ref, remedy=remedy)
+
+
+def is_id_prefix(ref: str, task_id: str) -> bool:
+    """Return whether a reference names the task itself, instead of its cluster."""
+    prefix = _normalize_id(ref)
+    return _ID_PREFIX.fullmatch(prefix) is not None and task_id.startswith(prefix)
+
+
+def _normalize_id(ref: str) -> str:
+    return ref.lower().replace("_", "-")
 
 
 async def suggest_cluster_names(database: Database, ref: str, project_id: str | None) -> str:

@@ -8,6 +8,7 @@ from typing import Any
 
 from sqlalchemy import Boolean, Float, Integer, Select, Subquery, bindparam, case, func, or_, select
 
+from shardlift.model import EXCLUDE_NAME
 from shardlift.store.tables import UtcTime, cluster, job, setting_change, step, task
 
 # The undo log entry kind for a spare node. The entry holds the node's name, and the whole node as JSON.
@@ -18,18 +19,20 @@ KEPT_FOR_RETRY = (SPARE, HOSTS)
 ROLLBACK_DATA = "kept"
 """The undo log entry kind for rollback data on hosts, which is retained while `Cluster.kept` is set."""
 
-_LATER = task.alias()
-IS_CANARY_EXCLUSION = (
-    (task.c.kind == "REJECTING")
-    & task.c.status.in_(("RUNNING", "FAILED"))
-    & ~task.c.aborting
-    & setting_change.c.kind.in_(("token", "traffic"))
-    & ~select(_LATER.c.id)
-    .where(_LATER.c.cluster_id == task.c.cluster_id, _LATER.c.sequence > task.c.sequence)
-    .correlate(task)
+_HOLDER = cluster.alias()
+_IS_EXCLUSION = (setting_change.c.kind == "traffic") | (setting_change.c.key == EXCLUDE_NAME)
+IS_KEPT_FOR_CANARY = (
+    task.c.kind.in_(("UPGRADING", "REJECTING"))
+    & select(_HOLDER.c.id)
+    .where(
+        _HOLDER.c.id == task.c.cluster_id,
+        (_IS_EXCLUSION & (setting_change.c.ours == _HOLDER.c.canary_node))
+        | ((setting_change.c.kind == HOSTS) & _HOLDER.c.canary_old_image_id.is_not(None)),
+    )
+    .correlate(task, setting_change)
     .exists()
 )
-"""Matches undo log entries that keep shards or clients off a rejected canary, even after a failure."""
+"""Matches the undo log entries that keep shards and clients off a `HeldCanary`, and the files for its rejection."""
 
 LEASE_COLUMNS = (cluster.c.id, cluster.c.lease_owner, cluster.c.lease_until, cluster.c.epoch)
 
@@ -118,7 +121,7 @@ def _select_clusters_with_work() -> Select[Any]:
         # Changes retained for a retry must also be reverted once the failed task is aborted.
         .where(or_(setting_change.c.kind.not_in(KEPT_FOR_RETRY), task.c.status != "FAILED", task.c.aborting))
         .where(or_(setting_change.c.kind != ROLLBACK_DATA, cluster.c.kept.is_(None)))
-        .where(~IS_CANARY_EXCLUSION)
+        .where(~IS_KEPT_FOR_CANARY)
         .exists()
     )
     started = select(step.c.task_id).where(step.c.task_id == task.c.id, step.c.begin.is_not(None))

@@ -27,6 +27,7 @@ from shardlift.store.codec import (
     decode_node,
     decode_policy,
     decode_spare_node,
+    encode_held_canary,
     encode_plan,
     encode_policy,
     encode_wait,
@@ -36,7 +37,7 @@ from shardlift.store.codec import (
 from shardlift.store.database import Database, fetch_column, fetch_rows, fetch_value, write_rows
 from shardlift.store.history import reclaim_space
 from shardlift.store.running_tasks import RUNNING_TASK_COLUMNS, find_running_task, read_running_tasks
-from shardlift.store.scheduling import IS_CANARY_EXCLUSION, SPARE, TASK_QUEUE, build_queue_params
+from shardlift.store.scheduling import IS_KEPT_FOR_CANARY, SPARE, TASK_QUEUE, build_queue_params
 from shardlift.store.tables import (
     build_project_filter,
     cluster,
@@ -232,7 +233,7 @@ class Store:
             task.c.id == task_id,
             setting_change.c.restored.is_(False),
             setting_change.c.kind.in_(("value", "token", "limit", "voting")),
-            ~IS_CANARY_EXCLUSION,
+            ~IS_KEPT_FOR_CANARY,
         )
         return tuple(dict.fromkeys(await fetch_column(self.database, query.order_by(setting_change.c.id))))
 
@@ -418,8 +419,8 @@ class Store:
     async def request_abort(self, task_id: str, status: TaskStatus, summary: str) -> bool:
         """Abort a RUNNING task at the next safe point, or end a FAILED task immediately with `status`.
 
-        `summary` describes the task's progress, and is appended to its failure message. An abort overrides a rejection
-        that has not started. Returns False if the task has already ended.
+        `summary` describes the task's progress, and is appended to its failure message. Returns False if the task has
+        already ended.
         """
         async with self.database.write() as connection:
             result = await connection.execute(
@@ -429,7 +430,7 @@ class Store:
                     task.c.status.in_((str(TaskStatus.RUNNING), str(TaskStatus.FAILED))),
                     task.c.aborting.is_(False),
                 )
-                .values(aborting=True, rejected=False, revision=task.c.revision + 1)
+                .values(aborting=True, revision=task.c.revision + 1)
             )
             if result.rowcount != 1:
                 return False
@@ -478,6 +479,8 @@ async def insert_task(connection: AsyncConnection, new: Task) -> None:
     values = to_row(task, new, plan=encode_plan(new.plan), policy=encode_policy(new.policy))
     await connection.execute(insert(task).values(values | {"waiting_for": encode_wait(new.between_nodes)}))
     await connection.execute(insert(step), rows)
+    if new.kind is TaskKind.UPGRADING:  # the rule `canary_decided` has allowed it to repair a held canary
+        await connection.execute(update(cluster).where(cluster.c.id == new.cluster_id).values(encode_held_canary(None)))
 
 
 async def _load_cluster_details(connection: AsyncConnection, rows: Sequence[Row[Any]]) -> tuple[Cluster, ...]:

@@ -210,6 +210,10 @@ cluster = Table(
     Column("site", String(64), nullable=False, server_default=""),
     # A `model.RollbackData` as JSON, while a rollback is possible.
     Column("kept", Text),
+    # The fields of a `model.held_canary.HeldCanary`.
+    Column("canary_node", Text),
+    Column("canary_task_id", String(36)),
+    Column("canary_old_image_id", String(64)),
     Column("lease_owner", String(128)),
     Column("lease_until", Float, nullable=False, server_default="0"),
     Column("epoch", Integer, nullable=False, server_default="0"),

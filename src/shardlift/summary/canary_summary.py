@@ -1,13 +1,17 @@
-"""The summary of a waiting canary that has left the cluster, has restarted or does not respond."""
+"""The summary of a canary that has a problem while it waits, or that has outlasted its upgrade."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 
+from shardlift.messages.quoting import command
+from shardlift.model.held_canary import HeldCanary
 from shardlift.model.wait import DO_NOT_APPROVE
 from shardlift.planning.advice.diagnose_commands import build_diagnose_command
 from shardlift.summary.cluster_state import ClusterState
-from shardlift.summary.data import ActionKind, Step, Summary
+from shardlift.summary.data import ActionKind, Step, Summary, SummaryAction, SummaryState
+from shardlift.summary.recovery_options import describe_insufficient_snapshots, describe_point_of_no_return
 from shardlift.summary.wording import as_node_name, join_text, text
 
 
@@ -32,3 +36,34 @@ def describe_canary_problem(summary: Summary, cluster_state: ClusterState) -> Su
     )
     detail = f"{DO_NOT_APPROVE} It receives no shards, and no other node stops."
     return replace(summary, sentence=headline, detail=detail, actions=(), steps=steps)
+
+
+def describe_held_canary(summary: Summary, cluster_state: ClusterState) -> Summary:
+    """Ask for the decision on a canary whose upgrade has ended. It comes first, unless something must be repaired."""
+    held = cluster_state.held_canary
+    if held is None:
+        return summary
+    name = as_node_name(held.node)
+    actions = tuple(_iter_decisions(cluster_state, held))
+    detail = "It receives no shards until an operator decides."
+    if held.is_rejectable:
+        detail += " Rejection reverts it to its old version."
+    detail = join_text((detail, describe_point_of_no_return(cluster_state.snapshots, cluster_state.now)))
+    if summary.state is SummaryState.TROUBLE:
+        secondary = tuple(replace(action, main=False) for action in actions)
+        step = Step(text("Or decide on the canary {}", name), detail, actions=secondary)
+        return replace(summary, steps=(*summary.steps, step)) if actions else summary
+    headline = text("{}: the upgrade has ended, and its canary {} needs a decision", cluster_state.cluster.name, name)
+    return replace(summary, state=SummaryState.NEEDS_OPERATOR, sentence=headline, detail=detail, actions=actions)
+
+
+def _iter_decisions(cluster_state: ClusterState, held: HeldCanary) -> Iterator[SummaryAction]:
+    def make_action(kind: ActionKind) -> SummaryAction:
+        label, how = text("{} {}", kind.capitalize(), as_node_name(held.node)), "shardlift task {} {}"
+        return SummaryAction(kind, label, command(how, kind, held.task_id), task_id=held.task_id)
+
+    if held.is_rejectable:
+        yield replace(make_action(ActionKind.REJECT), main=True)
+    if held.node not in cluster_state.down_nodes:
+        gap = describe_insufficient_snapshots(cluster_state.snapshots)
+        yield replace(make_action(ActionKind.APPROVE), confirmation=gap and f"{gap}, and approval cannot be undone")

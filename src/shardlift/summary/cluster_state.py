@@ -21,9 +21,11 @@ from shardlift.model import (
     TaskStatus,
     UpgradePath,
     UpgradePathStatus,
+    WaitAction,
     WaitKind,
 )
 from shardlift.model.downtime import find_downtime_end, is_in_downtime
+from shardlift.model.held_canary import HeldCanary
 from shardlift.model.policy import get_next_window_start, is_window_open
 from shardlift.model.task import WITHOUT_DATA
 from shardlift.model.time_series import TimeSeries
@@ -75,8 +77,9 @@ class ClusterState:
     `undone_by`: the task's latest rollback or rejection. Not loaded for cluster lists.
     `undone_upgrade`: the upgrade that the task undoes. Not loaded for cluster lists.
     `unattended`: whether there is an unfinished task or upgrade path that no process is running.
-    `snapshots`: the snapshot coverage of the indices. Only loaded while a canary is waiting for approval.
+    `snapshots`: the snapshot coverage of the indices. Only loaded while a canary can be approved.
     `leftover_settings`: the settings that the ended task has not restored. Not loaded for cluster lists.
+    `later_clusters`: the clusters whose upgrades an abort would cancel. Not loaded for cluster lists.
     """
 
     cluster: Cluster
@@ -95,6 +98,7 @@ class ClusterState:
     unattended: bool = False
     snapshots: SnapshotCoverage | None = None
     leftover_settings: tuple[str, ...] = ()
+    later_clusters: tuple[str, ...] = ()
 
     @cached_property
     def phase(self) -> Phase:
@@ -165,6 +169,8 @@ class ClusterState:
             return SummaryState.NEEDS_OPERATOR
         if self.phase in _STATES:
             return _STATES[self.phase]
+        if self.held_canary is not None:
+            return SummaryState.NEEDS_OPERATOR
         if self.reading.health is None:
             return SummaryState.UNKNOWN
         return SummaryState.OK if self.newer_image is None else SummaryState.UPGRADABLE
@@ -226,6 +232,21 @@ class ClusterState:
     @property
     def waiting_canary(self) -> str | None:
         return None if self._approval_step is None else self._approval_step.node
+
+    @property
+    def can_reject(self) -> bool:
+        """Whether the waiting canary was last seen without shards, in a cluster that allows its revert."""
+        wait = None if self._approval_step is None else self._approval_step.waits
+        return wait is not None and WaitAction.REJECT in wait.actions and wait.evidence.get("copies_held") == 0
+
+    @property
+    def held_canary(self) -> HeldCanary | None:
+        """The canary that an ended upgrade has left undecided, unless a running task prevents that decision."""
+        return self.cluster.held_canary if self.cluster.running_task is None else None
+
+    @property
+    def can_approve(self) -> bool:
+        return self.waiting_canary is not None or self.held_canary is not None
 
     @cached_property
     def canary_problem(self) -> CanaryProblem | None:

@@ -124,9 +124,9 @@ class RejectionWording(RollingWording):
     def describe_undone_upgrade(self, _target: str, old: str, started_at: str, actor: str) -> tuple[str, str]:
         state = {TaskStatus.RUNNING: "is being", TaskStatus.SUCCESS: "was"}.get(self._task.status)
         revert = f", and {state} reverted to {old}" if state else ""
-        return text("the canary {} was rejected{}", format_node_list(self._task.total), revert), text(
-            "{} rejected it {}.", actor, started_at
-        )
+        headline = text("the canary {} was rejected{}", format_node_list(self._task.total), revert)
+        action = "aborted the upgrade" if self._task.plan.follows_abort else "rejected it"
+        return headline, text("{} {} {}.", actor, action, started_at)
 
 
 _WORDINGS = {

@@ -119,8 +119,10 @@ async def load_cluster_state(
         _build_cluster_state(service, _ReleaseCache(service), cluster, newest, task), path=path, superseded=superseded
     )
     state = await _mark_if_unattended(service, await attach_recovery_task(service, state))
-    if state.phase is Phase.APPROVAL and (details := await fetch_cluster_details(service, state, _SNAPSHOTS_TIMEOUT_S)):
+    if state.can_approve and (details := await fetch_cluster_details(service, state, _SNAPSHOTS_TIMEOUT_S)):
         state = replace(state, snapshots=details.rollback_coverage)
+    if path is not None and path.status is UpgradePathStatus.RUNNING:
+        state = replace(state, later_clusters=await service.upgrade_paths.list_later_clusters(path))
     if state.phase is Phase.STOPPED and (target := state.target) is not None:
         same = find_target_image(service, cluster, target.reference) == target
         state = replace(state, reference=target.reference if same else "")

@@ -36,6 +36,8 @@ def format_status_line(cluster_state: ClusterState, *, may_act: bool) -> tuple[s
     if cluster_state.is_interrupted:
         noun, down = describe_unattended_task(cluster_state)
         return f"No process is running its {noun}", down and text("and {}", down)
+    if cluster_state.is_idle and cluster_state.problem is None and (held := cluster_state.held_canary):
+        return "Waiting for a decision", text("on the canary {}", as_node_name(held.node))
     canary = cluster_state.waiting_canary or ""
     is_worst = cluster_state.problem not in {ClusterProblem.SILENT, ClusterProblem.RED} and {
         *cluster_state.down_nodes

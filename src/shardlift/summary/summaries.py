@@ -11,7 +11,7 @@ from shardlift.polling.monitor import STALE_S, ClusterReading
 from shardlift.service.service import Service
 from shardlift.store.audit import AuditFilter, AuditRow
 from shardlift.summary.aftermath import add_aftermath
-from shardlift.summary.canary_summary import describe_canary_problem
+from shardlift.summary.canary_summary import describe_canary_problem, describe_held_canary
 from shardlift.summary.cluster_state import ClusterProblem, ClusterState
 from shardlift.summary.cluster_summary import (
     add_archived_settings_step,
@@ -52,7 +52,7 @@ async def summarize_cluster(
         if cluster_state.problem is None
         else summarize_cluster_problem(cluster_state, may_act=may_act)
     )
-    summary = add_leftover_settings_step(summary, cluster_state)
+    summary = add_leftover_settings_step(describe_held_canary(summary, cluster_state), cluster_state)
     return replace(
         summary, way_back=list_rollback_options(cluster_state, await _find_unfinalized_upgrade(service, cluster_state))
     )
@@ -72,6 +72,8 @@ async def summarize_task_or_upgrade_path(
     """
     summary = await _select_summary(service, cluster_state, records, may_act=may_act, may_rebuild=may_rebuild)
     summary = describe_canary_problem(add_kibana_reminder(summary, cluster_state), cluster_state)
+    if not cluster_state.superseded:
+        summary = describe_held_canary(summary, cluster_state)
     summary = add_idle_policies(add_leftover_settings_step(summary, cluster_state), cluster_state)
     summary = add_aftermath(summary, cluster_state, await load_whole_upgrade(service, cluster_state))
     if cluster_state.is_interrupted:

@@ -72,7 +72,7 @@ def test_inconclusive_rollback_rehearsal_is_reported(
 ) -> None:
     assert shop(*UPGRADE)[0] == 0
     monkeypatch.setattr(SimDriver, "rehearse_rollback", RollbackDriver.rehearse_rollback)
-    code, out, err = shop("task", "rollback", "shop", "--yes", option)
+    code, out, err = shop("task", "rollback", "shop", "--yes", option, submit_only=option != "--watch")
     warnings = [line for line in (out + err).splitlines() if "opensearch:2.19.4" in line and "shop-ess-esn-1-1" in line]
     assert (code, bool(warnings)) == (0, option != "--no-rehearse")
     assert warnings == wording

@@ -156,7 +156,7 @@ def test_command_takes_over_task_from_killed_server(fast_home: Path, shardlift: 
 
 def test_command_without_watch_suggests_task_watch(shardlift: Call, wording) -> None:
     create_cluster(shardlift, "--data", "10MiB")
-    code, _, err = shardlift("restart", "books")
+    code, _, err = shardlift("restart", "books", submit_only=True)
     assert code == 0
     assert "`shardlift task watch books`" in err
     assert err.splitlines()[-1] == wording

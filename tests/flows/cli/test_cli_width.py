@@ -34,9 +34,9 @@ SCRIPTS = {
         0 snapshot list NAME
         0 snapshot rotate NAME
         0 snapshot delete NAME before-the-upgrade-of-the-warehouses
-        0 fault add NAME no-start --node 2
-        0 fault list NAME
         0 upgrade NAME --to 3.4 --canary --gate heap_percent=95
+        0 fault add NAME no-start --node 3
+        0 fault list NAME
         0 task pause NAME
         0 task policy NAME --gate heap_percent=99
         0 task resume NAME
@@ -54,7 +54,7 @@ SCRIPTS = {
         0 restart NAME --canary
         3 task reject NAME
         0 task approve NAME
-        0 task abort NAME --watch
+        0 task abort NAME
         0 task list NAME
         0 audit list
         0 audit verify
@@ -76,7 +76,7 @@ SCRIPTS = {
         0 cluster create NAME --image opensearch:1.3.20 {SIMULATED}
         3 check NAME --to 3.4
         3 upgrade NAME --to 3.4
-        0 upgrade NAME --to 3.4 --yes
+        1 upgrade NAME --to 3.4 --yes
         1 route watch NAME
         0 route show NAME
         0 status NAME

@@ -54,7 +54,7 @@ def test_check_of_slow_master_names_the_timeout_setting(shardlift, monkeypatch):
 
 def test_adoption_during_task_replaces_only_valid_credentials_of_same_cluster(shardlift, cluster, monkeypatch):
     url = f"http://{cluster.http_address}"
-    assert shardlift("restart", "prod", "--by-hand")[0] == 0
+    assert shardlift("restart", "prod", "--by-hand", submit_only=True)[0] == 0
     assert shardlift("cluster", "adopt", "prod", url)[0] == 5
     cluster.revoked = "Bearer old", "Bearer wrong"
     monkeypatch.setenv("SHARDLIFT_CLUSTER_TOKEN", "wrong")
@@ -70,7 +70,7 @@ def test_adoption_during_task_replaces_only_valid_credentials_of_same_cluster(sh
 
 
 def test_adoption_during_task_sends_stored_credentials_only_to_stored_addresses(shardlift, cluster, monkeypatch):
-    assert shardlift("restart", "prod", "--by-hand")[0] == 0
+    assert shardlift("restart", "prod", "--by-hand", submit_only=True)[0] == 0
     monkeypatch.delenv("SHARDLIFT_CLUSTER_TOKEN")
     other = RestCluster(cluster.members, uuid="another", http_address=cluster.http_address)
     with serve_cluster(other) as other_url:

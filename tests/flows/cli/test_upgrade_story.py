@@ -17,8 +17,8 @@ UPGRADE = ("upgrade", "books", "--to", "3.4.0")
 _INTERNALS = re.compile(r"\b(hops?|paths?|routes?|groups?)\b", re.IGNORECASE)
 
 
-def read_output(books, *words: str, code: int = 0) -> str:
-    actual, out, err = books(*words)
+def read_output(books, *words: str, code: int = 0, submit_only: bool = False) -> str:
+    actual, out, err = books(*words, submit_only=submit_only)
     assert actual == code, out + err
     return " ".join((err + out).split())
 
@@ -36,7 +36,10 @@ def test_snapshot_is_named_when_it_is_complete_at_the_approval_and_at_the_end(bo
 
 
 def test_task_commands_are_enough_while_an_upgrade_is_pending(books) -> None:
-    outputs = [read_output(books, *UPGRADE, "--snapshot"), read_output(books, "task", "show", "books", code=4)]
+    outputs = [
+        read_output(books, *UPGRADE, "--snapshot", submit_only=True),
+        read_output(books, "task", "show", "books", code=4),
+    ]
     outputs += [read_output(books, "status", "books"), read_output(books, *UPGRADE, code=5)]
     assert books("fault", "add", "books", "disk-full", "--node", "1")[0] == 0
     outputs += [blocked := read_output(books, "task", "watch", "books", code=1)]
@@ -45,13 +48,17 @@ def test_task_commands_are_enough_while_an_upgrade_is_pending(books) -> None:
     assert books("route", "show", "books", "--json")[1]["status"] == "ABORTED"
 
     assert books("fault", "clear", "books", "--all")[0] == 0
-    outputs += [read_output(books, *UPGRADE, "--snapshot"), read_output(books, "task", "retry", "books", "--watch")]
+    outputs += [
+        read_output(books, *UPGRADE, "--snapshot", submit_only=True),
+        read_output(books, "task", "retry", "books", "--watch"),
+    ]
     assert books("route", "show", "books", "--json")[1]["status"] == "SUCCESS"
     assert not _INTERNALS.findall(" ".join(outputs))
 
 
-def test_json_reports_that_nothing_runs_the_new_task(books) -> None:
-    task = books(*UPGRADE, "--json")[1]
+def test_json_reports_that_nothing_runs_the_approved_task(books) -> None:
+    assert books(*UPGRADE, "--canary")[0] == 0
+    task = books("task", "approve", "books", "--json")[1]
     assert (task["interrupted"], task["summary"]["state"]) == (True, "needs_operator")
 
 

@@ -83,25 +83,12 @@ async def test_canary_stays_empty_across_crashes_and_pause(lab: SimulationLab) -
 
 
 @pytest.mark.slow
-async def test_abort_during_canary_approval_wait_reverts_settings(lab: SimulationLab) -> None:
-    task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=CANARY)
-    async with lab.run_tasks_in_background() as driving:
-        await lab.wait_until_blocked(task, WaitKind.APPROVAL)
-        await lab.service.abort(task.id)
-        ended = await driving
-    assert (ended.status, ended.completed) == (TaskStatus.PARTIAL_FAILED, task.total[:1])
-    assert (lab.world.persistent, lab.world.transient) == ({}, {})
-    assert lab.world.count_lost_writes() == {}
-
-
-@pytest.mark.slow
-async def test_retry_reapplies_allocation_exclusion_before_canary_starts(lab: SimulationLab) -> None:
-    """The failure reverts all settings, so the retry must reapply the exclusion before the node starts."""
+async def test_canary_that_failed_to_start_is_excluded_throughout_its_retry(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade(policy=CANARY)
     canary = lab.world.nodes[task.total[0]]
     canary.starts = False
     assert (await lab.run_tasks()).status is TaskStatus.FAILED
-    assert lab.world.persistent == {}
+    assert lab.world.persistent == {EXCLUDE_NAME: canary.name}
     canary.starts = True
     await lab.service.retry(task.id)
     excluded: list[str | None] = []

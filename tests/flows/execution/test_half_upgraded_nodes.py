@@ -11,7 +11,7 @@ import pytest
 
 from shardlift.errors import DriverError
 from shardlift.execution.executor import StepEvent
-from shardlift.model import Policy, StepStatus, Strategy, Task, TaskStatus
+from shardlift.model import EXCLUDE_NAME, Policy, StepStatus, Strategy, Task, TaskStatus
 from shardlift.simulator.entities import MIB, IndexSpec
 from tests.support.clusters.worlds import Crash, Observer, SimulationLab
 
@@ -275,6 +275,7 @@ async def test_manually_started_canary_is_evacuated_again(lab: SimulationLab) ->
     node = task.plan.nodes[0].name
     assert task.plan.nodes[0].canary
     await run_until_host_failure(lab, task, node, "set aside")
+    lab.world.put_cluster_setting("persistent", EXCLUDE_NAME, None)
     await start_node_manually(lab, node, alone=False)
     assert lab.world.list_node_copies(node)
     await lab.service.retry(task.id)

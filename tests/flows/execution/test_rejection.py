@@ -131,12 +131,12 @@ async def test_rejecting_canary_resumes_paused_task_and_blocks_later_approval(la
 
 
 @pytest.mark.slow
-async def test_abort_overrides_pending_rejection(lab: SimulationLab) -> None:
+async def test_abort_does_not_cancel_pending_rejection(lab: SimulationLab) -> None:
     task = await start_canary_upgrade(lab)
     await lab.service.reject(task.id)
     await lab.service.abort(task.id)
-    ended = await lab.run_tasks()
-    assert (ended.id, ended.status, ended.rejected) == (task.id, TaskStatus.PARTIAL_FAILED, False)
+    await lab.run_tasks()
+    await assert_canary_reverted(lab, task)
 
 
 @pytest.mark.slow
@@ -247,7 +247,7 @@ async def test_rejection_waits_while_master_eligible_node_is_down(lab: Simulatio
 
 @pytest.mark.slow
 @pytest.mark.parametrize("then", ["retry", "abort"])
-async def test_canary_stays_excluded_after_failure_until_retry_or_abort(lab: SimulationLab, then: str, wording) -> None:
+async def test_canary_stays_excluded_after_failed_or_aborted_rejection(lab: SimulationLab, then: str, wording) -> None:
     await lab.service.set_hook(lab.cluster.id, HOOK)
     task = await start_canary_upgrade(lab)
     canary = task.total[0]
@@ -262,11 +262,11 @@ async def test_canary_stays_excluded_after_failure_until_retry_or_abort(lab: Sim
     assert (is_canary_excluded(lab, canary), await lab.service.leases.list_claimable()) == (True, ())
     await getattr(lab.service, then)(failed.id)
     await lab.run_tasks()
-    if then == "retry":
-        await assert_canary_reverted(lab, task)
-        return
-    assert (lab.settings, lab.world.without_clients) == (({}, {}, set()), set())
-    assert (await lab.service.load_cluster(lab.cluster.id)).get_node(canary).image_id == NEW.id
+    if then == "abort":
+        assert (is_canary_excluded(lab, canary), lab.world.without_clients) == (True, {canary})
+        await lab.service.reject(task.id)
+        await lab.run_tasks()
+    await assert_canary_reverted(lab, task)
 
 
 @pytest.mark.slow

@@ -31,6 +31,7 @@ from shardlift.summary.data import ActionKind, Summary
 from tests.support.clusters.worlds import NEW, OLD, Crash, SimulationLab
 from tests.support.tasks.canaries import (
     CANARY,
+    abort_and_keep_canary,
     assert_canary_reverted,
     is_canary_excluded,
     run_until_approval_needed,
@@ -257,10 +258,9 @@ async def test_rejection_cancels_running_snapshot(lab: SimulationLab, task: Task
     assert await fetch_snapshots(lab) == []
 
 
-async def test_abort_leaves_running_snapshot_marked(lab: SimulationLab, task: Task) -> None:
+async def test_abort_after_approval_leaves_running_snapshot_marked(lab: SimulationLab, task: Task) -> None:
     await start_snapshot(lab)
-    await lab.service.abort(task.id)
-    await lab.run_tasks()
+    await abort_and_keep_canary(lab, task)
     assert (await fetch_ended_snapshot(lab)).required_version == "3.4.0"
 
 

@@ -26,7 +26,7 @@ from shardlift.summary import state_loader
 from shardlift.summary.facts import describe_last_snapshot
 from shardlift.summary.recovery_options import describe_restore_option, list_snapshot_warnings
 from tests.support.clusters.worlds import NEW, LabInterceptor, SimulationLab
-from tests.support.tasks.canaries import start_canary_upgrade
+from tests.support.tasks.canaries import abort_and_keep_canary, start_canary_upgrade
 from tests.support.tasks.full_restarts import submit_full_restart_upgrade
 
 VIRTUAL_TIME = True
@@ -48,7 +48,7 @@ async def abort_task(lab: SimulationLab, task: Task) -> None:
 
 
 async def upgrade_one_node(lab: SimulationLab) -> None:
-    await abort_task(lab, await start_canary_upgrade(lab))
+    await abort_and_keep_canary(lab, await start_canary_upgrade(lab))
     assert lab.get_versions() == {"2.19.4", "3.4.0"}
 
 
@@ -80,7 +80,7 @@ async def test_snapshot_of_mixed_cluster_is_a_backup_but_no_rollback(lab: Simula
     await take_external_snapshot(lab, "before")
     task = await start_canary_upgrade(lab)
     await take_external_snapshot(lab, "waiting")
-    await abort_task(lab, task)
+    await abort_and_keep_canary(lab, task)
     lab.world.create_index(IndexSpec("fresh"))
     await take_external_snapshot(lab, "mixed")
 

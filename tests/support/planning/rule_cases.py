@@ -27,6 +27,7 @@ from shardlift.model import (
 from shardlift.model.authentication import AuthenticationMethod
 from shardlift.model.deprecation_log import DeprecationLog
 from shardlift.model.discovery import DiscoveryConfig
+from shardlift.model.held_canary import HeldCanary
 from shardlift.model.home_files import HomeChanges, HomeFile
 from shardlift.model.host_programs import MissingPrograms
 from shardlift.model.lifecycle import PolicyStatus
@@ -172,6 +173,7 @@ BLOCKS: dict[str, RuleInput] = {
     "upgrade_finalized": make_rule_input(
         cluster=replace(CLUSTER, kept=RollbackData("t", OLD.id, OLD.reference, datetime.now(UTC)))
     ),
+    "canary_decided": make_rule_input(cluster=replace(CLUSTER, held_canary=HeldCanary(NAMES[0], "t", OLD.id))),
     "all_nodes_stop": make_full_restart_input(
         nodes=(*map(make_observed_node, NAMES[:2]), make_observed_node("stranger-9-1"))
     ),

@@ -33,6 +33,13 @@ async def start_canary_upgrade(lab: SimulationLab, strategy: Strategy = Strategy
     return await run_until_approval_needed(lab, await lab.submit_upgrade(strategy, policy=CANARY))
 
 
+async def abort_and_keep_canary(lab: SimulationLab, upgrade: Task) -> Task:
+    """End the upgrade with only its canary on the new version, and return the task."""
+    for action in (lab.service.pause, lab.service.approve, lab.service.abort):
+        await action(upgrade.id)
+    return await lab.run_tasks()
+
+
 async def assert_canary_reverted(lab: SimulationLab, upgrade: Task, old: Image = OLD) -> Task:
     """Assert the postconditions of a canary rejection, regardless of crashes, and return the rejection task."""
     rejection, ended = await lab.assert_success(upgrade.rejection_id), await lab.reload_task(upgrade)

@@ -183,9 +183,9 @@ def test_refused_upgrade_reports_rule_evidence_and_remedy(books, wording):
 
 
 @pytest.mark.slow
-def test_task_without_server_is_controllable_and_locks_cluster(books, wording):
+def test_interrupted_task_is_controllable_and_locks_cluster(books, wording):
     arguments = ("upgrade", "books", *TO, "--strategy", "in_place", "--batch-size", "2")
-    code, task, err = books(*arguments, "--json")
+    code, task, err = books(*arguments, "--json", submit_only=True)
     assert code == 0
     expected = {"task_id", "status", "nodes_total", "nodes_completed", "bytes_moved", "eta_s", "blocked_by", "steps"}
     assert expected <= task.keys()

@@ -51,7 +51,7 @@ def test_clusters_are_snapshotted_and_upgraded_in_argument_order(two, wording) -
 
 def test_group_upgrade_failure_blocks_later_clusters_until_task_is_retried(two, wording) -> None:
     assert two("fault", "add", "staging", "no-start", "--node", "1", "--times", "1")[0] == 0
-    code, out, err = two("upgrade", "staging", "prod", *TO)
+    code, out, err = two("upgrade", "staging", "prod", *TO, submit_only=True)
     assert (code, "`shardlift route watch prod`" in err) == (0, True)
     assert out.splitlines()[0] == wording
     assert out.splitlines()[-1] == wording
@@ -91,7 +91,7 @@ def test_check_report_includes_window_gates_and_canary(two, tmp_path: Path, word
 def test_snapshot_option_satisfies_backup_check(two) -> None:
     assert two("check", "prod", *TO, "--backup-check")[0] == 3
     assert two("check", "prod", *TO, "--backup-check", "--snapshot")[0] == 0
-    code, path, _ = two("upgrade", "prod", *TO, "--backup-check", "--snapshot", "--json")
+    code, path, _ = two("upgrade", "prod", *TO, "--backup-check", "--snapshot", "--json", submit_only=True)
     assert (code, path["snapshot"], path["hop"]) == (0, True, 0)
     assert two("upgrade", "staging", "prod", *TO)[0] == 5
     code, path, _ = two("route", "watch", "prod", "--json")

@@ -15,7 +15,7 @@ SIM = ("--image", "opensearch:2.19.4", "--driver", "sim", "--data", "1MiB", "--s
 def test_task_is_resolved_by_cluster_name_or_id_prefix(books, wording) -> None:
     code, _, err = books("task", "show", "books")
     assert (code, err) == (4, wording)
-    started = books("upgrade", "books", *TO, "--json")[1]
+    started = books("upgrade", "books", *TO, "--json", submit_only=True)[1]
     first = started["task_id"]
     for ref in ("books", first[:4], first[:13].upper().replace("-", "_"), first.upper(), started["cluster_id"].upper()):
         assert books("task", "show", ref, "--json")[1]["task_id"] == first
@@ -28,7 +28,7 @@ def test_task_is_resolved_by_cluster_name_or_id_prefix(books, wording) -> None:
     assert first in shown["summary"]["actions"][0]["command"], "the JSON output keeps the ID"
 
     assert books("task", "abort", "books", "--watch")[0] == 0
-    second = books("upgrade", "books", *TO, "--json")[1]["task_id"]
+    second = books("upgrade", "books", *TO, "--json", submit_only=True)[1]["task_id"]
     assert [books("task", "show", task_ref, "--json")[1]["ref"] for task_ref in (first, second)] == [first, "books"]
 
 
@@ -44,10 +44,10 @@ def test_retry_selects_failed_task_over_later_restart(books) -> None:
 
 
 def test_ambiguous_reference_is_rejected_and_lists_matches(books) -> None:
-    own_task = books("upgrade", "books", *TO, "--json")[1]
+    own_task = books("upgrade", "books", *TO, "--json", submit_only=True)[1]
     while not own_task["task_id"][0].isalpha():  # a cluster name must start with a letter
         books("task", "abort", "books", "--watch")
-        own_task = books("upgrade", "books", *TO, "--json")[1]
+        own_task = books("upgrade", "books", *TO, "--json", submit_only=True)[1]
     name = own_task["task_id"][:8]
     assert books("cluster", "create", name, *SIM)[0] == 0
     other = books("restart", name, "--json")[1]["task_id"]

@@ -34,7 +34,7 @@ def test_upgrade_path_requires_confirmation(books, wording) -> None:
     assert [hop["to"] for hop in document["route"]["hops"]] == HOPS
     assert document["remedy"].count("--yes") == 1
 
-    code, document, err = books("upgrade", "books", "--to", "opensearch:3.4.0", "--yes", "--json")
+    code, document, err = books("upgrade", "books", "--to", "opensearch:3.4.0", "--yes", "--json", submit_only=True)
     assert code == 0
     assert [(hop["to"], hop["status"]) for hop in document["hops"]] == [
         (HOPS[0], "RUNNING"),
@@ -57,7 +57,7 @@ def test_upgrade_path_requires_confirmation(books, wording) -> None:
     assert books("upgrade", "books", "--to", "opensearch:3.4.0", "--yes")[0] == 5
     assert books("upgrade", "books", "--to", "opensearch:3.4.0")[0] == 5, "no path is offered for a busy cluster"
     assert books("restart", "books", "--check")[0] == 5
-    assert books("route", "abort", "books", "--json")[1]["status"] == "ABORTED"
+    assert books("route", "abort", "books", "--json", submit_only=True)[1]["status"] == "ABORTED"
     assert books("task", "show", task["task_id"], "--json")[1]["aborting"] is True
     assert books("route", "resume", "books")[0] == 3
     code, ended, _ = books("route", "watch", "books", "--json")
@@ -87,7 +87,7 @@ def test_upgrade_path_prompts_for_confirmation_on_tty(books, monkeypatch, wordin
     monkeypatch.setattr("shardlift.cli.commands.upgrade_start.is_interactive", lambda: True)
     for answer, started in (("n\n", 0), ("y\n", 1)):
         monkeypatch.setattr("sys.stdin", FakeTerminal(answer))
-        code, _, err = books("upgrade", "books", "--to", "opensearch:3.4.0")
+        code, _, err = books("upgrade", "books", "--to", "opensearch:3.4.0", submit_only=True)
         assert re.findall(r".*\[y/N\]", err) == wording
         assert code == (0 if started else 3)
         assert books("task", "list", "books", "--json")[1]["total"] == started

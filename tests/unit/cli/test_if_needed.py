@@ -41,9 +41,9 @@ def test_second_run_changes_nothing(books) -> None:
 
 @pytest.mark.parametrize("options", [(), ("--snapshot",)])
 def test_attaches_to_running_upgrade_only_if_target_matches(books, options) -> None:
-    assert books("upgrade", "books", *TO, *options)[0] == 0
+    assert books("upgrade", "books", *TO, *options, submit_only=True)[0] == 0
     assert books("upgrade", "books", "--to", "3.8.0", "--if-needed")[0] == 5
-    code, running, _ = books("upgrade", "books", *TO, "--if-needed", "--json")
+    code, running, _ = books("upgrade", "books", *TO, "--if-needed", "--json", submit_only=True)
     assert (code, running["changed"], running["status"]) == (0, True, "RUNNING")
     code, ended, _ = books(*UPGRADE_IF_NEEDED)
     assert (code, ended["status"], [task["task_id"] for task in list_tasks(books)]) == (
@@ -80,7 +80,7 @@ ENDINGS = {
 @pytest.mark.parametrize("ending", ENDINGS)
 def test_unsuccessful_upgrade_is_not_repeated(books, ending: str, wording) -> None:
     for args in ENDINGS[ending]:
-        assert books(*args)[0] in {0, 1}
+        assert books(*args, submit_only="--watch" not in args)[0] in {0, 1}
     before = [(task["task_id"], task["revision"]) for task in list_tasks(books)]
     code, error, _ = books(*UPGRADE_IF_NEEDED)
     assert (code, error["error"], error["message"]) == (3, "refused", wording)
@@ -139,9 +139,9 @@ def test_group_skips_upgraded_clusters_and_waits_for_running_tasks(books) -> Non
     for name in ("maps", "news"):
         create_cluster(books, name)
     assert books(*UPGRADE_IF_NEEDED)[0] == 0
-    assert books("upgrade", "maps", *TO)[0] == 0
+    assert books("upgrade", "maps", *TO, submit_only=True)[0] == 0
     group = ("upgrade", "books", "maps", "news", *TO, "--if-needed", "--json")
-    assert (books(*group)[0], list_tasks(books, "news")) == (5, [])
+    assert (books(*group, submit_only=True)[0], list_tasks(books, "news")) == (5, [])
     code, result, _ = books(*group, "--watch")
     assert (code, result["changed"], result["status"]) == (0, True, "SUCCESS")
     (maps,), (news,) = list_tasks(books, "maps"), list_tasks(books, "news")

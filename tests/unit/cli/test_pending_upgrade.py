@@ -25,7 +25,7 @@ def restarted(books) -> str:
 
 
 def test_task_watch_prefers_pending_upgrade_to_finished_restart(books, restarted: str) -> None:
-    code, path, _ = books("upgrade", "books", *TO, "--snapshot", "--json")
+    code, path, _ = books("upgrade", "books", *TO, "--snapshot", "--json", submit_only=True)
     assert (code, path["status"], [path[name] for name in TASK_FIELDS if name != "status"]) == (
         0,
         "RUNNING",
@@ -44,7 +44,7 @@ def test_task_watch_prefers_pending_upgrade_to_finished_restart(books, restarted
 
 
 def test_task_watch_fails_if_pending_upgrade_is_blocked_or_aborted(books, restarted: str) -> None:
-    assert books("upgrade", "books", *TO, "--snapshot")[0] == 0
+    assert books("upgrade", "books", *TO, "--snapshot", submit_only=True)[0] == 0
     assert books("fault", "add", "books", "disk-full", "--node", "1")[0] == 0
     code, blocked, _ = books("task", "watch", "books", "--json")
     assert (code, blocked["task_id"], blocked["waits"]["kind"]) == (1, None, "hop_blocked")
@@ -57,7 +57,7 @@ def test_task_watch_fails_if_pending_upgrade_is_blocked_or_aborted(books, restar
 
 
 def test_task_watch_exits_after_each_upgrade_in_upgrade_path(books) -> None:
-    assert books("upgrade", "books", "--via", "3.4.0", "--to", "3.8.0", "--snapshot", "--yes")[0] == 0
+    assert books("upgrade", "books", "--via", "3.4.0", "--to", "3.8.0", "--snapshot", "--yes", submit_only=True)[0] == 0
     code, error, _ = books("task", "show", "books", "--json")
     assert (code, error["commands"]) == (4, ["shardlift task watch books"])
     for hops in (1, 2):
@@ -68,7 +68,7 @@ def test_task_watch_exits_after_each_upgrade_in_upgrade_path(books) -> None:
 
 def test_task_watch_runs_earlier_clusters_in_group_first(books) -> None:
     assert books("cluster", "create", "maps", *SIM)[0] == 0
-    assert books("upgrade", "books", "maps", *TO)[0] == 0
+    assert books("upgrade", "books", "maps", *TO, submit_only=True)[0] == 0
     code, task, _ = books("task", "watch", "maps", "--json")
     assert (code, task["cluster_name"], task["status"]) == (0, "maps", "SUCCESS")
 
@@ -90,5 +90,5 @@ def test_upgrade_path_starts_from_live_node_version(shardlift) -> None:
         assert shardlift("check", "books", *TO, "--json")[1]["route"] is None
         hops = shardlift("check", "books", "--via", "3.3.2", *TO, "--json")[1]["route"]["hops"]
         assert [hop["from"] for hop in hops] == ["opensearch:2.19.4", "opensearch:3.3.2"]
-        code, task, _ = shardlift("upgrade", "books", *TO, "--by-hand", "--yes", "--json")
+        code, task, _ = shardlift("upgrade", "books", *TO, "--by-hand", "--yes", "--json", submit_only=True)
         assert (code, task["kind"], shardlift("route", "show", "books")[0]) == (0, "UPGRADING", 4)

@@ -114,7 +114,7 @@ def test_status_lists_clusters_that_need_attention_first(books, snapshot) -> Non
     for name in ("logs", "shop", *(f"dev-{at}" for at in range(5))):
         assert books("cluster", "create", name, *SIM, "--nodes", "2", "--replicas", "0")[0] == 0
     assert books("fault", "add", "logs", "disk-full", "--node", "1")[0] == 0
-    assert books("restart", "books")[0] == books("task", "pause", "books")[0] == 0
+    assert books("restart", "books", submit_only=True)[0] == books("task", "pause", "books")[0] == 0
     assert books("status") == (0, snapshot, "")
     assert books("status", "--all")[1].count("3.8.0") == 6
     status = books("status", "--json")[1]
@@ -126,14 +126,14 @@ def test_status_lists_clusters_that_need_attention_first(books, snapshot) -> Non
 
 @pytest.mark.slow
 def test_task_commands_show_state_and_never_suggest_skipping_maintenance_window(books, narrow, wording) -> None:
-    def run_command(*args: str) -> str:
-        code, out, err = books(*args)
+    def run_command(*args: str, submit_only: bool = False) -> str:
+        code, out, err = books(*args, submit_only=submit_only)
         text = _STYLE.sub("", out)
         assert (code, max(map(len, text.splitlines())) <= 80, "--no-windows" in out + err) == (0, True, False)
         return re.sub(r"\d\d:\d\d UTC", "TIME", text)
 
     closed = f"{datetime.now(UTC) + timedelta(days=3):%a} 01:00-02:00 UTC"
-    started = run_command("upgrade", "books", *TO, "--window", closed)
+    started = run_command("upgrade", "books", *TO, "--window", closed, submit_only=True)
     unattended = started.splitlines()[0]
     assert unattended == wording
     detail, _ = re.split(r" [A-Z]\w+day", started.splitlines()[1])  # the rest wraps differently on each weekday
@@ -145,7 +145,7 @@ def test_task_commands_show_state_and_never_suggest_skipping_maintenance_window(
     assert paused[3:] == ["  shardlift task resume books"]
     assert run_command("task", "resume", "books").splitlines()[0] == wording
     assert run_command("task", "policy", "books", "--no-windows") == wording
-    assert run_command("task", "abort", "books") == wording
+    assert run_command("task", "abort", "books", submit_only=True) == wording
 
 
 @pytest.mark.slow
@@ -154,7 +154,7 @@ def test_task_from_older_server_is_shown(books, fast_home, wording) -> None:
         def send(self, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
             return (HTTPStatus.NOT_FOUND, b"{}") if "/status" in path else super().send(method, path, body)
 
-    assert books("restart", "books")[0] == 0
+    assert books("restart", "books", submit_only=True)[0] == 0
     assert books("task", "pause", "books", application=OlderServer(fast_home))[1].splitlines()[0] == wording
     assert books("task", "show", "books", application=OlderServer(fast_home))[1].count("· books-ess-esn-") == 3
     code, _, err = books("status", application=OlderServer(fast_home))

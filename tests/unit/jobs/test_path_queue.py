@@ -11,6 +11,7 @@ from shardlift.errors import BusyError
 from shardlift.model import Cluster, Policy, UpgradePathStatus, Window
 from shardlift.model.requests import UpgradeRequest
 from tests.support.api.api_project import NEW, ApiProject, add_cluster
+from tests.support.api.web_ui_client import sign_in_with_token
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
@@ -39,14 +40,29 @@ async def advance_paths(world: ApiProject, clusters: list[Cluster]) -> list[str]
 
 
 @pytest.mark.slow
-async def test_aborting_queued_upgrade_skips_it_but_aborting_running_upgrade_ends_group(world: ApiProject) -> None:
+async def test_aborting_queued_upgrade_cancels_only_later_ones(world: ApiProject) -> None:
     clusters = await queue_upgrades(world, "second", "third", "fourth")
     assert await advance_paths(world, clusters) == ["begun", "books", "second", "third"]
-    await world.service.upgrade_paths.resume(clusters[2])
-    await world.service.upgrade_paths.abort(clusters[1])
-    assert await advance_paths(world, clusters) == ["begun", "ended", "books", "third"]
-    await world.service.upgrade_paths.abort(clusters[0])
-    assert await advance_paths(world, clusters) == ["ended"] * 4
+    response = await world.call("POST", "/api/v1/clusters/third/route/abort")
+    assert response.json()["canceled"] == ["fourth"]
+    assert await advance_paths(world, clusters) == ["begun", "books", "ended", "ended"]
+
+
+async def test_aborting_first_cluster_before_its_task_cancels_group(world: ApiProject) -> None:
+    staging, prod = await queue_upgrades(world, "prod")
+    await world.service.upgrade_paths.abort(staging)
+    assert await advance_paths(world, [staging, prod]) == ["ended", "ended"]
+
+
+@pytest.mark.slow
+async def test_aborting_task_names_canceled_upgrades(world: ApiProject) -> None:
+    clusters = await queue_upgrades(world, "second", "third")
+    await advance_paths(world, clusters)
+    browser = await sign_in_with_token(world.api, world.credentials.token)
+    (task,) = (await world.service.list_tasks(world.cluster.id)).items
+    assert "This also cancels the upgrade of second, third." in (await browser.get(f"/tasks/{task.id}/more")).text
+    assert (await world.call("POST", f"/api/v1/tasks/{task.id}/abort")).json()["canceled"] == ["second", "third"]
+    assert (await advance_paths(world, clusters))[1:] == ["ended", "ended"]
 
 
 async def test_group_with_busy_cluster_is_not_queued(world: ApiProject) -> None:

@@ -26,12 +26,22 @@ Interface = Mapping[str, Any]
 
 # The permitted breaks, each with the heading of its upgrade step in CHANGELOG.md.
 BREAKS: dict[str, str] = {}
+# The permitted breaks that change no name, each with the tests of its new behavior.
+CHANGED_BEHAVIOR = {
+    "More indices are refused by a rebuild": "tests/unit/reindex/test_refused_indices.py",
+    "Commands run their task without a server": "tests/flows/cli/test_without_server.py",
+    "An abort does not approve a canary": "tests/flows/execution/test_canary_abort.py",
+}
 
 
 class PersistentSession(Session):
     """A CLI session that keeps its state directory open for the next command."""
 
     def close(self) -> None: ...
+
+    def must_follow(self, *, watch: bool) -> bool:
+        """Return at once, as with a server, so that each command finds the state in which it was recorded."""
+        return watch
 
 
 @pytest.fixture(scope="module")
@@ -137,7 +147,14 @@ def test_documented_interface_has_only_permitted_breaks(today: Interface) -> Non
 
 def test_changelog_has_an_upgrade_step_for_each_break() -> None:
     lines = (ROOT / "CHANGELOG.md").read_text().splitlines()
-    assert [heading for heading in BREAKS.values() if f"#### {heading}" not in lines] == []
+    assert {line.removeprefix("#### ") for line in lines if line.startswith("#### ")} == {
+        *BREAKS.values(),
+        *CHANGED_BEHAVIOR,
+    }
+
+
+def test_each_changed_behavior_has_tests() -> None:
+    assert [path for path in CHANGED_BEHAVIOR.values() if not (ROOT / path).is_file()] == []
 
 
 def test_undocumented_names_are_not_compared(today: Interface, tool: Any) -> None:

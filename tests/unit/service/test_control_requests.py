@@ -11,7 +11,7 @@ NIGHTS = "mon-fri 01:00-05:00 Europe/Berlin"
 
 @pytest.fixture
 def books(books):
-    return lambda *arguments: books(*arguments, "--json")
+    return lambda *arguments: books(*arguments, "--json", submit_only=True)
 
 
 def test_task_policy_can_be_set_and_changed(books) -> None:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, NoReturn
 import typer
 
 from shardlift.cli.commands.restart_start import preview_restart_and_hold, start_restart
-from shardlift.cli.commands.tasks import show_or_watch_task
+from shardlift.cli.commands.tasks import show_or_run_new_task
 from shardlift.cli.connection.client import NativeApiClient
 from shardlift.cli.connection.session import get_api_client, get_cli_session
 from shardlift.cli.display.activities import post_and_show_progress
@@ -183,7 +183,7 @@ def restart(
         preview_restart_and_hold(session, cluster, body)
     elif by != "role" and "," in value:  # a check reports these as findings
         _warn_about_unknown_names(get_api_client(context), cluster, by, value)
-    raise typer.Exit(show_or_watch_task(session, start_restart(session, cluster, body), watch=watch, as_json=as_json))
+    raise typer.Exit(show_or_run_new_task(session, start_restart(session, cluster, body), watch=watch, as_json=as_json))
 
 
 def _request_rehearsal(client: NativeApiClient, ref: str, *, is_explicit: bool) -> dict[str, bool]:
@@ -234,4 +234,4 @@ def _check_or_start_task(
 
     task: api.TaskDocument = post_and_show_progress(client, ref, move, body=body, announce=announce)
     announce(task)
-    raise typer.Exit(show_or_watch_task(get_cli_session(context), task, watch=watch, as_json=as_json))
+    raise typer.Exit(show_or_run_new_task(get_cli_session(context), task, watch=watch, as_json=as_json))

@@ -14,6 +14,7 @@ from shardlift.cli.connection.client import NativeApiClient
 from shardlift.cli.connection.fallbacks import NO_SUMMARY, as_status
 from shardlift.cli.connection.lookups import find_pending_upgrade, find_upgrade_path
 from shardlift.cli.connection.session import Session, format_watch_hint, get_api_client, get_cli_session
+from shardlift.cli.display.abort import announce_canceled_upgrades, follow_abort
 from shardlift.cli.display.interruption import clean_up_after_abort
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.outcome import CommandResult, add_task_fields
@@ -196,10 +197,12 @@ def approve(
 
     Approving an upgrade cannot be undone: afterwards, only a snapshot restores the old version. This does not prompt.
     """
-    started = get_api_client(context).post("tasks", task, "approve")
-    raise typer.Exit(
-        show_or_watch_task(get_cli_session(context), started, watch=watch, as_json=as_json, first="Approved.")
-    )
+    session = get_cli_session(context)
+    approved = get_api_client(context).post("tasks", task, "approve")
+    if approved["aborting"]:  # only the canary's exclusion is left to lift
+        clean_up_after_abort(session, approved["cluster_id"])
+        watch = False
+    raise typer.Exit(show_or_watch_task(session, approved, watch=watch, as_json=as_json, first="Approved."))
 
 
 @app.command("reject")
@@ -216,7 +219,7 @@ def reject(
     """Reject the canary. It is reverted to its old version and rejoins empty, and the upgrade ends."""
     session = get_cli_session(context)
     rejected = get_api_client(context).post("tasks", task, "reject")
-    if watch:
+    if session.must_follow(watch=watch):
         since = rejected["revision"]
         outcome = follow_task(session, rejected["task_id"], can_prompt=not as_json, since=since, undoing=True)
         raise typer.Exit(outcome.report(as_json=as_json))
@@ -293,19 +296,18 @@ def abort(
     _: Verbose = False,
     as_json: AsJson = False,
 ) -> None:
-    """Abort a task at the next safe point, and restore all settings. This also aborts a pending upgrade."""
+    """Abort a task or a pending upgrade at the next safe point, and restore the settings.
+
+    This rejects the unapproved canary of an upgrade, and cancels the later upgrades in its group.
+    """
     session = get_cli_session(context)
     client = get_api_client(context)
     if find_pending_upgrade(client, task):
         raise typer.Exit(_control_pending_upgrade(session, task, "abort", watch=watch, as_json=as_json))
     ending = client.post("tasks", task, "abort")
-    task = ending["task_id"]
-    if watch:
-        outcome = follow_task(session, task, can_prompt=not as_json)
-        code = outcome.report(as_json=as_json)
-        raise typer.Exit(code if outcome.left_early else 0)
-    if ending["status"] != TaskStatus.RUNNING:
-        clean_up_after_abort(session, ending["cluster_id"])
+    announce_canceled_upgrades(ending)
+    if (outcome := follow_abort(session, ending, watch=watch, as_json=as_json)) is not None:
+        raise typer.Exit(outcome.report(as_json=as_json))
     _print_action_result(
         session, ending, as_json=as_json, first="Aborted." if ending["status"] != TaskStatus.RUNNING else ""
     )
@@ -330,7 +332,7 @@ def rollback(
 ) -> None:
     """Roll back a --downtime upgrade. All nodes return to their old version and data, and later writes are lost."""
     started = confirm_and_start_rollback(get_cli_session(context), task, yes=yes, rehearse=rehearse)
-    raise typer.Exit(show_or_watch_task(get_cli_session(context), started, watch=watch, as_json=as_json))
+    raise typer.Exit(show_or_run_new_task(get_cli_session(context), started, watch=watch, as_json=as_json))
 
 
 @app.command("finalize")
@@ -345,12 +347,13 @@ def _control_pending_upgrade(
     """Abort or resume an upgrade that has no task yet, and return the exit code."""
     client = session.get_client()
     path = client.post("clusters", ref, "route", action)
+    announce_canceled_upgrades(path)
     if action == "abort" and path["reindex"] and not path["hop"]:
         with session.run_cluster_tasks(path["cluster_id"]):  # without a server, nothing else would allow writes again
             print_notice("stopping any rebuild, and allowing writes again ...")
     # The task may have started just before the abort.
     is_running = path["status"] == UpgradePathStatus.RUNNING or path["hops"][0]["status"] == TaskStatus.RUNNING
-    if watch and is_running:
+    if is_running and (session.must_follow(watch=watch) if action == "abort" else watch):
         outcome = follow_current_task(session, ref, can_prompt=not as_json)
         code = outcome.report(as_json=as_json)
         return 0 if action == "abort" and not outcome.left_early else code
@@ -361,6 +364,10 @@ def _control_pending_upgrade(
     if is_running:
         print_notice(format_watch_hint(session, format_path_watch_command(path, ref), path["cluster_id"]))
     return 0
+
+
+def show_or_run_new_task(session: Session, task: api.TaskDocument, *, watch: bool, as_json: bool) -> int:
+    return show_or_watch_task(session, task, watch=session.must_follow(watch=watch), as_json=as_json)
 
 
 def show_or_watch_task(session: Session, task: api.TaskDocument, *, watch: bool, as_json: bool, first: str = "") -> int:

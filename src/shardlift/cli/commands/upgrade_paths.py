@@ -8,7 +8,7 @@ import typer
 
 from shardlift.cli.connection.fallbacks import NO_SUMMARY
 from shardlift.cli.connection.session import format_watch_hint, get_api_client, get_cli_session
-from shardlift.cli.display.interruption import clean_up_after_abort
+from shardlift.cli.display.abort import announce_canceled_upgrades, follow_abort
 from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.output import AsJson, make_stdout_console, print_notice
 from shardlift.cli.display.summary import add_aftermath
@@ -70,15 +70,19 @@ def resume(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False)
 
 @app.command("abort")
 def abort(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
-    """Abort an upgrade path and its running task. No further hops are started."""
-    path = get_api_client(context).post("clusters", cluster, "route", "abort")
-    if any(hop["status"] in {TaskStatus.FAILED, TaskStatus.PARTIAL_FAILED} for hop in path["hops"]):
-        clean_up_after_abort(get_cli_session(context), path["cluster_id"])
-    print_upgrade_path(get_api_client(context), path, as_json=as_json)
+    """Abort an upgrade path and its running task. No further hops start, and no later upgrades in its group."""
+    session, client = get_cli_session(context), get_api_client(context)
+    path = client.post("clusters", cluster, "route", "abort")
+    announce_canceled_upgrades(path)
+    outcome = None
+    if task_id := next((hop["task_id"] for hop in path["hops"] if hop["status"] != TaskStatus.SUCCESS), None):
+        outcome = follow_abort(session, client.get("tasks", task_id), watch=False, as_json=as_json)
+    if outcome is not None:
+        path["hops"] = client.get("clusters", cluster, "route")["hops"]
+    print_upgrade_path(client, path, as_json=as_json)
     if any(hop["status"] == TaskStatus.RUNNING for hop in path["hops"]):
-        print_notice(
-            format_watch_hint(get_cli_session(context), format_path_watch_command(path, cluster), path["cluster_id"])
-        )
+        print_notice(format_watch_hint(session, format_path_watch_command(path, cluster), path["cluster_id"]))
+    raise typer.Exit(0 if outcome is None else outcome.code)
 
 
 def describe_upgrade_path(document: api.UpgradePathDocument) -> str:

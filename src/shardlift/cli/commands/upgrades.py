@@ -369,6 +369,7 @@ def upgrade(
             )
         _print_commands(client, cluster, body, as_json=as_json)
         return
+    watch = session.must_follow(watch=watch)
     start = partial(_start_upgrade, session, body, yes=yes, watch=watch, as_json=as_json)
     try:
         outcome = (

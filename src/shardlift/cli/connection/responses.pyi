@@ -858,6 +858,74 @@ class UpgradePathDocument(TypedDict):
     summary: SummaryDocument | None
     live: LiveDocument | None
 
+class AbortedPathDocument(TypedDict):
+    canceled: list[str]
+    route_id: str
+    cluster_id: str
+    status: str
+    hop: int
+    hops_total: int
+    strategy: str | None
+    reindex: bool
+    snapshot: bool
+    group_id: str | None
+    waits: WaitDocument | None
+    waiting_for: str | None
+    look_at: str | None
+    created_at: str
+    ended_at: str | None
+    hops: list[HopDocument]
+    summary: SummaryDocument | None
+    live: LiveDocument | None
+
+class AbortedTaskDocument(TypedDict):
+    canceled: list[str]
+    task_id: str
+    cluster_id: str
+    kind: str
+    undoes: str | None
+    automatic: bool
+    status: str
+    aborting: bool
+    image_id: str
+    strategy: str
+    created_at: str
+    ended_at: str | None
+    execute_times: int
+    revision: int
+    nodes_total: int
+    nodes_completed: int
+    current_nodes: list[str]
+    phase: str
+    away_nodes: dict[str, str]
+    bytes_moved: int
+    eta_s: int | None
+    eta_low_s: int | None
+    eta_high_s: int | None
+    waits: WaitDocument | None
+    blocked_by: str | None
+    paused: bool
+    at_rest: bool
+    approved: bool
+    warnings: list[str]
+    findings: list[FindingDocument]
+    stages: list[str]
+    ignored_rules: list[str]
+    rejected: bool
+    waiting_for: str | None
+    hold_until: str | None
+    queue_position: int | None
+    policy: PolicyDocument
+    fail_message: str | None
+    batches: list[list[str]]
+    steps: list[StepDocument]
+    summary: SummaryDocument | None
+    live: LiveDocument | None
+    interrupted: bool
+    cluster_name: str | None
+    undone_by: str | None
+    ref: str | None
+
 class ActivityList(TypedDict):
     activities: list[ActivityDocument]
     stages: list[str]
@@ -1497,7 +1565,7 @@ class Post(Protocol):
         *,
         body: Mapping[str, object] | None = None,
         **query: object,
-    ) -> UpgradePathDocument: ...
+    ) -> AbortedPathDocument: ...
     @overload
     def __call__(
         self,
@@ -1658,7 +1726,7 @@ class Post(Protocol):
         *,
         body: Mapping[str, object] | None = None,
         **query: object,
-    ) -> TaskDocument: ...
+    ) -> AbortedTaskDocument: ...
     @overload
     def __call__(
         self,

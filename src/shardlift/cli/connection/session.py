@@ -127,6 +127,7 @@ class Session:
         self.url: str | None = None
         self.verbose = False
         self.until_approval = False
+        self.until_operator = False
         self.deadline = CommandDeadline()
         self.is_terminated = False  # SIGTERM was received
         self.has_own_runner = False  # there was no server at that time
@@ -158,6 +159,17 @@ class Session:
     def has_server(self) -> bool:
         """Return whether a server is available to run tasks. If not, this command must run them itself."""
         return not isinstance(self._application, LocalConnection) or self._application.has_server()
+
+    def must_follow(self, *, watch: bool) -> bool:
+        """Return whether this command follows the task that it starts.
+
+        Without a server, nothing else would run that task. Unless `watch` is set, the command then follows it only
+        until it needs an operator.
+        """
+        if watch or self.has_server():
+            return watch
+        self.until_operator = True
+        return True
 
     def has_other_runner(self, cluster_id: str) -> bool:
         """Return whether another command is running the cluster's tasks, because there is no server."""

@@ -14,7 +14,7 @@ from shardlift.cli.connection.client import NativeApiClient
 from shardlift.cli.connection.fallbacks import NO_LIVE, NO_SUMMARY, NO_WAIT
 from shardlift.errors import ShardliftError
 from shardlift.messages.formatting import format_duration
-from shardlift.model import StepStatus, SubStep, TaskStatus
+from shardlift.model import StepStatus, SubStep, TaskStatus, WaitKind
 from shardlift.model.task import WORK_DONE_AT
 from shardlift.model.wait import OPERATOR_WAITS
 
@@ -63,7 +63,8 @@ class TaskTracker:
     def operator_wait_kind(self) -> str:
         """The kind of operator action that the task is waiting for, or an empty string."""
         kind: str = (self.task.get("waits") or NO_WAIT).get("kind", "")
-        return kind if kind in OPERATOR_WAITS else ""
+        is_outdated = self.task["aborting"] and kind != WaitKind.HOST  # the runner has not noticed the abort yet
+        return kind if kind in OPERATOR_WAITS and not is_outdated else ""
 
     def get_full_task(self) -> api.TaskDocument:
         """Return the task with all its sub-steps."""

@@ -244,13 +244,14 @@ def add_result_details(output: OutputBuffer, tracker: TaskTracker, retry: str, a
         {"cluster": live.get("health"), "nodes": live.get("releases"), "note": notes}, indent=2
     )
     if task["status"] == TaskStatus.FAILED and not task["aborting"]:
+        listed = {"retry", "reject", "approve"}  # below, or in the note
         steps = [
-            step for step in summary.get("steps", ()) if all(action["kind"] != "retry" for action in step["actions"])
+            step for step in summary.get("steps", ()) if listed.isdisjoint(action["kind"] for action in step["actions"])
         ]
         add_steps(output.add_blank_line(), steps)
         output.add_blank_line().text("Then retry:" if steps else "Fix the cause, then retry:").command(retry)
         output.text("Or abort the task:").command(abort)
-    elif summary.get("state") == "trouble":
+    elif summary.get("state") in {"trouble", "needs_operator"}:
         add_next_steps(output.add_blank_line(), {**summary, "way_back": []}, NO_TASK)
 
 

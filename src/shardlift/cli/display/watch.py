@@ -29,7 +29,7 @@ from shardlift.cli.display.task_tracker import WAIT_S, TaskTracker
 from shardlift.cli.display.task_view import SNAPSHOT_KEY, TaskView, add_result_details, describe_task_result
 from shardlift.errors import NotFoundError, ShardliftError
 from shardlift.messages.quoting import command
-from shardlift.model import TaskStatus, WaitAction, WaitKind
+from shardlift.model import TaskKind, TaskStatus, WaitAction, WaitKind
 from shardlift.model.wait import CanaryProblem
 
 if TYPE_CHECKING:
@@ -39,8 +39,8 @@ _KEY_POLL_S = 0.1
 _TASK_POLL_S = 2.0
 
 
-class CanaryIsWaitingError(Exception):
-    """Raised to stop watching when the canary needs approval and `--until approval` is set.
+class OperatorIsNeededError(Exception):
+    """Raised to stop watching at a wait for the operator, with `--until approval` or without `--watch`.
 
     A normal return would block: `run_with_graceful_shutdown` would wait for the runner, which is waiting for the
     operator. An exception skips that wait.
@@ -76,8 +76,8 @@ def follow_task(
             if since is None and task["status"] == TaskStatus.RUNNING and task["revision"] != tracker.task["revision"]:
                 since = task["revision"]
             last = follow_task_and_recovery(session, tracker, since, can_prompt=can_prompt)
-    except CanaryIsWaitingError as waiting:
-        return report_waiting_canary(session, waiting.tracker, waiting.tracker.get_full_task())
+    except OperatorIsNeededError as waiting:
+        return report_operator_wait(session, waiting.tracker, waiting.tracker.get_full_task())
     except KeyboardInterrupt:
         if tracker is not None and not tracker.is_running:  # the watch may have moved on to the recovery task
             task_id = tracker.summarized_task.get("undone_by") or task_id
@@ -91,7 +91,8 @@ def follow_task(
     if undoing and (recovery_id := tracker.summarized_task.get("undone_by")):
         last = tracker = TaskTracker(client.get("tasks", recovery_id, summary=True))
     print_task_result(last)
-    if tracker.task["status"] == TaskStatus.SUCCESS and tracker.summary.get("state") in {"waiting", "needs_operator"}:
+    is_upgraded = (tracker.task["kind"], tracker.task["status"]) == (TaskKind.UPGRADING, TaskStatus.SUCCESS)
+    if is_upgraded and tracker.summary.get("state") in {"waiting", "needs_operator"}:
         follow_path = command("shardlift route watch {}", tracker.summarized_task.get("cluster_name") or cluster_id)
         print_notice(
             "its upgrade path has more hops; " + format_watch_hint(session, follow_path, tracker.task["cluster_id"])
@@ -108,21 +109,27 @@ def _is_last_hop(client: NativeApiClient, task: api.TaskDocument) -> bool:
     return path is not None and path["hops"][-1]["task_id"] == task["task_id"]
 
 
-def report_waiting_canary(session: Session, tracker: TaskTracker, document: Mapping[str, Any]) -> CommandResult:
-    """Print the canary's state, unless the log output already has it. The command fails unless the canary is up.
+def report_operator_wait(session: Session, tracker: TaskTracker, document: Mapping[str, Any]) -> CommandResult:
+    """Print what the task is waiting for, unless the log output already has it.
 
-    The task's own record is not enough, because no process may have been watching the canary.
+    The command succeeds only at a wait that it has asked for: a canary that is up, or the work of `--by-hand`. The
+    task's own record is not enough, because no process may have been watching the canary.
     """
     status = NO_STATUS
     with suppress(NotFoundError):  # an older server
         status = session.get_client().get("tasks", tracker.task["task_id"], "status")
     problem = status.get("connection_problem") or status.get("canary_problem")
-    if summary := status["summary"] if problem else can_redraw() and tracker.summary:
+    is_canary = tracker.operator_wait_kind == WaitKind.APPROVAL
+    if summary := status["summary"] if problem or not is_canary else can_redraw() and tracker.summary:
         output = add_summary(OutputBuffer(make_stderr_console()), summary).add_blank_line()
         add_next_steps(output, summary, tracker.summarized_task).print()
-    if not session.has_server():
+    if not is_canary:
+        watch_command = command("shardlift task watch {}", tracker.task["task_id"])
+        print_notice(format_watch_hint(session, watch_command, tracker.task["cluster_id"]))
+    elif not session.has_server():
         print_notice("no server is running, so add --watch to the next command")
-    if problem in {None, CanaryProblem.RESTARTED, CanaryProblem.REJOINED}:
+    is_by_hand = tracker.operator_wait_kind == WaitKind.HOST and tracker.task["policy"]["by_hand"]
+    if is_by_hand or (is_canary and problem in {None, CanaryProblem.RESTARTED, CanaryProblem.REJOINED}):
         return CommandResult(0, document, left_early=True)
     error = ShardliftError(status["summary"]["sentence"])
     return CommandResult(error.exit_code, document, left_early=True, error=error.as_dict())
@@ -157,7 +164,6 @@ class _Watcher:
     ) -> None:
         self._client, self._tracker = session.get_client(), tracker
         self._can_prompt = can_prompt and is_interactive()
-        self._until_approval = session.until_approval
         self._has_explained_approval = False
         self._session = session
         self._earlier_stages = frozenset(tracker.task.get("stages", ()))
@@ -174,8 +180,8 @@ class _Watcher:
         with self._screen or nullcontext():
             self._update_display()
             while tracker.is_running:  # terminates, because every sub-step has a timeout
-                if self._until_approval and tracker.operator_wait_kind == WaitKind.APPROVAL:
-                    raise CanaryIsWaitingError(tracker)
+                if self._must_stop():
+                    raise OperatorIsNeededError(tracker)
                 if self._can_prompt and tracker.operator_wait_kind == WaitKind.APPROVAL:
                     self._prompt_for_approval()
                 elif self._screen:
@@ -185,6 +191,10 @@ class _Watcher:
                 else:
                     tracker.wait_for_change(self._client)
                 self._update_display()
+
+    def _must_stop(self) -> bool:
+        kind, session = self._tracker.operator_wait_kind, self._session
+        return bool(kind) if session.until_operator else session.until_approval and kind == WaitKind.APPROVAL
 
     def _update_display(self) -> None:
         tracker = self._tracker

@@ -137,8 +137,7 @@ def follow_group_members(
 ) -> CommandResult | None:
     """Follow each running upgrade path of a group in turn.
 
-    Return the result of the first path that remains unfinished, or None if all paths have ended. The loop continues
-    after an aborted path, because the remaining paths stay RUNNING until a runner processes them.
+    Return the result of the first path that remains unfinished, or None if all paths have ended.
     """
     client = session.get_client()
     for member in members:

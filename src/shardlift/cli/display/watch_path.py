@@ -30,11 +30,11 @@ from shardlift.cli.display.task_tracker import TaskTracker
 from shardlift.cli.display.task_view import add_cluster_health
 from shardlift.cli.display.upgrade_path import format_path_watch_command, print_upgrade_path
 from shardlift.cli.display.watch import (
-    CanaryIsWaitingError,
+    OperatorIsNeededError,
     add_or_log_headline,
     follow_task_and_recovery,
     print_task_result,
-    report_waiting_canary,
+    report_operator_wait,
 )
 from shardlift.errors import ShardliftError
 from shardlift.messages.formatting import format_duration, format_timestamp, pluralize
@@ -83,8 +83,8 @@ def follow_upgrade_path(
         has_succeeded = last_hop is not None and path["hops"][last_hop - 1]["status"] == TaskStatus.SUCCESS
         if not has_succeeded:
             _print_upgrade_path_result(client, ref, path)
-    except CanaryIsWaitingError as waiting:
-        return report_waiting_canary(session, waiting.tracker, client.get("clusters", ref, "route"))
+    except OperatorIsNeededError as waiting:
+        return report_operator_wait(session, waiting.tracker, client.get("clusters", ref, "route"))
     except KeyboardInterrupt:
         return report_interruption(
             session, cluster_id, watch_command, abort_command, lambda: client.get("clusters", ref, "route")

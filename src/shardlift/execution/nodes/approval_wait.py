@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from shardlift.engine.parsers import infer_engine
 from shardlift.errors import EngineError
-from shardlift.execution.context import POLL_IDLE_FACTOR, RejectedError, StepContext, SuspendedError
+from shardlift.execution.context import POLL_IDLE_FACTOR, AbortedError, RejectedError, StepContext, SuspendedError
 from shardlift.execution.shards.canary_shards import CanaryShards
 from shardlift.model import EXCLUDE_NAME, ObservedNode, Version, Wait, WaitKind, make_pause_wait
 from shardlift.model.observation import Members
@@ -34,12 +34,14 @@ _HISTORY = (WITHOUT_DATA, CANARY_PROCESS, _LATEST_PROCESS, CANARY_PROBLEM, CANAR
 async def wait_for_approval(
     ctx: StepContext, earlier: Mapping[str, object], verify: Callable[[ObservedNode], Awaitable[None]]
 ) -> None:
-    """Wait until an operator approves the canary or aborts the task.
+    """Wait until an operator approves the canary.
 
-    Raises RejectedError if the operator rejects the canary. There is no timeout. During the wait, the only missing
-    replicas are those that no other node can accept, and the wait status lists them. If someone removes the canary's
-    allocation exclusion, Shardlift restores it. A canary that stops does not fail the task, which would lift that
-    exclusion and end the chance to reject it.
+    Raises RejectedError or AbortedError if the operator ends the upgrade instead. An abort finishes the canary only of
+    a restart, or beside a spare node, because no version then changes for any shard.
+
+    There is no timeout. During the wait, the only missing replicas are those that no other node can accept, and the
+    wait status lists them. If someone removes the canary's allocation exclusion, Shardlift restores it. A canary that
+    stops does not fail the task.
 
     The snapshots that operators request are taken here. An approval takes effect once they have ended, or after
     `drain_timeout_s`.
@@ -68,8 +70,6 @@ async def wait_for_approval(
             ):
                 await ctx.snapshots.finish(ctx.task_id)  # the next safety check fails if a snapshot is still running
                 return
-            if control.paused:
-                raise SuspendedError(make_pause_wait(ctx.task_id))
             await _keep_canary_apart(ctx)
             if (start_s := ctx.clock.elapsed_s()) >= read_at_s:
                 with suppress(EngineError):
@@ -89,6 +89,8 @@ async def wait_for_approval(
             if wait != reported:
                 await ctx.report(wait.as_progress())
                 reported = wait
+            if control.paused:  # only now, so that a paused task knows whether its canary can be rejected
+                raise SuspendedError(make_pause_wait(ctx.task_id))
 
 
 async def _keep_canary_apart(ctx: StepContext) -> None:
@@ -103,6 +105,8 @@ async def _load_control(ctx: StepContext) -> TaskControlState:
     control = await ctx.control()
     if control.rejected:
         raise RejectedError("an operator rejected the canary")
+    if control.aborting and not (control.approved or ctx.is_restart or ctx.plan.spare):
+        raise AbortedError("an operator aborted the task")
     return control
 
 

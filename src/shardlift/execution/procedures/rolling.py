@@ -17,7 +17,6 @@ from shardlift.execution.nodes.spare_nodes import omit_progress, restart_dead_sp
 from shardlift.execution.procedures.procedure import STEPS, Batch, FailureRecoveryResult, Procedure
 from shardlift.execution.rejection.restart import restart_canary
 from shardlift.execution.rejection.steps import REJECTION_STEPS
-from shardlift.execution.rejection.transition import describe_canary_allocation
 from shardlift.execution.task_run import StopRun
 from shardlift.model import ALLOCATION_ENABLE, PARALLEL_SUB_STEPS, NodePlan, SubStep
 
@@ -141,6 +140,3 @@ class RejectionProcedure(RollingProcedure):
 
     async def _restart_failed_node(self, ctx: StepContext, failed: SubStep) -> NodeRevertResult | None:
         return await restart_canary(ctx, failed)
-
-    async def describe_leftovers(self) -> tuple[str, ...]:
-        return await describe_canary_allocation(self.run.undo_log, self.run.task)

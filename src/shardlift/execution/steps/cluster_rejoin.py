@@ -319,7 +319,7 @@ class _AbsentNodeTracker:
         """Return the unexpected unassigned copies, except replicas that wait for the upgrade of the last old node."""
         return tuple(
             copy
-            for copy in find_unexpected_unassigned_copies(observation)
+            for copy in find_unexpected_unassigned_copies(observation, self._ctx.cluster.held_canary)
             if not (self._refused and is_replica_awaiting_rejoin(copy, observation.groups[copy.group]))
         )
 

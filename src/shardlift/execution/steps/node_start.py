@@ -15,7 +15,7 @@ async def start_node_engine(ctx: StepContext) -> StepResult:
     """
     ctx.check_lease()
     if ctx.plan.canary:
-        # If the task failed since the evacuation, Shardlift has removed this exclusion.
+        # A canary without shards was not evacuated, and another client may have removed the exclusion.
         await ctx.undo_log.add_list_item(EXCLUDE_NAME, ctx.node.name)
         ctx.check_lease()
     return await get_host_operations(ctx.policy).start(ctx)

@@ -34,10 +34,11 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
     """The cluster is green, or yellow with an explanation for every unassigned replica.
 
     Four explanations are accepted: no node of a compatible version can hold the replica, it is waiting for a node that
-    the task repairs, a lifecycle policy has pinned its index, or `auto_expand_replicas` requests more copies than
-    allocation awareness allows. In those cases, waiting for green could take forever, while accepting any yellow status
-    could stop the last copy of a shard. No copy may be initializing, unless the node itself is under repair. The task
-    waits where it must for relocations, and for the new copies of indices with a lifecycle policy, so neither blocks.
+    the task repairs or for a canary, a lifecycle policy has pinned its index, or `auto_expand_replicas` requests more
+    copies than allocation awareness allows. In those cases, waiting for green could take forever, while accepting any
+    yellow status could stop the last copy of a shard. No copy may be initializing, unless the node itself is under
+    repair. The task waits where it must for relocations, and for the new copies of indices with a lifecycle policy, so
+    neither blocks.
     Red always blocks, because the missing primary may be on a disk that the task empties. With `--downtime`, only red
     blocks.
     """
@@ -69,7 +70,7 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
             remedy="wait until GET _cluster/health shows no relocating or initializing shards, then try again",
             tag=FindingTag.PASSES_BY_ITSELF,
         )
-    unexplained = find_unexpected_unassigned_copies(rule_input.observation)
+    unexplained = find_unexpected_unassigned_copies(rule_input.observation, rule_input.cluster.held_canary)
     if rule_input.nodes_to_repair:
         unexplained = tuple(
             copy

@@ -18,7 +18,7 @@ _SAFEGUARDS = {
     "the master quorum": "master_quorum one_master_at_a_time cluster_can_form voting_exclusions_clean bootstrap_over",
     "the version order": "version_hop_allowed tier_order last_old_master",
     "data directories": "data_outlives_container disk_room empty_disk_room",
-    "the way to recover": "upgrade_finalized way_back_exists kept_files_fit indices_backed_up",
+    "the way to recover": "upgrade_finalized canary_decided way_back_exists kept_files_fit indices_backed_up",
     "the ability to read your indices": "index_compatible plugins_available",
 }
 _PROTECTS = {rule: subject for subject, rules in _SAFEGUARDS.items() for rule in rules.split()}

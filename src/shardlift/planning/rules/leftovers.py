@@ -13,6 +13,7 @@ from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.remedy_requests import format_index_update, format_settings_reset, format_settings_update
 from shardlift.planning.allocation.filters import is_filter_match
 from shardlift.planning.allocation.limits import parse_list_setting
+from shardlift.planning.rejection import advise_held_canary
 from shardlift.planning.rules.rule_input import (
     RuleInput,
     blocks,
@@ -46,6 +47,7 @@ class ForeignExclusion:
 def iter_external_allocation_exclusions(rule_input: RuleInput) -> Iterator[ForeignExclusion]:
     """Yield every `cluster.routing.allocation.exclude.*` setting that matches a node and was not set by this task."""
     settings = rule_input.observation.settings
+    own = {*rule_input.own_exclusions, rule_input.cluster.held_canary and rule_input.cluster.held_canary.node}
     for key in sorted({*settings.persistent, *settings.transient, *settings.defaults}):
         if not key.startswith(_EXCLUDE):
             continue
@@ -54,7 +56,7 @@ def iter_external_allocation_exclusions(rule_input: RuleInput) -> Iterator[Forei
         foreign = {
             token: hit
             for token in excluded
-            if token not in rule_input.own_exclusions
+            if token not in own
             and (
                 hit := {
                     node.name
@@ -71,6 +73,26 @@ def iter_external_allocation_exclusions(rule_input: RuleInput) -> Iterator[Forei
                 else format_settings_reset(settings, {key: ""})
             )
             yield ForeignExclusion(key, list(foreign), frozenset().union(*foreign.values()), undo)
+
+
+@rule(RuleStage.PLAN)
+def canary_decided(rule_input: RuleInput) -> Iterator[Finding]:
+    """No earlier upgrade has left its canary excluded from allocation, without an approval or a rejection.
+
+    Another upgrade or an evacuation would move shards to the new version. You can still restart nodes, replace one
+    that is down, and repair the canary with a new upgrade if it is down.
+    """
+    held = rule_input.cluster.held_canary
+    if held is None or rule_input.kind is TaskKind.REBOOTING:
+        return
+    is_canary_down = any(node.name == held.node for node in rule_input.missing_nodes)
+    if not (is_canary_down if rule_input.kind is TaskKind.UPGRADING else rule_input.is_only_repairing):
+        yield blocks(
+            held.node,
+            reason="the canary of an earlier upgrade is neither approved nor rejected",
+            evidence=f"task {held.task_id} left it excluded from shard allocation",
+            remedy=advise_held_canary(rule_input.cluster, held),
+        )
 
 
 @rule(RuleStage.PLAN)

@@ -48,6 +48,7 @@ from shardlift.planning.rules.scope import RestartMode, Rule, RuleStage
 # The order in which findings are reported. Each rule declares its own scope.
 RULES = (
     rollback_data.upgrade_finalized,
+    leftovers.canary_decided,
     hosts.target_differs,
     hosts.version_hop_allowed,
     hosts.index_compatible,

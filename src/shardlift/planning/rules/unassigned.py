@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from shardlift.model import CopyState, Observation, ShardCopy
+from shardlift.model.held_canary import HeldCanary
 from shardlift.planning.allocation.deciders import awareness, is_eligible_node, node_version, same_shard
 from shardlift.planning.allocation.state import AllocationState, ReplicationGroup, build_allocation_state
 from shardlift.planning.lifecycle_work import find_pinned_indices, find_starting_copies
@@ -12,12 +13,14 @@ from shardlift.planning.lifecycle_work import find_pinned_indices, find_starting
 _LEFT = "NODE_LEFT"
 
 
-def find_unexpected_unassigned_copies(observation: Observation) -> tuple[ShardCopy, ...]:
+def find_unexpected_unassigned_copies(
+    observation: Observation, held: HeldCanary | None = None
+) -> tuple[ShardCopy, ...]:
     """Return the unassigned copies that mixed versions, `auto_expand_replicas` and lifecycle policies do not explain.
 
     A replica is never allocated to an older node than its primary (NodeVersionAllocationDecider). If the primary is on
     an upgraded node, its replica waits for another suitable upgraded node. An unassigned primary is always returned,
-    unless it is new and about to start.
+    unless it is new and about to start. A replica that only the `held` canary could take is expected too.
     """
     waiting = tuple(copy for copy in observation.shards if copy.state is CopyState.UNASSIGNED)
     if waiting:
@@ -34,6 +37,7 @@ def find_unexpected_unassigned_copies(observation: Observation) -> tuple[ShardCo
         for key in groups
         if _is_waiting_for_upgrade(state, state.groups[key])
         or _is_auto_expanded_beyond_awareness(state, state.groups[key])
+        or (held is not None and _is_waiting_for_canary(state, state.groups[key], held.node))
     }
     return tuple(copy for copy in waiting if copy.primary or copy.group not in explained)
 
@@ -52,6 +56,18 @@ def _is_waiting_for_upgrade(state: AllocationState, group: ReplicationGroup) -> 
     return len(new_enough) < len(free) and not any(
         is_eligible_node(state, group.index.constraints, node) and awareness(state, replica, node) is None
         for node in new_enough
+    )
+
+
+def _is_waiting_for_canary(state: AllocationState, group: ReplicationGroup, canary: str) -> bool:
+    """Return whether no node except the canary suits an unassigned replica."""
+    replica = next((copy for copy in group.copies if copy.node is None and copy is not group.primary), None)
+    return replica is not None and not any(
+        same_shard(state, replica, node) is None
+        and is_eligible_node(state, group.index.constraints, node)
+        and awareness(state, replica, node) is None
+        for name, node in state.nodes.items()
+        if name != canary
     )
 
 

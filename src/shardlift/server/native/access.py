@@ -10,11 +10,12 @@ from pydantic import Field
 
 from shardlift.access.permissions import AccessLevel, Permission, require_permission
 from shardlift.errors import NotFoundError, UsageError
-from shardlift.model import Task
+from shardlift.model import Task, TaskStatus
 from shardlift.server.auth.callers import Caller, ClusterCaller, authenticate, authorize_route
 from shardlift.server.names import IntegerValidator, PageSize, is_valid_ref
 from shardlift.service.home.profile import resolve_default_project
 from shardlift.service.permissions import authorize_check
+from shardlift.store.references import is_id_prefix
 
 ALL_PROJECTS = "*"
 
@@ -89,6 +90,23 @@ async def resolve_unfinished_task(task_id: TaskRef, caller: CallerDep) -> Task:
     return await _resolve_task(task_id, caller, unfinished=True)
 
 
+async def resolve_task_to_abort(task_id: TaskRef, caller: CallerDep) -> Task:
+    """Look up a task to abort. A cluster name never resolves to the rejection that an earlier abort has started."""
+    task = await _resolve_task(task_id, caller, unfinished=True)
+    if task.plan.follows_abort and task.plan.undoes and not is_id_prefix(task_id, task.id):
+        return await caller.service.load_task(task.plan.undoes)
+    return task
+
+
+async def resolve_canary_task(task_id: TaskRef, caller: CallerDep) -> Task:
+    """Look up a task to approve or reject. The name of an idle cluster resolves to the upgrade of its held canary."""
+    task = await _resolve_task(task_id, caller, unfinished=False)
+    if task.status is TaskStatus.RUNNING or is_id_prefix(task_id, task.id):
+        return task
+    held = (await caller.service.load_cluster(task.cluster_id)).held_canary
+    return task if held is None else await caller.service.load_task(held.task_id)
+
+
 async def _resolve_task(ref: str, caller: Caller, *, unfinished: bool) -> Task:
     """Look up a task by reference. Tenants get the same 404 for missing and other projects' tasks."""
     hint = ""
@@ -111,6 +129,8 @@ ClusterDep = Annotated[ClusterCaller, Depends(resolve_caller_cluster)]
 CheckClusterDep = Annotated[ClusterCaller, Depends(resolve_cluster_for_check)]
 TaskDep = Annotated[Task, Depends(resolve_caller_task)]
 UnfinishedTaskDep = Annotated[Task, Depends(resolve_unfinished_task)]
+AbortTaskDep = Annotated[Task, Depends(resolve_task_to_abort)]
+CanaryTaskDep = Annotated[Task, Depends(resolve_canary_task)]
 
 
 async def resolve_target_project(caller: Caller) -> str:

@@ -17,10 +17,21 @@ from shardlift.server.docs import build_body_spec
 from shardlift.server.errors import UNAUTHENTICATED, ApiError
 from shardlift.server.long_requests import get_stream_limiter, run_until_disconnect
 from shardlift.server.names import UPGRADE_TYPES, IntegerValidator
-from shardlift.server.native.access import CallerDep, ClusterDep, Limit, Start, TaskDep, UnfinishedTaskDep, get_task_ref
+from shardlift.server.native.access import (
+    AbortTaskDep,
+    CallerDep,
+    CanaryTaskDep,
+    ClusterDep,
+    Limit,
+    Start,
+    TaskDep,
+    UnfinishedTaskDep,
+    get_task_ref,
+)
 from shardlift.server.native.schemas.base import ImageDocument, ImagePage, ImageRef, UpgradeType
 from shardlift.server.native.schemas.clusters import ClusterDocument, ClusterPage
 from shardlift.server.native.schemas.requests import (
+    AbortResponse,
     PolicyChangeBody,
     dump_gates,
 )
@@ -41,6 +52,10 @@ _MAX_AGE_S = 1.0
 
 Revision = Annotated[int, Field(ge=0)]
 Wait = Annotated[int, Field(ge=0, le=60)]
+
+
+class AbortedTaskDocument(TaskDocument, AbortResponse):
+    """A task that has just been aborted."""
 
 
 @router.get("/clusters", summary="The project's clusters")
@@ -214,22 +229,23 @@ async def resume(caller: CallerDep, task: TaskDep) -> TaskDocument:
 
 @router.post("/tasks/{task_id}/approve", summary="Approves a task's canary")
 @authorize_as(Service.approve)
-async def approve(caller: CallerDep, task: TaskDep) -> TaskDocument:
+async def approve(caller: CallerDep, task: CanaryTaskDep) -> TaskDocument:
     """Approve a task's canary.
 
     The canary starts receiving shards, and the task continues with the other nodes. You can approve the canary before
-    the task starts waiting for approval.
+    the task starts waiting for approval. If the upgrade has ended, this only lifts the canary's allocation exclusion.
     """
     return _serialize_task(caller, await caller.service.approve(task.id, caller.scope))
 
 
 @router.post("/tasks/{task_id}/reject", summary="Rejects a task's canary")
 @authorize_as(Service.reject)
-async def reject(caller: CallerDep, task: TaskDep) -> TaskDocument:
+async def reject(caller: CallerDep, task: CanaryTaskDep) -> TaskDocument:
     """Reject a task's canary, and revert it to the old version.
 
     The response is sent once the old version is available on the canary's host. The upgrade task then ends as FAILED,
-    and a REJECTING task starts. The upgrade task's `undone_by` field contains the ID of the new task.
+    and a REJECTING task starts. The upgrade task's `undone_by` field contains the ID of the new task. You can also
+    reject the canary of an upgrade that has failed or was aborted.
     """
     return _serialize_task(caller, await caller.service.reject(task.id, caller.scope))
 
@@ -252,9 +268,18 @@ async def change_policy(caller: CallerDep, task: UnfinishedTaskDep) -> TaskDocum
 
 @router.post("/tasks/{task_id}/abort", summary="Aborts a task")
 @authorize_as(Service.abort)
-async def abort(caller: CallerDep, task: UnfinishedTaskDep) -> TaskDocument:
-    """Abort a task at the next safe point. Shardlift restores all settings that it has changed."""
-    return _serialize_task(caller, await caller.service.abort(task.id, caller.scope))
+async def abort(caller: CallerDep, task: AbortTaskDep) -> AbortedTaskDocument:
+    """Abort a task at the next safe point, and cancel the later upgrades in its group.
+
+    Shardlift restores the settings that it has changed. The unapproved canary of an upgrade is rejected. If that is
+    impossible now, the canary stays excluded from shard allocation.
+    """
+    service = caller.service
+    document = AbortedTaskDocument.from_task(await service.abort(task.id, caller.scope), caller.clock.now())
+    for path in await service.upgrade_paths.list_for_cluster(await service.load_cluster(task.cluster_id)):
+        if path.find_hop_number(task.id):
+            document.canceled = list(await service.upgrade_paths.list_later_clusters(path))
+    return document
 
 
 def _serialize_task(caller: Caller, task: Task) -> TaskDocument:

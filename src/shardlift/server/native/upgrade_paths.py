@@ -14,7 +14,7 @@ from shardlift.server.docs import build_body_spec
 from shardlift.server.native.access import CheckClusterDep, ClusterDep
 from shardlift.server.native.check_summaries import attach_summary
 from shardlift.server.native.schemas.checks import UpgradePathReportDocument
-from shardlift.server.native.schemas.requests import StartResponse, UpgradePathBody
+from shardlift.server.native.schemas.requests import AbortResponse, StartResponse, UpgradePathBody
 from shardlift.server.native.schemas.tasks import UpgradePathDocument
 from shardlift.server.native.summaries import build_live_status_document, build_path_summary_document
 from shardlift.server.native.upgrades import build_upgrade_request
@@ -31,6 +31,10 @@ _Document = TypeVar("_Document", bound=UpgradePathDocument)
 
 class StartedPathDocument(UpgradePathDocument, StartResponse):
     """An upgrade path that has just started."""
+
+
+class AbortedPathDocument(UpgradePathDocument, AbortResponse):
+    """An upgrade path that has just been aborted."""
 
 
 @router.get("", summary="The cluster's upgrade path")
@@ -92,9 +96,13 @@ async def resume_route(caller: ClusterDep) -> UpgradePathDocument:
 
 @router.post("/abort", summary="Aborts an upgrade path")
 @authorize_as(UpgradePaths.abort)
-async def abort_route(caller: ClusterDep) -> UpgradePathDocument:
-    """Abort an upgrade path and its current task. No further hops are started."""
-    return await build_upgrade_path_document(caller.service, await caller.service.upgrade_paths.abort(caller.cluster))
+async def abort_route(caller: ClusterDep) -> AbortedPathDocument:
+    """Abort an upgrade path and its current task. No further hops start, and no later upgrades in its group."""
+    paths = caller.service.upgrade_paths
+    path = await paths.abort(caller.cluster)
+    document = await _build_document(AbortedPathDocument, caller.service, path)
+    document.canceled = list(await paths.list_later_clusters(path))
+    return document
 
 
 async def build_upgrade_path_document(service: Service, upgrade_path: UpgradePath) -> UpgradePathDocument:

@@ -31,6 +31,7 @@ from shardlift.model.access import ComposeProject
 from shardlift.model.cluster import HERE
 from shardlift.planning.advice.diagnose_commands import build_access_diagnose_command
 from shardlift.planning.allocation.limits import detect_zone_attribute
+from shardlift.planning.rejection import advise_held_canary
 from shardlift.service.clusters.credentials import replace_credentials
 from shardlift.service.clusters.discovery import DiscoveredCluster, build_observed_cluster
 from shardlift.service.clusters.names import validate_adopted_cluster_name
@@ -350,12 +351,14 @@ class Adoption:
     async def _retain_down_nodes(self, cluster: Cluster, access: Access, before: Cluster) -> tuple[Cluster, Access]:
         """Carry over nodes that are down from the previous cluster record to the new one.
 
-        Only nodes that are needed to retry or roll back an upgrade are kept.
+        Only nodes that are needed to retry, reject or roll back an upgrade are kept.
         """
         present = {node.name for node in cluster.nodes}
         used_endpoints = {(node.address, node.http_port) for node in cluster.nodes}
         _, newest = await self._store.list_tasks(before.id, limit=1)
         planned = {node.name for task in newest if is_retryable(task) for node in task.plan.nodes}
+        if before.held_canary is not None:
+            planned.add(before.held_canary.node)
         if before.kept is not None:
             planned |= {*(await self._store.load_task(before.kept.task_id)).total}
         missing = [node for node in before.nodes if node.name in planned - present]
@@ -396,6 +399,13 @@ class Adoption:
                 remedy=advise(
                     "run `shardlift task finalize {}`; if the hosts no longer exist, {}", cluster.name, force_hint
                 ),
+            )
+        if (held := cluster.held_canary) is not None:
+            raise BusyError(
+                f"the canary {held.node} of {cluster.name} is still excluded from shard allocation",
+                field="cluster",
+                value=cluster.name,
+                remedy=advise("{}; or {}", advise_held_canary(cluster, held), force_hint),
             )
         if changes := await Journal(self._store.database, lease).list_unrestored_changes():
             keys = ", ".join(sorted({change.key or "files on its hosts" for change in changes}))

@@ -19,6 +19,8 @@ from shardlift.model import Cluster, Image, Task, TaskKind, TaskStatus, Wait, Wa
 from shardlift.model.requests import PolicyChange
 from shardlift.service.tasks.policies import apply_policy_change
 from shardlift.store.cluster_status import advise_running_task
+from shardlift.store.jobs import JobStore
+from shardlift.store.rejection import release_held_canary
 from shardlift.store.store import Store, set_policy
 from shardlift.timing.clock import Clock
 
@@ -60,9 +62,12 @@ class TaskControl:
     async def approve(self, task: Task) -> None:
         """Approve the canary, so that it receives shards and the task continues.
 
-        The canary need not have rejoined yet.
+        The canary need not have rejoined yet. If the task has ended, this only lifts the canary's exclusion.
         """
-        if task.approved and task.status is TaskStatus.SUCCESS:
+        is_held = is_canary_held(await self._store.load_cluster(task.cluster_id), task)
+        if is_held and await release_held_canary(self._store.database, task):
+            return
+        if task.approved and task.status is not TaskStatus.RUNNING:
             return
         await require_task_in_progress(self._store, task, "approved")
         if not any(node.canary for node in task.plan.nodes):
@@ -118,7 +123,8 @@ class TaskControl:
     async def abort(self, task: Task) -> None:
         """Abort a RUNNING task at the next safe point, or a FAILED task immediately.
 
-        The runner restores all settings.
+        The runner restores all settings, except the exclusion of an unapproved canary. Later upgrades in the task's
+        group are canceled.
         """
         if task.kind is TaskKind.ROLLING_BACK and not task.plan.automatic:
             require_permission(Permission.ROLL_BACK, "abort a rollback that an administrator started")
@@ -131,6 +137,7 @@ class TaskControl:
         with suppress(NotFoundError):
             image = self._get_image(task.image_id)
         account = describe_partial_progress(task, task.completed, image)
+        await JobStore(self._store.database).cancel_after_task(task.id, self._clock.now())
         await self._store.request_abort(task.id, status, f"aborted on request: {account} or as the failure left them")
 
     async def add_queue_positions(self, tasks: tuple[Task, ...]) -> tuple[Task, ...]:
@@ -148,6 +155,12 @@ class TaskControl:
             "or increase SHARDLIFT_PROJECT_CLUSTERS_MAX"
         )
         return replace(task, queue_position=position, between_nodes=Wait(WaitKind.QUEUE, reason))
+
+
+def is_canary_held(cluster: Cluster, task: Task) -> bool:
+    """Return whether the task has ended, and has left its canary undecided."""
+    held = cluster.held_canary
+    return held is not None and held.task_id == task.id and task.status is not TaskStatus.RUNNING
 
 
 def _require_not_rejected(task: Task, action: str) -> None:
@@ -178,8 +191,14 @@ async def advise_next_step(store: Store, task: Task) -> str:
         return "wait for it to finish" if is_working else advise_running_task(running, cluster.name)
     if cluster.running_task is not None or await store.find_superseding_task(task.id):
         return advise("the cluster has another task; `shardlift status {}` shows its state", cluster.name)
+    return _advise_after_last_task(cluster, task)
+
+
+def _advise_after_last_task(cluster: Cluster, task: Task) -> str:
     if task.can_continue:
         return advise("run `shardlift task retry {}` to continue from the failed sub-step", task.id)
+    if cluster.held_canary is not None and cluster.held_canary.is_rejectable:
+        return advise("`shardlift status {}` shows how to approve or reject its canary", cluster.name)
     if task.kind is TaskKind.UPGRADING:
         return "start a new upgrade for any remaining nodes"
     return advise("`shardlift status {}` shows what is left to do", cluster.name)

@@ -1,86 +1,93 @@
-"""Canary rejection requests: precondition checks and host preparation while the canary is still running."""
+"""Requests to reject a canary, while its upgrade waits or after it has ended. The runner then reverts the node."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
-from shardlift.errors import DriverError, NotFoundError, RefusedError
+from shardlift.errors import BusyError, EngineError, RefusedError
 from shardlift.execution.backend import ClusterBackend
-from shardlift.execution.rejection.obstacles import fetch_rejection_obstacle
-from shardlift.hosts.protocol import Driver, require_capability
-from shardlift.messages.formatting import format_names
-from shardlift.messages.quoting import quote_name
+from shardlift.execution.claims import ClusterClaim
+from shardlift.execution.rejection.obstacles import make_rejection_error, prepare_rejection
 from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Image, NodePlan, StepStatus, SubStep, Task, TaskKind, TaskStatus, WaitKind
-from shardlift.planning.rejection import FINISH_UPGRADE_REMEDY
-from shardlift.service.tasks.control import advise_next_step, require_task_in_progress
-from shardlift.store.rejection import request_rejection
+from shardlift.planning.rejection import build_rejection_task, describe_rejection
+from shardlift.service.tasks.control import advise_next_step, is_canary_held, require_task_in_progress
+from shardlift.store.cluster_status import require_not_busy
+from shardlift.store.rejection import reject_held_canary, reopen_rejection, request_rejection
 from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
+
+_CHANGED = "its task changed after the request", "check the task status, then try again"
 
 
 @dataclass(frozen=True)
 class RejectionService:
-    """The service that validates a canary rejection and records it. The task's runner then starts the revert."""
+    """The service that validates a canary rejection and records it."""
 
     _store: Store
     _backend: ClusterBackend
     _clock: Clock
+    _create_claim: Callable[[Cluster], ClusterClaim]
 
     async def request_rejection(self, task: Task) -> None:
         """Request the rejection of a task's canary. A repeated request has no effect.
 
         Raises RefusedError, without changing anything, if the canary cannot be rejected.
         """
-        if await _is_rejected(self._store, task):
-            return
-        canary = await _require_canary_awaiting_approval(self._store, task)
         cluster = await self._store.load_cluster(task.cluster_id)
-        old = self._get_previous_image(cluster, task, canary)
-        await self._require_revertible(cluster, task, canary, old)
-        if not task.policy.is_operator_managed:
-            try:
-                driver = require_capability(self._backend.get_cluster_driver(cluster), Driver, "work")
-                await driver.prepare_rejection(cluster.get_node(canary.name), old, upgrade_id=task.id)
-            except DriverError as error:
-                raise _make_rejection_error(
-                    canary, f"its host cannot restore {old.reference}: {error.message}", error.remedy
-                ) from None
+        if is_canary_held(cluster, task):
+            return await self._reject_held_canary(cluster, task, follows_abort=False)
+        if await _is_rejected(self._store, task):
+            return None
+        canary = await _require_canary_awaiting_approval(self._store, task)
+        await self._prepare(cluster, task)
         if not await request_rejection(self._store.database, task.id, self._clock.now()):
             current = await self._store.load_task(task.id)
             if not await _is_rejected(self._store, current):
                 await _require_canary_awaiting_approval(self._store, current)
-                raise _make_rejection_error(
-                    canary, "its task changed after the request", "check the task status, then try again"
-                )
+                raise make_rejection_error(canary, *_CHANGED)
+        return None
 
-    def _get_previous_image(self, cluster: Cluster, task: Task, canary: NodePlan) -> Image:
-        """Return the image that the canary ran before the upgrade.
+    async def reject_after_abort(self, task: Task) -> None:
+        """Reject the canary of a failed upgrade that was just aborted, if it has run the new version.
 
-        The node's database record still refers to that image until the task has finished upgrading the node.
+        If that is impossible now, it stays held. The runner makes the same decision for a running upgrade.
         """
-        if done := [node.name for node in cluster.nodes if node.image_id == task.image_id]:
-            raise _make_rejection_error(
-                canary,
-                f"the new version is also running on {format_names(done)}, which cannot be reverted",
-                FINISH_UPGRADE_REMEDY,
-            )
-        try:
-            old = self._backend.get_target_image(cluster, cluster.get_node(canary.name).image_id)
-        except NotFoundError as error:
-            raise _make_rejection_error(canary, f"its old image is unknown: {error.message}", error.remedy) from None
-        if str(old.version) != canary.from_version:
-            raise _make_rejection_error(
-                canary, f"it was already running {canary.from_version} before this upgrade", FINISH_UPGRADE_REMEDY
-            )
-        return old
+        cluster, canary = await self._store.load_cluster(task.cluster_id), task.plan.canary
+        if canary is None or task.rejected or not is_canary_held(cluster, task):
+            return
+        if task.get_node_steps(canary.name)[SubStep.NODE_START].status is StepStatus.SUCCESS:
+            with suppress(RefusedError, BusyError, EngineError):
+                await self._reject_held_canary(cluster, task, follows_abort=True)
 
-    async def _require_revertible(self, cluster: Cluster, task: Task, canary: NodePlan, old: Image) -> None:
-        new = self._backend.get_target_image(cluster, task.image_id)
+    async def _reject_held_canary(self, cluster: Cluster, task: Task, *, follows_abort: bool) -> None:
+        canary, held = task.plan.canary, cluster.held_canary
+        assert canary is not None, "it is held"
+        assert held is not None, "it is held"
+        if cluster.busy_with == TaskKind.REJECTING:
+            return
+        if not held.is_rejectable:
+            remedy = await advise_next_step(self._store, task)
+            raise make_rejection_error(canary, "its upgrade ended before the new version was installed", remedy)
+        require_not_busy(cluster)
+        await self._create_claim(cluster).require_unclaimed()
+        if task.rejected:  # that rejection has failed or was aborted
+            await reopen_rejection(self._store.database, task)
+            await self._store.request_retry(task.rejection_id, self._clock.now())
+            return
+        old, new = await self._prepare(cluster, task), self._backend.get_target_image(cluster, task.image_id)
+        rejection = build_rejection_task(task, old.id, new, self._clock.now(), follows_abort=follows_abort)
+        is_stored = await reject_held_canary(self._store.database, rejection, describe_rejection(rejection))
+        if not (is_stored or (await self._store.load_task(task.id)).rejected):
+            raise make_rejection_error(canary, *_CHANGED)
+
+    async def _prepare(self, cluster: Cluster, task: Task) -> Image:
+        hosts, get_image = self._backend.get_cluster_driver(cluster), partial(self._backend.get_target_image, cluster)
         async with self._backend.open_engine(cluster) as engine:
-            obstacle = await fetch_rejection_obstacle(engine, cluster, canary.name, old, str(new.version))
-        if obstacle is not None:
-            raise _make_rejection_error(canary, obstacle.reason, obstacle.remedy)
+            return await prepare_rejection(engine, hosts, cluster, task, get_image)
 
 
 async def _is_rejected(store: Store, task: Task) -> bool:
@@ -112,19 +119,15 @@ async def _require_canary_awaiting_approval(store: Store, task: Task) -> NodePla
             f"task {task.id} has no {lacks}", remedy=remedy if is_abortable else await advise_next_step(store, task)
         )
     if task.approved:
-        raise _make_rejection_error(
+        raise make_rejection_error(
             canary, "it has already been approved", "finish the upgrade, or restore a snapshot into a new cluster"
         )
     await require_task_in_progress(store, task, "rejected")
     rejoins = task.get_node_steps(canary.name)[SubStep.CLUSTER_REJOIN].status is StepStatus.RUNNING
     if not rejoins or task.waits is None or task.waits.kind not in {WaitKind.APPROVAL, WaitKind.PAUSE}:
-        raise _make_rejection_error(
+        raise make_rejection_error(
             canary,
             "it is not waiting for approval yet",
             advise("run `shardlift task watch {}` to see when it is", task.id),
         )
     return canary
-
-
-def _make_rejection_error(canary: NodePlan, reason: str, remedy: str | None) -> RefusedError:
-    return RefusedError(f"the canary {quote_name(canary.name)} cannot be rejected: {reason}", remedy=remedy)

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from itertools import dropwhile
 
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.errors import NotFoundError, RefusedError
 from shardlift.messages.remedy import advise
-from shardlift.model import Cluster, TaskStatus, UpgradePath, UpgradePathStatus
+from shardlift.model import Cluster, Task, TaskStatus, UpgradePath, UpgradePathStatus
 from shardlift.model.job import JobKind
 from shardlift.model.reindexing import RebuildResult
-from shardlift.service.tasks.control import TaskControl
 from shardlift.store.jobs import JobStore
 from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
@@ -26,7 +26,7 @@ class UpgradePaths:
     _store: Store
     _jobs: JobStore
     _clock: Clock
-    _control: TaskControl
+    _abort_task: Callable[[Task], Awaitable[None]]
     _clean_up_hosts: Callable[[Cluster], Awaitable[None]]
 
     @needs_permission(Permission.REBUILD_INDICES)
@@ -59,6 +59,14 @@ class UpgradePaths:
         return tuple(job.as_path() for job in await self._jobs.list_for_cluster(cluster.id, JobKind.UPGRADE))
 
     @needs_permission(Permission.SEE)
+    async def list_later_clusters(self, path: UpgradePath) -> tuple[str, ...]:
+        """Return the names of the clusters that follow the path in its group, and that its abort cancels."""
+        jobs = await self._jobs.list_for_group(path.group_id) if path.group_id else ()
+        later = dropwhile(lambda job: job.id != path.id, jobs)
+        unstarted = [job for job in later if job.id != path.id and not job.task_ids]
+        return tuple([(await self._store.load_cluster(job.cluster_id)).name for job in unstarted])
+
+    @needs_permission(Permission.SEE)
     async def list_rebuilds(self, path: UpgradePath) -> tuple[RebuildResult, ...]:
         """Return the results of the path's rebuilds, and of those that an operator has requested while it waited."""
         until = path.ended_at or self._clock.now()
@@ -75,7 +83,7 @@ class UpgradePaths:
 
     @needs_permission(Permission.RUN_TASKS)
     async def abort(self, cluster: Cluster) -> UpgradePath:
-        """Abort the upgrade path and the task of its current hop."""
+        """Abort the upgrade path, the task of its current hop, and the later upgrades in its group."""
         set_audit_action("route.abort", project_id=cluster.project_id, cluster_id=cluster.id)
         upgrade_path = await self._load_running_upgrade_path(cluster)
         await self._jobs.abort(upgrade_path.id, self._clock.now())
@@ -84,7 +92,7 @@ class UpgradePaths:
         task = None if job is None or job.task_id is None else await self._store.load_task(job.task_id)
         if task is not None and task.status is not TaskStatus.SUCCESS:
             if task.can_continue and not task.aborting:
-                await self._control.abort(task)
+                await self._abort_task(task)
         elif job is not None and job.request.snapshot and not job.rebuilds:
             await self._clean_up_hosts(cluster)  # they keep the next hop's packages during its snapshot
         return await self.load_latest(cluster)

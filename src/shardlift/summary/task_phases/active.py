@@ -206,4 +206,7 @@ class ActiveTaskSummarizer(TaskSummarizer):
             "{}: aborting the {} at the next safe point, as requested by {}", self._cluster_name, self._kind_label, who
         )
         now = self._describe_current_step() if self.task.current else "No node is in progress."
-        return self._build_summary(headline, now, Fact("Next", "Shardlift restores all settings"))
+        then = (
+            "rejects the canary, if it can be reverted" if self.task.has_undecided_canary else "restores all settings"
+        )
+        return self._build_summary(headline, now, Fact("Next", f"Shardlift {then}"))

@@ -143,7 +143,7 @@ class EndedTaskSummarizer(TaskSummarizer):
         return summarize_undone_upgrade(
             self.cluster_state,
             self._target,
-            self._find_audit_record("reject"),
+            self._find_audit_record("reject") or self._find_audit_record("abort"),
             self._build_remedy_steps(row) if row else (),
         )
 

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.quoting import command
 from shardlift.messages.remedy import Remedy, read_remedy
 from shardlift.messages.scripts import is_script
-from shardlift.model import SubStep, TaskKind, Wait, WaitAction, make_pause_wait
+from shardlift.model import SubStep, TaskKind, Wait, make_pause_wait
 from shardlift.model.snapshot import RUNNING_SNAPSHOT
 from shardlift.model.wait import CONNECTION_PROBLEM, IS_REPLICATED, SINGLE_COPIES
 from shardlift.planning.gates import GATES
@@ -143,7 +143,7 @@ class WaitingTaskSummarizer(TaskSummarizer):
         )
         missing = [to_sentence(str(evidence[key])) for key in ("missing_replicas", SINGLE_COPIES) if evidence.get(key)]
         detail = join_text((detail, *missing))
-        can_reject = self.task.waits is not None and WaitAction.REJECT in self.task.waits.actions and empty
+        can_reject = cluster_state.can_reject
         reason = "Approve or reject the canary" if can_reject else "Approve the canary"
         reason += " soon, because replicas are missing" * bool(missing)
         is_final = self.task.kind is TaskKind.UPGRADING
@@ -249,15 +249,25 @@ class WaitingTaskSummarizer(TaskSummarizer):
         meanwhile = f"Until then, rebalancing stays disabled{mixed}." if self.task.begun_at else ""
         detail = join_text((self._describe_closed_gates() or who, meanwhile))
         phase_fact = self._build_remaining_time_fact("After resuming", format_count(self._remaining_nodes, "more node"))
-        resume = self._make_action(ActionKind.RESUME, main=True)
         return self._build_summary(
             headline,
             detail,
             phase_fact,
-            resume,
+            self._make_action(ActionKind.RESUME, main=True),
+            *self._iter_canary_decisions(),
             required_action="Yes",
             reason="The task does not continue automatically",
         )
+
+    def _iter_canary_decisions(self) -> Iterator[SummaryAction]:
+        """Yield the actions for the canary at which the task is paused."""
+        if (canary := self.cluster_state.waiting_canary) is None:
+            return
+        approve = self._make_action(ActionKind.APPROVE, text("Approve {}", as_node_name(canary)))
+        gap = self.task.kind is TaskKind.UPGRADING and describe_insufficient_snapshots(self.cluster_state.snapshots)
+        yield replace(approve, confirmation=f"{gap}, and approval cannot be undone" if gap else "")
+        if self.cluster_state.can_reject:
+            yield self._make_action(ActionKind.REJECT, text("Reject {}", as_node_name(canary)))
 
 
 def _refer_to_commands(instructions: Remedy) -> str:

@@ -118,6 +118,12 @@ class StartResponse(UpgradeResponse):
     )
 
 
+class AbortResponse(BaseModel):
+    """Base class for responses to an abort."""
+
+    canceled: list[str] = Field(default=[], description="The later clusters in the group, which are not upgraded")
+
+
 Response = TypeVar("Response", bound=UpgradeResponse)
 
 

@@ -31,6 +31,7 @@ from shardlift.server.web.views.cluster import compare_canary_metrics, highlight
 from shardlift.server.web.views.history import LIMITS
 from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change
 from shardlift.service.service import Service
+from shardlift.service.tasks.control import is_canary_held
 from shardlift.simulator import faults
 from shardlift.summary import state_loader, summaries
 from shardlift.summary.cluster_state import ClusterState
@@ -242,7 +243,7 @@ async def approve(visit: VisitorDep, task_id: str) -> Response:
 
 def _needs_confirmation(state: ClusterState) -> bool:
     is_upgrade = state.task is not None and state.task.kind is TaskKind.UPGRADING
-    return is_upgrade and state.phase is Phase.APPROVAL and bool(describe_insufficient_snapshots(state.snapshots))
+    return is_upgrade and state.can_approve and bool(describe_insufficient_snapshots(state.snapshots))
 
 
 async def _render_confirmation(visit: Visitor, state: ClusterState, task: Task, form: Form) -> HTMLResponse:
@@ -304,7 +305,7 @@ async def act(visit: VisitorDep, task_id: str, action: str) -> Response:
             await getattr(service, action)(task.id)
         except RefusedError as error:
             raise await _make_stale_page_error(visit, task.id) or error from None
-        if action == "reject":
+        if action == "reject" or (action == "abort" and task.has_undecided_canary):
             return redirect_after_change(visit, f"/tasks/{await _wait_for_rejection_task(service, task.id)}")
     elif action == "fail":
         return redirect_after_change(
@@ -322,9 +323,7 @@ async def _wait_for_rejection_task(service: Service, task_id: str) -> str:
     """
     task = await service.load_task(task_id)
     deadline_s = service.clock.elapsed_s() + _REJECTION_WAIT_S
-    while (
-        task.rejected and task.status is TaskStatus.RUNNING and (left_s := deadline_s - service.clock.elapsed_s()) > 0
-    ):
+    while task.status is TaskStatus.RUNNING and (left_s := deadline_s - service.clock.elapsed_s()) > 0:
         task = await service.wait_for_task_change(task_id, task.revision, left_s)
     return task.rejection_id if task.rejected and task.status is not TaskStatus.RUNNING else task_id
 
@@ -332,12 +331,14 @@ async def _wait_for_rejection_task(service: Service, task_id: str) -> str:
 async def _make_stale_page_error(visit: Visitor, task_id: str) -> RefusedError | None:
     """Build the error for an action on a task that ended after the user loaded the page.
 
-    The message explains how the task ended. Returns None if the task is still running.
+    The message explains how the task ended. Returns None if the task is still running, or its canary is held.
     """
     task = await visit.load_task(task_id)
     now = visit.service.clock.now()
     noun = NOUNS[task.kind]
     at = task.ended_at or now
+    if is_canary_held(await visit.service.load_cluster(task.cluster_id), task):
+        return None
     if task.aborting:
         records = await summaries.load_task_audit_records(visit.service, task)
         by = next(

@@ -42,7 +42,7 @@ def list_menu_actions(state: ClusterState) -> tuple[MenuAction, ...]:
     """
     cluster = state.cluster
     if state.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
-        stays = f"All nodes stay on {cluster.version}."
+        stays = join_text((f"All nodes stay on {cluster.version}.", _describe_canceled_upgrades(state)))
         return (
             MenuAction(
                 "abort",
@@ -85,7 +85,8 @@ def _iter_task_actions(state: ClusterState, task: Task) -> Iterator[MenuAction]:
             f"{url}/do/remove_gates",
             confirmation_label=confirm_label,
         )
-    hidden = state.phase in {Phase.WINDOW, Phase.LIMITS, Phase.QUEUE, Phase.UNREACHED} or state.problem is not None
+    is_waiting = state.phase in {Phase.WINDOW, Phase.LIMITS, Phase.QUEUE, Phase.UNREACHED, Phase.APPROVAL}
+    hidden = is_waiting or state.problem is not None
     if hidden and task.status is TaskStatus.RUNNING and not task.paused:  # otherwise the main card has this button
         yield MenuAction(
             "pause", "Pause", "No further node starts until the task is resumed.", "Pause", f"{url}/do/pause"
@@ -103,7 +104,7 @@ def _iter_task_actions(state: ClusterState, task: Task) -> Iterator[MenuAction]:
     yield MenuAction(
         "abort",
         f"Abort this {noun}",
-        _describe_abort_effect(state, task),
+        join_text((_describe_abort_effect(state, task), _describe_canceled_upgrades(state))),
         f"Abort the {noun}",
         f"{url}/do/abort",
         name=state.cluster.name,
@@ -116,7 +117,20 @@ def find_next_node(task: Task) -> str | None:
     return next((name for name in task.total if name not in started), None)
 
 
+def _describe_canceled_upgrades(state: ClusterState) -> str:
+    later = state.later_clusters
+    return text("This also cancels the upgrade of {}.", ", ".join(later)) if later else ""
+
+
 def _describe_abort_effect(cluster_state: ClusterState, task: Task) -> str:
+    if task.kind is TaskKind.REJECTING:
+        return "The canary stays as it is, and receives no shards until you reject it again or approve it."
+    if task.has_undecided_canary:
+        return text(
+            "This rejects the canary {}, which returns to its old version. If that is impossible now, it receives no "
+            "shards until you reject or approve it. To keep it, pause the task and approve the canary first.",
+            format_node_list(task.current),
+        )
     if has_left_cluster_down(task):
         stays = "A rollback remains possible." if cluster_state.cluster.kept is not None else ""
         return join_text(("The nodes stay as they are, and this task cannot be retried.", stays))
@@ -141,9 +155,7 @@ def _describe_abort_effect(cluster_state: ClusterState, task: Task) -> str:
     )
     done += len(expected_down) if first else 0
     if not done:
-        rejecting = task.kind is TaskKind.REJECTING
-        effect = "The canary keeps its version, and starts receiving shards." if rejecting else "No nodes are changed."
-        return join_text((stays or effect, "Shardlift restores all settings."))
+        return join_text((stays or "No nodes are changed.", "Shardlift restores all settings."))
     remaining = len(task.total) - done - len(down)
     new = cluster_state.target.version if cluster_state.target else "the new version"
     state = (
