@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import random
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
 from shardlift.background.loops import Loops
 from shardlift.engine.protocol import Engine
+from shardlift.errors import RefusedError
 from shardlift.hosts.protocol import Provisioner
-from shardlift.model import Cluster, Policy, Strategy, Task, TaskStatus, UpgradePathStatus, WaitKind
+from shardlift.model import Cluster, Policy, Strategy, Task, TaskStatus, WaitKind
 from shardlift.model.requests import UpgradeRequest
 from shardlift.service.service import Service
 from shardlift.simulator.backend import SimBackend
@@ -104,10 +106,8 @@ class GroupTrial(TriggeredFaultTrial):
         cluster = self._clusters[self._aborted]
 
         async def abort(service: Service) -> bool:
-            if task is not None:
-                await service.abort(task.id)
-            elif (await service.upgrade_paths.load_latest(cluster)).status is UpgradePathStatus.RUNNING:
-                await service.upgrade_paths.abort(cluster)
+            with suppress(RefusedError):  # an earlier request has ended it
+                await (service.upgrade_paths.abort(cluster) if task is None else service.abort(task.id))
             return True
 
         self._is_aborted = True
@@ -122,13 +122,17 @@ class GroupTrial(TriggeredFaultTrial):
         await service.upgrades.enqueue([replace(request, cluster_id=cluster.id) for cluster in self._clusters])
         self._run_in_background(self.supervise_processes())
         await self._send_request("show the group", lambda service: service.upgrade_paths.list_running())
-        while await service.upgrade_paths.list_running() or await service.leases.list_claimable():
+        while await self._has_work(service):
             if self.invariants.violations or self.clock.elapsed_s() > _TRIAL_TIMEOUT_S:
                 self.invariants.report_violation("the group has not ended")
                 return "broken"
             await self._answer_canaries(service)
             await self._sleep(_POLL_INTERVAL_S)
         return await self._check_outcome(service)
+
+    async def _has_work(self, service: Service) -> bool:
+        running = [(await service.load_cluster(cluster.id)).running_task for cluster in self._clusters]
+        return any(running) or bool(await service.upgrade_paths.list_running())
 
     async def _answer_canaries(self, service: Service) -> None:
         for number, cluster in enumerate(self._clusters):
@@ -142,8 +146,6 @@ class GroupTrial(TriggeredFaultTrial):
                     await service.approve(task.id)
 
     async def _check_outcome(self, service: Service) -> str:
-        while any([(await service.load_cluster(cluster.id)).running_task for cluster in self._clusters]):
-            await self._sleep(_POLL_INTERVAL_S)
         for number, cluster in enumerate(self._clusters):
             world = self._worlds[cluster.id]
             expected = TARGET if number < self._aborted else OLD

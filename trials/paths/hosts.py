@@ -34,6 +34,8 @@ class HostStagingState:
 
     def find_nodes_missing_image(self, image_id: str) -> list[str]:
         """Return the nodes that neither run the image nor have it on their host."""
+        if image_id not in self.preparations:  # the first release, which a rejection needs
+            return []
         now_s = self.world.clock.elapsed_s()
         return [
             name

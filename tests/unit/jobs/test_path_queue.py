@@ -10,6 +10,7 @@ import pytest
 from shardlift.errors import BusyError
 from shardlift.model import Cluster, Policy, UpgradePathStatus, Window
 from shardlift.model.requests import UpgradeRequest
+from shardlift.store.jobs import JobStore
 from tests.support.api.api_project import NEW, ApiProject, add_cluster
 from tests.support.api.web_ui_client import sign_in_with_token
 
@@ -84,3 +85,12 @@ async def test_snapshot_waits_for_maintenance_window(world: ApiProject) -> None:
     path = await paths.load_latest(world.cluster)
     assert (path.begun, await world.service.snapshots.list(world.cluster)) == (0, ())
     assert path.look_at - datetime.now(UTC) > timedelta(days=1)
+
+
+@pytest.mark.slow
+async def test_repeated_abort_reaches_task_that_a_crash_has_spared(world: ApiProject) -> None:
+    await advance_paths(world, await queue_upgrades(world))
+    path = await world.service.upgrade_paths.load_latest(world.cluster)
+    await JobStore(world.service.store.database).abort(path.id, datetime.now(UTC))
+    await world.service.upgrade_paths.abort(world.cluster)
+    assert (await world.service.load_task(path.task_id)).aborting

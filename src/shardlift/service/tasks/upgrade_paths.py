@@ -85,7 +85,9 @@ class UpgradePaths:
     async def abort(self, cluster: Cluster) -> UpgradePath:
         """Abort the upgrade path, the task of its current hop, and the later upgrades in its group."""
         set_audit_action("route.abort", project_id=cluster.project_id, cluster_id=cluster.id)
-        upgrade_path = await self._load_running_upgrade_path(cluster)
+        upgrade_path = await self.load_latest(cluster)
+        if not await self._has_unfinished_task(upgrade_path):  # a crash can end an abort between its two steps
+            upgrade_path = await self._load_running_upgrade_path(cluster)
         await self._jobs.abort(upgrade_path.id, self._clock.now())
         # Reload the job: a hop may have started just before the abort. None can start after it.
         job = await self._jobs.get(upgrade_path.id)
@@ -96,6 +98,10 @@ class UpgradePaths:
         elif job is not None and job.request.snapshot and not job.rebuilds:
             await self._clean_up_hosts(cluster)  # they keep the next hop's packages during its snapshot
         return await self.load_latest(cluster)
+
+    async def _has_unfinished_task(self, path: UpgradePath) -> bool:
+        task = None if path.task_id is None else await self._store.load_task(path.task_id)
+        return task is not None and task.can_continue and not task.aborting
 
     async def _load_running_upgrade_path(self, cluster: Cluster) -> UpgradePath:
         upgrade_path = await self.load_latest(cluster)
