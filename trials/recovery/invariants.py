@@ -8,6 +8,7 @@ from datetime import datetime
 from pathlib import Path
 
 from shardlift.model import Cluster, Plan, RollbackData, Task, TaskKind, TaskStatus
+from shardlift.model.abandoned_history import find_unsafe_period_start
 from shardlift.simulator.entities import ShardId, SimNode
 from shardlift.simulator.world import SimWorld
 from shardlift.store.codec import decode_plan, from_json
@@ -267,6 +268,11 @@ class RecoveryInvariants(Invariants):
             self.report_violation(f"{', '.join(sorted(world.without_clients))} is still out of the load balancer")
         if world.repository_disabled:
             self.report_violation("the snapshot repository is still disabled")
+        location, snapshots = world.repository_location, world.snapshots.values()
+        is_rolled_back = task.kind is TaskKind.ROLLING_BACK and task.status is TaskStatus.SUCCESS
+        is_unsafe = find_unsafe_period_start(cluster.abandoned, location, snapshots) is not None
+        if is_rolled_back and is_unsafe and not task.has_unrotated_repositories:
+            self.report_violation("new snapshots may reuse discarded files, but the rollback does not say so")
         recorded = {str(cluster.version)} == {self.target} and all(
             node.image_id == world.nodes[node.name].image_id for node in cluster.nodes
         )

@@ -32,6 +32,7 @@ from shardlift.messages.quoting import request
 from shardlift.model import Observation, ObservedRepository, ObservedSnapshot, SnapshotState
 from shardlift.model.abandoned_history import (
     AbandonedHistory,
+    find_original_repository,
     find_unsafe_period_start,
     get_repository_location,
     mark_unsafe_snapshots,
@@ -114,7 +115,8 @@ class _RepositoryListing:
 
     def annotate_snapshots(self) -> list[ObservedSnapshot]:
         snapshots = mark_unsafe_snapshots(self.abandoned, self.location, self.snapshots.values())
-        return self.verifications.mark_snapshots(self.name, self.location, snapshots)
+        original = find_original_repository(self.abandoned, self.name) or self.name
+        return self.verifications.mark_snapshots(original, self.location, snapshots)
 
     def to_repository(self) -> ObservedRepository:
         since = find_unsafe_period_start(self.abandoned, self.location, self.snapshots.values())
@@ -293,7 +295,7 @@ class RestSnapshots(ABC):
                 periods=periods,
             )
             for repository in repositories
-            if not repository.read_only
+            if not repository.read_only or find_original_repository(abandoned, repository.name)
         }
         restored = (await self._fetch_optional(self._fetch_restores()) if listings else None) or {}
         sources, _ = await asyncio.gather(
@@ -301,7 +303,7 @@ class RestSnapshots(ABC):
             asyncio.gather(*(self._scan_repository(listing, observation, restored) for listing in listings.values())),
         )
         evaluated = [
-            listings[repository.name].to_repository() if repository.name in listings else repository
+            repository if repository.read_only else listings[repository.name].to_repository()
             for repository in repositories
         ]
         proven = {listing.name: listing.get_usable_snapshots() for listing in listings.values()}

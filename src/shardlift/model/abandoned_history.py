@@ -27,6 +27,19 @@ _LOCATION_KEYS = ("uri", "bucket", "container", "location", "path", "base_path")
 
 
 @dataclass(frozen=True, slots=True)
+class UnrotatedRepository:
+    """A repository that may be affected by a rollback, and that Shardlift could not rotate.
+
+    `name`: empty if the repositories could not be listed.
+    `is_locked`: Shardlift has made it read-only, or was about to, so that new snapshots fail visibly.
+    """
+
+    name: str
+    reason: str
+    is_locked: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class AbandonedHistory:
     """The period in which the new version may have run before an upgrade was rolled back.
 
@@ -35,6 +48,7 @@ class AbandonedHistory:
     `exposed`: the repository locations that the new version could write to, each with the snapshots known to be from
     that period. If it is None, the locations are unknown and all are treated as exposed.
     `clean`: the locations that had no snapshot newer than `since` when checked after the rollback.
+    `unrotated`: what the latest attempt to rotate has left, or None if there was no attempt.
     """
 
     task_id: str
@@ -42,6 +56,7 @@ class AbandonedHistory:
     until: datetime
     exposed: Mapping[str, Sequence[str]] | None = None
     clean: frozenset[str] = frozenset()
+    unrotated: tuple[UnrotatedRepository, ...] | None = None
 
     @property
     def directory(self) -> str:
@@ -51,10 +66,31 @@ class AbandonedHistory:
         """
         return f"{DIRECTORY_PREFIX}{self.task_id[:8]}"
 
+    @property
+    def archive_suffix(self) -> str:
+        """The end of the names of the read-only repositories that keep the snapshots from before the rotation."""
+        return f"-before-{self.task_id[:8]}"
+
     def has_affected_location(self, location: str, snapshots: Collection[ObservedSnapshot]) -> bool:
         if any(snapshot.started_at and self.since <= snapshot.started_at < self.until for snapshot in snapshots):
             return True
         return location not in self.clean and (self.exposed is None or location in self.exposed)
+
+
+def list_unrotated(histories: Sequence[AbandonedHistory]) -> tuple[UnrotatedRepository, ...]:
+    """Return the repositories that need an operator. `histories` must be sorted oldest first."""
+    return next((history.unrotated for history in reversed(histories) if history.unrotated is not None), ())
+
+
+def find_original_repository(histories: Sequence[AbandonedHistory], name: str) -> str | None:
+    """Return the repository that wrote the snapshots of a read-only one, if a rollback has made that read-only.
+
+    The snapshots of any other read-only repository may belong to another cluster.
+    """
+    for history in histories:
+        if name.endswith(history.archive_suffix):
+            return name.removesuffix(history.archive_suffix)
+    return name if any(entry.is_locked and entry.name == name for entry in list_unrotated(histories)) else None
 
 
 def get_repository_location(definition: Definition) -> str:

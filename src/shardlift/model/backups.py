@@ -187,7 +187,9 @@ def _match_backups(
         snapshotted_indices=frozenset(backups),
         backups=backups,
         unusable_backups={name: reason for name, reason in uncounted.items() if name in remaining},
-        repositories=tuple(replace(repo, unverified=repo.name in unverified) for repo in repositories),
+        repositories=tuple(
+            replace(repo, unverified=repo.name in unverified and not repo.read_only) for repo in repositories
+        ),
     )
 
 

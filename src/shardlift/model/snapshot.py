@@ -119,6 +119,7 @@ class Snapshot:
 
     `skipped`: the objects that could not be saved with it. Only set for a snapshot that was just started.
     `verification_error`: why the repository's latest verification failed or could not run.
+    `archive`: the read-only repository that has held it since a rotation, if any.
     """
 
     id: str
@@ -127,6 +128,7 @@ class Snapshot:
     observed: ObservedSnapshot
     skipped: tuple[str, ...] = ()
     verification_error: str = ""
+    archive: str = ""
 
 
 @dataclass(frozen=True, slots=True)

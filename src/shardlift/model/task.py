@@ -105,6 +105,7 @@ WORK_DONE_AT = "work_done_at"
 """The progress and evidence key for the ISO time since which the last sub-step only waits for the task to end."""
 INCONCLUSIVE_REHEARSAL = "inconclusive_rehearsal"
 """The evidence key of a moving node's backup, which holds why its rehearsal on the new host was inconclusive."""
+UNROTATED = "unrotated_repositories"  # in the evidence of a rollback's first sub-step
 UNVERIFIED = "unverified"
 """The evidence key of a rejoin in which the node did not report its version."""
 WITHOUT_DATA = "without_data"  # an evidence key of a sub-step or a wait
@@ -302,6 +303,11 @@ class Task:
     def can_continue(self) -> bool:
         """Whether the task is running or can be retried, and so still needs its files on the hosts."""
         return self.status is TaskStatus.RUNNING or (self.status is TaskStatus.FAILED and not self.aborting)
+
+    @property
+    def has_unrotated_repositories(self) -> bool:
+        """Whether this is a rollback that has left a snapshot repository for an operator to deal with."""
+        return any(row.evidence.get(UNROTATED) for row in self.steps[:1])
 
     @property
     def has_undecided_canary(self) -> bool:

@@ -350,7 +350,7 @@ class _BaseSimEngine(Engine):
 
     async def list_repositories(self) -> tuple[ObservedRepository, ...]:
         async with self._calls.read("repositories") as world:
-            return snapshots.REPOSITORY, *snapshots.list_read_only_repositories(world)
+            return snapshots.list_repositories(world)
 
     async def list_snapshots(
         self, repository: str, detailed: Collection[str] | None = None

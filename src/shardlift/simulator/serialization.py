@@ -111,6 +111,7 @@ def to_document(world: SimWorld) -> Document:
         "returns": world.returns,
         "undone_writes": world.undone_writes,
         "repository_disabled": world.repository_disabled,
+        "repository_read_only": world.repository_read_only,
         "repository_shared": world.repository_shared,
         "may_verify": world.may_verify,
         "recovers_at_s": world.recovers_at_s,
@@ -172,6 +173,7 @@ def _load_document(world: SimWorld, document: Mapping[str, Any]) -> None:
             setattr(world.nodes[name], field_name, getattr(host, field_name))
     world.returns, world.undone_writes = document.get("returns", 0), document.get("undone_writes", 0)
     world.repository_disabled = document.get("repository_disabled", False)
+    world.repository_read_only = document.get("repository_read_only", False)
     world.repository_shared = document.get("repository_shared", True)
     world.may_verify = document.get("may_verify", True)
     world.recovers_at_s = document.get("recovers_at_s")

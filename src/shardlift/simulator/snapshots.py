@@ -13,6 +13,7 @@ from shardlift.model import Observation, ObservedRepository, ObservedSnapshot, S
 from shardlift.model.abandoned_history import (
     AbandonedHistory,
     Definition,
+    find_original_repository,
     find_unsafe_period_start,
     get_repository_location,
     mark_unsafe_snapshots,
@@ -28,11 +29,14 @@ _BYTES_PER_S = 40 * MIB  # The engines' default, per data node.
 _DURATION_MIN_S = 1.0
 _FORBIDDEN = 403
 _NOT_FOUND = 404
+_SERVER_ERROR = 500
 _CONCURRENT = 503
 
 
 def start_snapshot(cluster: SimClusterState, name: str, indices: str, *, may_be_empty: bool = False) -> None:
     """Start an incremental snapshot, which skips data that an earlier snapshot contains."""
+    if cluster.repository_read_only:
+        raise EngineError("repository_exception: cannot create snapshot in a readonly repository", status=_SERVER_ERROR)
     if cluster.snapshotting:
         raise EngineError(f"a snapshot is already running: {name}", status=_CONCURRENT)
     start_ms = cluster.to_wall_time_ms(cluster.now_s)
@@ -74,14 +78,16 @@ def delete_snapshot(cluster: SimClusterState, name: str) -> None:
 
 
 def register_repository(cluster: SimClusterState, name: str, definition: Definition) -> None:
-    """Register a read-only snapshot repository, or replace the cluster's single writable repository.
+    """Register another repository as read-only, or replace the cluster's own repository.
 
     If the location changes, existing snapshots stay at the old location.
     """
     location = get_repository_location(definition)
-    if definition["settings"].get("readonly"):
+    is_read_only = bool(definition["settings"].get("readonly"))
+    if is_read_only and name != REPOSITORY.name:
         cluster.archives[name] = location
         return
+    cluster.repository_read_only = is_read_only
     cluster.archived[cluster.repository_location] = list(cluster.snapshots.values())
     cluster.snapshots = {snapshot.name: snapshot for snapshot in cluster.archived.pop(location, ())}
     cluster.repository_location = location
@@ -91,11 +97,14 @@ def register_repository(cluster: SimClusterState, name: str, definition: Definit
 def get_repository_definitions(cluster: SimClusterState) -> dict[str, Definition]:
     settings = {name: {"location": location, "readonly": "true"} for name, location in cluster.archives.items()}
     settings[REPOSITORY.name] = {"location": cluster.repository_location}
+    if cluster.repository_read_only:
+        settings[REPOSITORY.name]["readonly"] = "true"
     return {name: {"type": "fs", "settings": repo_settings} for name, repo_settings in settings.items()}
 
 
-def list_read_only_repositories(cluster: SimClusterState) -> tuple[ObservedRepository, ...]:
-    return tuple(ObservedRepository(name, read_only=True) for name in cluster.archives)
+def list_repositories(cluster: SimClusterState) -> tuple[ObservedRepository, ...]:
+    archives = (ObservedRepository(name, read_only=True) for name in cluster.archives)
+    return replace(REPOSITORY, read_only=cluster.repository_read_only), *archives
 
 
 def get_stored_snapshots(cluster: SimClusterState, repository: str) -> dict[str, ObservedSnapshot]:
@@ -112,20 +121,25 @@ def add_backup_status(
     periods: UpgradePeriods,
 ) -> Observation:
     """Return the observation with the backup status of each index added."""
+    own, *archives = list_repositories(cluster)
     location = cluster.repository_location
-    snapshots = cluster.snapshots.values()
-    repository = replace(
-        REPOSITORY,
-        unsafe=find_unsafe_period_start(abandoned, location, snapshots) is not None,
-        verification=verifications.find_result(REPOSITORY.name, location),
-    )
-    marked = verifications.mark_snapshots(
-        repository.name, location, mark_unsafe_snapshots(abandoned, location, snapshots)
-    )
-    repositories = (repository, *list_read_only_repositories(cluster))
+    if not own.read_only:
+        own = replace(
+            own,
+            unsafe=find_unsafe_period_start(abandoned, location, cluster.snapshots.values()) is not None,
+            verification=verifications.find_result(REPOSITORY.name, location),
+        )
+    repositories = (own, *archives)
+    marked = {
+        name: verifications.mark_snapshots(
+            own.name, place, mark_unsafe_snapshots(abandoned, place, get_stored_snapshots(cluster, name).values())
+        )
+        for name, place in ({own.name: location} | cluster.archives).items()
+        if name == own.name or find_original_repository(abandoned, name)
+    }
     stored = (snapshot for entry in repositories for snapshot in get_stored_snapshots(cluster, entry.name).values())
     lost = backups.list_mounts_without_source(backups.find_observed_mounts(observation), stored)
-    observation = backups.add_backups(observation, repositories, {repository.name: marked}, {}, periods)
+    observation = backups.add_backups(observation, repositories, marked, {}, periods)
     return backups.exclude_lost_mounts(observation, lost)
 
 

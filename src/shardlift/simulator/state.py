@@ -81,6 +81,7 @@ class SimClusterState:
         self.failed_writes = 0
         self.returns = self.undone_writes = 0
         self.repository_disabled = False
+        self.repository_read_only = False
         self.repository_shared = True
         self.may_verify = True
         self.ailments = Ailments()

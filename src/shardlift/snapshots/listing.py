@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import uuid
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from shardlift.engine.protocol import Engine
@@ -19,6 +20,7 @@ from shardlift.model import (
     Snapshot,
 )
 from shardlift.model.abandoned_history import (
+    get_repository_location,
     mark_unsafe_snapshots,
 )
 from shardlift.model.upgrade_periods import UpgradePeriods, mark_required_versions, reconcile_periods
@@ -96,6 +98,33 @@ class SnapshotLister:
         ]
         return tuple(sorted(snapshots, key=_get_start_timestamp, reverse=True))
 
+    async def list_archived_snapshots(
+        self, cluster: Cluster, engine: Engine, current: Sequence[Snapshot]
+    ) -> tuple[Snapshot, ...]:
+        """List the safe snapshots that rotations have left behind, newest first, except the names in `current`."""
+        record = await self._store.load_cluster(cluster.id)
+        if not record.abandoned:
+            return ()
+        try:
+            repository = await resolve_repository(cluster, engine)
+        except NoRepositoryError:
+            return ()
+        definitions = await engine.fetch_repository_definitions()
+        notes = await self._snapshot_store.load_snapshot_metadata(cluster.id)
+        found: dict[str, Snapshot] = {}
+        for archive in (repository + history.archive_suffix for history in record.abandoned):
+            if archive not in definitions:
+                continue
+            location = get_repository_location(definitions[archive])
+            marked = mark_unsafe_snapshots(record.abandoned, location, await engine.list_snapshots(archive))
+            for observed in record.verifications.mark_snapshots(repository, location, marked):
+                if not observed.unsafe:
+                    snapshot = _build_snapshot(cluster, observed, notes.get(observed.name, SnapshotNote()))
+                    found[observed.name] = replace(snapshot, archive=archive)
+        for snapshot in current:
+            found.pop(snapshot.observed.name, None)
+        return tuple(sorted(found.values(), key=_get_start_timestamp, reverse=True))
+
     async def fetch_version_history(self, cluster: Cluster, engine: Engine) -> VersionHistory:
         nodes = await engine.fetch_nodes()
         recorded = (await self._store.load_cluster(cluster.id)).upgrade_periods
@@ -103,20 +132,30 @@ class SnapshotLister:
 
 
 async def fetch_cluster_snapshot(cluster: Cluster, engine: Engine, ref: str) -> tuple[str, ObservedSnapshot]:
-    """Return the cluster's repository and the snapshot in it with this ID or name. Raises NotFoundError."""
+    """Return the snapshot with this ID or name, and the cluster's repository or archive. Raises NotFoundError."""
     try:
         repository = await resolve_repository(cluster, engine)
     except NoRepositoryError:
         raise _make_not_found_error(cluster, (), ref) from None
 
-    async def fetch_snapshot(detailed: Collection[str]) -> ObservedSnapshot:
+    try:
+        return repository, await _fetch_snapshot(cluster, engine, repository, ref)
+    except NotFoundError:
+        for archive in (repository + history.archive_suffix for history in reversed(cluster.abandoned)):
+            with suppress(NotFoundError):
+                return archive, await _fetch_snapshot(cluster, engine, archive, ref)
+        raise
+
+
+async def _fetch_snapshot(cluster: Cluster, engine: Engine, repository: str, ref: str) -> ObservedSnapshot:
+    async def select(detailed: Collection[str]) -> ObservedSnapshot:
         known = [
             _build_snapshot(cluster, snapshot, SnapshotNote())
             for snapshot in await engine.list_snapshots(repository, detailed)
         ]
         return select_snapshot(cluster, known, ref).observed
 
-    return repository, await fetch_snapshot({(await fetch_snapshot(())).name})
+    return await select({(await select(())).name})
 
 
 def select_snapshot(cluster: Cluster, known: Sequence[Snapshot], ref: str) -> Snapshot:

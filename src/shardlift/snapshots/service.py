@@ -27,9 +27,11 @@ from shardlift.errors import (
 from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.changes import ChangeSender
 from shardlift.execution.downtime.repositories import verify_repositories
+from shardlift.execution.downtime.rotation import RepositoryRotator, Rotation
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name
+from shardlift.messages.remedy import advise
 from shardlift.model import (
     Cluster,
     ObservedSnapshot,
@@ -40,6 +42,7 @@ from shardlift.model.backups import Mount
 from shardlift.model.changes import ClusterChange, SnapshotResult, format_snapshot_subject
 from shardlift.model.snapshot import VerificationStatus
 from shardlift.model.values import parse_comma_list
+from shardlift.planning.advice.rotation import advise_unrotated, describe_unrotated
 from shardlift.planning.rules.backups import advise_repository_repair, advise_repository_rotation
 from shardlift.snapshots.canary import CanarySnapshotChecker
 from shardlift.snapshots.canary_request import CanarySnapshotRequester
@@ -52,7 +55,6 @@ from shardlift.snapshots.repository import (
     require_working_repository,
     resolve_repository,
 )
-from shardlift.snapshots.repository_rotation import Rotation, rotate_repositories
 from shardlift.snapshots.retention import list_expired_snapshots
 from shardlift.snapshots.starter import SnapshotStarter
 from shardlift.snapshots.validation import (
@@ -101,7 +103,9 @@ class SnapshotService:
     async def list(self, cluster: Cluster) -> tuple[Snapshot, ...]:
         """Return the cluster's snapshots, newest first. Raises EngineError if the cluster is unreachable."""
         async with self._backend.open_engine(cluster) as engine:
-            return await self._mark_snapshots(cluster, engine, await self._lister.list_snapshots(cluster, engine))
+            current = await self._lister.list_snapshots(cluster, engine)
+            archived = await self._lister.list_archived_snapshots(cluster, engine, current)
+            return await self._mark_snapshots(cluster, engine, (*current, *archived))
 
     @needs_permission(Permission.READ)
     async def find(self, cluster: Cluster, name: str) -> Snapshot | None:
@@ -202,8 +206,16 @@ class SnapshotService:
         """
         set_audit_action("snapshot.delete", project_id=cluster.project_id, cluster_id=cluster.id)
         async with self._lock_cluster(cluster) as (engine, lease):
-            snapshot = select_snapshot(cluster, await self._lister.list_snapshots(cluster, engine, ()), ref)
+            current = await self._lister.list_snapshots(cluster, engine, ())
+            archived = await self._lister.list_archived_snapshots(cluster, engine, current)
+            snapshot = select_snapshot(cluster, (*current, *archived), ref)
             set_audit_action("snapshot.delete", subject=snapshot.observed.name)
+            if snapshot.archive:
+                raise RefusedError(
+                    f"the snapshot {quote_name(snapshot.observed.name)} is in the read-only repository "
+                    f"{quote_name(snapshot.archive)}, since a rollback",
+                    remedy=advise("`shardlift docs snapshots#after-a-rollback` explains how to free its space"),
+                )
             repository = await resolve_repository(cluster, engine)
             await verify_repositories(
                 engine, self._create_journal(lease), repository
@@ -214,7 +226,10 @@ class SnapshotService:
 
     @needs_permission(Permission.ROLL_BACK)
     async def rotate(self, cluster: Cluster) -> tuple[Rotation, ...]:
-        """Point each repository affected by a rollback at an empty location. Raises BusyError and RefusedError."""
+        """Point each repository affected by a rollback at an empty location, and make it writable again.
+
+        Raises BusyError. If one cannot be rotated, RefusedError is raised after the others are done.
+        """
         set_audit_action("snapshot.rotate", project_id=cluster.project_id, cluster_id=cluster.id)
         async with self._lock_cluster(cluster) as (engine, lease):
             journal = self._create_journal(lease)
@@ -224,7 +239,16 @@ class SnapshotService:
                 and not await fetch_repository_location(cluster, engine)
             ):
                 await add_repository(self._backend, self._create_sender(lease, engine), cluster)
-            return await rotate_repositories(engine, journal)
+            rotator, done = RepositoryRotator(engine, journal), list[str]()
+            with report_completed(done):
+                try:
+                    await rotator.rotate_all()
+                finally:
+                    done += map(_describe_rotation, rotator.rotated)
+                if rotator.unrotated:
+                    remedy = advise_unrotated(cluster.name, (await journal.load_abandoned_history())[-1])
+                    raise RefusedError("; ".join(map(describe_unrotated, rotator.unrotated.values())), remedy=remedy)
+            return tuple(rotator.rotated)
 
     @needs_permission(Permission.TAKE_SNAPSHOTS)
     async def configure(self, cluster: Cluster, settings: SnapshotSettings, *, delete_automatic: bool = False) -> None:
@@ -403,3 +427,8 @@ def _require_not_mounted(snapshot: ObservedSnapshot, mounts: Sequence[Mount]) ->
             f"{format_names(indices)}",
             remedy="keep the snapshot; or first delete these indices, which loses their documents",
         )
+
+
+def _describe_rotation(rotation: Rotation) -> str:
+    name, archive = quote_name(rotation.repository), quote_name(rotation.archive)
+    return f"repository {name} was rotated, and {archive} has its earlier snapshots"

@@ -6,14 +6,16 @@ repositories are stored in the evidence of a rollback's first sub-step, and are 
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import asdict, replace
 from datetime import UTC, datetime
 
 from sqlalchemy import ColumnElement, func, select, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.model import SubStep, TaskKind
-from shardlift.model.abandoned_history import AbandonedHistory
+from shardlift.model.abandoned_history import AbandonedHistory, UnrotatedRepository
+from shardlift.model.task import UNROTATED
 from shardlift.store.tables import step, task
 
 IS_ROLLBACK = task.c.kind == str(TaskKind.ROLLING_BACK)
@@ -34,7 +36,10 @@ async def read_abandoned_histories(connection: AsyncConnection, cluster_id: str)
         since = await load_upgrade_time(connection, row.plan["undoes"])
         evidence = await connection.scalar(select(step.c.evidence).where(_build_first_step_filter(row.id))) or {}
         clean = frozenset(evidence.get(_CLEAN, ()))
-        histories[row.plan["undoes"]] = AbandonedHistory(row.id, since, until, evidence.get(_EXPOSED), clean)
+        history = AbandonedHistory(row.id, since, until, evidence.get(_EXPOSED), clean)
+        if UNROTATED in evidence:
+            history = replace(history, unrotated=tuple(UnrotatedRepository(**entry) for entry in evidence[UNROTATED]))
+        histories[row.plan["undoes"]] = history
     return tuple(histories.values())
 
 
@@ -51,8 +56,18 @@ async def load_upgrade_time(connection: AsyncConnection, upgrade_id: str) -> dat
 async def record_repositories(
     connection: AsyncConnection, rollback_id: str, exposed: Mapping[str, Sequence[str]] | None, clean: frozenset[str]
 ) -> None:
+    await _add_evidence(connection, rollback_id, {_EXPOSED: exposed, _CLEAN: sorted(clean)})
+
+
+async def record_unrotated(
+    connection: AsyncConnection, rollback_id: str, unrotated: Iterable[UnrotatedRepository]
+) -> None:
+    await _add_evidence(connection, rollback_id, {UNROTATED: list(map(asdict, unrotated))})
+
+
+async def _add_evidence(connection: AsyncConnection, rollback_id: str, added: Mapping[str, object]) -> None:
     evidence = await connection.scalar(select(step.c.evidence).where(_build_first_step_filter(rollback_id))) or {}
-    evidence = {**evidence, _EXPOSED: exposed, _CLEAN: sorted(clean)}
+    evidence = {**evidence, **added}
     # Without a new revision, cached responses would keep the old evidence.
     is_rollback = task.c.id == rollback_id
     await connection.execute(update(task).where(is_rollback).values(revision=task.c.revision + 1))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Self
 
@@ -11,9 +11,14 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.model import RollbackData, Task, TaskStatus
-from shardlift.model.abandoned_history import AbandonedHistory
+from shardlift.model.abandoned_history import AbandonedHistory, UnrotatedRepository
 from shardlift.model.job import JobKind
-from shardlift.store.abandoned_history import load_upgrade_time, read_abandoned_histories, record_repositories
+from shardlift.store.abandoned_history import (
+    load_upgrade_time,
+    read_abandoned_histories,
+    record_repositories,
+    record_unrotated,
+)
 from shardlift.store.cluster_status import make_task_conflict_error
 from shardlift.store.codec import from_json, to_json
 from shardlift.store.database import Database, fetch_value
@@ -84,6 +89,10 @@ class RollbackJournal(Journal):
         """
         async with self._open_fenced_transaction() as connection:
             await record_repositories(connection, rollback_id, exposed, clean)
+
+    async def record_unrotated(self, rollback_id: str, unrotated: Iterable[UnrotatedRepository]) -> None:
+        async with self._open_fenced_transaction() as connection:
+            await record_unrotated(connection, rollback_id, unrotated)
 
     async def list_task_changes(self, task_id: str) -> tuple[SettingChange, ...]:
         """Return all undo log entries of a task, oldest first, including reverted ones."""

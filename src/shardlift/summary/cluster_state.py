@@ -24,6 +24,7 @@ from shardlift.model import (
     WaitAction,
     WaitKind,
 )
+from shardlift.model.abandoned_history import UnrotatedRepository, list_unrotated
 from shardlift.model.downtime import find_downtime_end, is_in_downtime
 from shardlift.model.held_canary import HeldCanary
 from shardlift.model.policy import get_next_window_start, is_window_open
@@ -169,7 +170,7 @@ class ClusterState:
             return SummaryState.NEEDS_OPERATOR
         if self.phase in _STATES:
             return _STATES[self.phase]
-        if self.held_canary is not None:
+        if self.held_canary is not None or self.unrotated_repositories:
             return SummaryState.NEEDS_OPERATOR
         if self.reading.health is None:
             return SummaryState.UNKNOWN
@@ -243,6 +244,11 @@ class ClusterState:
     def held_canary(self) -> HeldCanary | None:
         """The canary that an ended upgrade has left undecided, unless a running task prevents that decision."""
         return self.cluster.held_canary if self.cluster.running_task is None else None
+
+    @property
+    def unrotated_repositories(self) -> tuple[UnrotatedRepository, ...]:
+        """The repositories that a rollback has left to an operator, unless a running task prevents their rotation."""
+        return list_unrotated(self.cluster.abandoned) if self.cluster.running_task is None else ()
 
     @property
     def can_approve(self) -> bool:

@@ -38,6 +38,8 @@ def format_status_line(cluster_state: ClusterState, *, may_act: bool) -> tuple[s
         return f"No process is running its {noun}", down and text("and {}", down)
     if cluster_state.is_idle and cluster_state.problem is None and (held := cluster_state.held_canary):
         return "Waiting for a decision", text("on the canary {}", as_node_name(held.node))
+    if cluster_state.is_idle and cluster_state.problem is None and cluster_state.unrotated_repositories:
+        return "Backups need an operator:", "a repository was not rotated after the rollback"
     canary = cluster_state.waiting_canary or ""
     is_worst = cluster_state.problem not in {ClusterProblem.SILENT, ClusterProblem.RED} and {
         *cluster_state.down_nodes

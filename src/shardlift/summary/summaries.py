@@ -32,6 +32,7 @@ from shardlift.summary.rollback_data import list_rollback_options
 from shardlift.summary.state_loader import attach_recovery_task, find_target_image
 from shardlift.summary.task_summary import summarize_task
 from shardlift.summary.unattended import describe_unattended_task, summarize_unattended_task
+from shardlift.summary.unrotated import add_rotation_step
 from shardlift.summary.whole_upgrade import load_whole_upgrade
 from shardlift.summary.wording import join_text
 
@@ -52,7 +53,8 @@ async def summarize_cluster(
         if cluster_state.problem is None
         else summarize_cluster_problem(cluster_state, may_act=may_act)
     )
-    summary = add_leftover_settings_step(describe_held_canary(summary, cluster_state), cluster_state)
+    summary = add_rotation_step(describe_held_canary(summary, cluster_state), cluster_state)
+    summary = add_leftover_settings_step(summary, cluster_state)
     return replace(
         summary, way_back=list_rollback_options(cluster_state, await _find_unfinalized_upgrade(service, cluster_state))
     )
@@ -73,7 +75,7 @@ async def summarize_task_or_upgrade_path(
     summary = await _select_summary(service, cluster_state, records, may_act=may_act, may_rebuild=may_rebuild)
     summary = describe_canary_problem(add_kibana_reminder(summary, cluster_state), cluster_state)
     if not cluster_state.superseded:
-        summary = describe_held_canary(summary, cluster_state)
+        summary = add_rotation_step(describe_held_canary(summary, cluster_state), cluster_state)
     summary = add_idle_policies(add_leftover_settings_step(summary, cluster_state), cluster_state)
     summary = add_aftermath(summary, cluster_state, await load_whole_upgrade(service, cluster_state))
     if cluster_state.is_interrupted:

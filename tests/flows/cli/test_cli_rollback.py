@@ -9,7 +9,9 @@ from typing import Any
 
 import pytest
 
+from shardlift.errors import EngineError
 from shardlift.hosts.protocol import RollbackDriver
+from shardlift.simulator import snapshots
 from shardlift.simulator.driver import SimDriver
 from tests.support.terminal import parse_log_lines
 
@@ -76,3 +78,31 @@ def test_inconclusive_rollback_rehearsal_is_reported(
     warnings = [line for line in (out + err).splitlines() if "opensearch:2.19.4" in line and "shop-ess-esn-1-1" in line]
     assert (code, bool(warnings)) == (0, option != "--no-rehearse")
     assert warnings == wording
+
+
+def test_rollback_fails_if_repository_is_not_rotated(shop: Call, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse_archive(world: Any, name: str, definition: Any) -> None:
+        if name != "shardlift":
+            raise EngineError("no space left on device", status=500)
+        register(world, name, definition)
+
+    assert shop(*UPGRADE)[0] == 0
+    assert shop("snapshot", "create", "shop")[0] == 0
+    with monkeypatch.context() as patch:
+        register = snapshots.register_repository
+        patch.setattr(snapshots, "register_repository", refuse_archive)
+        code, _, err = shop("task", "rollback", "shop", "--yes")
+    assert (code, "shardlift snapshot rotate shop" in err) == (1, True)
+    assert shop("status", "shop", "--json")[1]["summary"]["state"] == "needs_operator"
+    assert shop("snapshot", "create", "shop")[0] != 0
+    assert shop("snapshot", "rotate", "shop")[0] == 0
+    assert shop("snapshot", "create", "shop", "--name", "safe")[0] == 0
+
+
+def test_snapshot_from_before_upgrade_is_listed_and_restored_after_rollback(shop: Call) -> None:
+    assert shop("snapshot", "create", "shop", "--name", "before")[0] == 0
+    assert shop(*UPGRADE)[0] == 0
+    assert shop("snapshot", "create", "shop", "--name", "discarded")[0] == 0
+    assert shop("task", "rollback", "shop", "--yes")[0] == 0
+    (listed,) = shop("snapshot", "list", "shop", "--json")[1]["snapshots"]
+    assert shop("snapshot", "restore", "shop", listed["snapshot_id"], "--rename", "old-*")[0] == 0

@@ -1,4 +1,4 @@
-"""Tests that, after a rollback, snapshots that may reuse the new version's files do not count as backups."""
+"""Tests that a rollback rotates its repositories, and that unsafe snapshots never count as backups."""
 
 from __future__ import annotations
 
@@ -10,13 +10,14 @@ import pytest
 from sqlalchemy import update
 
 from shardlift.engine.protocol import ProbeError
-from shardlift.errors import RefusedError
+from shardlift.errors import EngineError, RefusedError
 from shardlift.model import Policy, SnapshotSettings, Task
 from shardlift.model.requests import RestartRequest, UpgradeRequest
 from shardlift.simulator import snapshots
 from shardlift.store.history import prune_history
 from shardlift.store.tables import step
 from shardlift.summary import state_loader
+from shardlift.summary.data import SummaryState
 from shardlift.summary.facts import describe_last_snapshot
 from tests.support.clusters.worlds import NEW, Crash, SimulationLab, open_lab
 from tests.support.tasks.full_restarts import DOWNTIME, submit_full_restart_upgrade
@@ -25,6 +26,8 @@ VIRTUAL_TIME = True
 pytestmark = [pytest.mark.slow, pytest.mark.databases]
 ROTATE = "`shardlift snapshot rotate lab-1`"
 DAY_S = 86_400
+HIDDEN_KEYS = ProbeError("access denied", status=500)
+DISK_FULL = EngineError("no space left on device", status=500)
 
 
 @pytest.fixture
@@ -41,14 +44,30 @@ async def take_external_snapshot(lab: SimulationLab, name: str) -> None:
     lab.world.advance()
 
 
-async def upgrade_and_roll_back(lab: SimulationLab, *abandoned: str) -> Task:
+async def submit_rollback(lab: SimulationLab, *abandoned: str) -> Task:
     upgrade = await submit_full_restart_upgrade(lab)
     await lab.run_tasks()
     for name in abandoned:
         await take_external_snapshot(lab, name)
-    rollback = await lab.service.rollbacks.rollback(upgrade)
+    return await lab.service.rollbacks.rollback(upgrade)
+
+
+async def upgrade_and_roll_back(lab: SimulationLab, *abandoned: str, archive_error: Exception | None = None) -> Task:
+    """Return the rollback task. `archive_error` prevents its rotation."""
+
+    def fail_archive(*point: str) -> None:
+        if archive_error and point[:2] == ("before", "register_again") and "-before-" in point[2]:
+            raise archive_error
+
+    rollback = await submit_rollback(lab, *abandoned)
+    lab.fault = fail_archive
     await lab.run_tasks()
+    lab.fault = lambda *_point: None
     return await lab.assert_success(rollback.id)
+
+
+async def fetch_state(lab: SimulationLab) -> SummaryState:
+    return (await state_loader.load_cluster_state(lab.service, await lab.service.load_cluster(lab.cluster.id))).state
 
 
 async def fetch_blocking_findings(
@@ -64,13 +83,63 @@ async def fetch_unsafe_flags(lab: SimulationLab) -> dict[str, bool]:
     }
 
 
+async def test_snapshot_right_after_rollback_is_safe(lab: SimulationLab) -> None:
+    rollback = await upgrade_and_roll_back(lab, "abandoned")
+    await take_external_snapshot(lab, "scheduled")
+    assert await fetch_unsafe_flags(lab) == {"scheduled": False}
+    assert not rollback.has_unrotated_repositories
+    assert await fetch_state(lab) is SummaryState.UPGRADABLE
+
+
+async def test_snapshot_from_before_upgrade_remains_a_way_back(lab: SimulationLab) -> None:
+    await take_external_snapshot(lab, "before")
+    await upgrade_and_roll_back(lab, "abandoned")
+    assert await fetch_blocking_findings(lab, Policy(downtime=True, by_hand=True)) == {}
+    (listed,) = await lab.service.snapshots.list(lab.cluster)
+    assert (listed.observed.name, listed.archive.startswith("shardlift-before-")) == ("before", True)
+    with pytest.raises(RefusedError, match="read-only repository"):
+        await lab.service.snapshots.delete(lab.cluster, "before")
+
+
+async def test_rollback_rotates_despite_crash_at_every_step(lab: SimulationLab) -> None:
+    rollback = await submit_rollback(lab, "abandoned")
+    await lab.crash_at_every_step(rollback.id)
+    await take_external_snapshot(lab, "scheduled")
+    assert await fetch_unsafe_flags(lab) == {"scheduled": False}
+    assert "new snapshots go to the subdirectory" in (await lab.assert_success(rollback.id)).fail_message
+
+
+async def test_rollback_waits_for_snapshot_that_starts_before_rotation(lab: SimulationLab) -> None:
+    def start_snapshot(*point: str) -> None:
+        if point == ("after", "register_again", "shardlift") and "early" not in lab.world.saved_indices:
+            snapshots.start_snapshot(lab.world, "early", "*")
+
+    await submit_rollback(lab, "abandoned")
+    lab.fault = start_snapshot
+    assert not (await lab.run_tasks()).has_unrotated_repositories
+    assert await fetch_unsafe_flags(lab) == {}
+
+
+async def test_repository_that_cannot_be_rotated_is_read_only_until_rotation(lab: SimulationLab, wording) -> None:
+    await take_external_snapshot(lab, "before")
+    rollback = await upgrade_and_roll_back(lab, "abandoned", archive_error=DISK_FULL)
+    assert re.sub(r"after-rollback-\w+", "<directory>", rollback.fail_message) == wording
+    assert (rollback.has_unrotated_repositories, await fetch_state(lab)) == (True, SummaryState.NEEDS_OPERATOR)
+    assert await fetch_blocking_findings(lab) == {}
+    with pytest.raises(EngineError, match="readonly"):
+        await take_external_snapshot(lab, "refused")
+
+    await lab.service.snapshots.rotate(lab.cluster)
+    await take_external_snapshot(lab, "after")
+    assert await fetch_unsafe_flags(lab) == {"after": False, "before": False}
+    assert await fetch_state(lab) is SummaryState.UPGRADABLE
+
+
 @pytest.mark.parametrize("recorded", [True, False], ids=["this release", "an earlier release"])
 async def test_snapshots_after_rollback_count_as_backups_only_after_rotation(
     lab: SimulationLab, recorded: bool
 ) -> None:
-    message = (await upgrade_and_roll_back(lab, "abandoned")).fail_message
-    assert "(abandoned)" in message
-    assert ROTATE in message
+    assert ROTATE in (await upgrade_and_roll_back(lab, "abandoned", archive_error=HIDDEN_KEYS)).fail_message
     if not recorded:
         async with lab.service.store.database.write() as connection:
             await connection.execute(update(step).where(step.c.position == 0).values(evidence={}))
@@ -112,7 +181,7 @@ async def test_repository_unused_by_new_version_needs_no_rotation(lab: Simulatio
 
 async def test_deleting_all_unsafe_snapshots_makes_repository_safe(lab: SimulationLab) -> None:
     await take_external_snapshot(lab, "before")
-    await upgrade_and_roll_back(lab, "abandoned")
+    await upgrade_and_roll_back(lab, "abandoned", archive_error=HIDDEN_KEYS)
     await take_external_snapshot(lab, "reused")
     await lab.service.snapshots.delete(lab.cluster, "abandoned")
     assert await fetch_unsafe_flags(lab) == {"before": False, "reused": True}
@@ -121,15 +190,12 @@ async def test_deleting_all_unsafe_snapshots_makes_repository_safe(lab: Simulati
     assert await fetch_unsafe_flags(lab) == {"before": False, "after": False}
 
 
-async def test_second_rollback_requires_another_repository_rotation(lab: SimulationLab) -> None:
+async def test_second_rollback_rotates_again(lab: SimulationLab) -> None:
     await upgrade_and_roll_back(lab, "first")
-    await lab.service.snapshots.rotate(lab.cluster)
     await take_external_snapshot(lab, "between")
     await upgrade_and_roll_back(lab, "second")
-    assert await fetch_unsafe_flags(lab) == {"between": False, "second": True}
-    await lab.service.snapshots.rotate(lab.cluster)
     await take_external_snapshot(lab, "after")
-    assert await fetch_unsafe_flags(lab) == {"after": False}
+    assert await fetch_unsafe_flags(lab) == {"after": False, "between": False}
 
 
 async def test_snapshot_schedule_keeps_last_safe_snapshot_until_rotation(lab: SimulationLab) -> None:
@@ -142,14 +208,14 @@ async def test_snapshot_schedule_keeps_last_safe_snapshot_until_rotation(lab: Si
 
     await lab.service.snapshots.configure(lab.cluster, SnapshotSettings(automatic=True, keep_days=1))
     (safe,) = await advance_days(1)
-    await upgrade_and_roll_back(lab, "abandoned")
+    await upgrade_and_roll_back(lab, "abandoned", archive_error=HIDDEN_KEYS)
     assert [name for name, flagged in (await advance_days(3)).items() if not flagged] == [safe]
     await lab.service.snapshots.rotate(lab.cluster)
-    assert list((await advance_days(1)).values()) == [False]
+    assert list((await advance_days(1)).values()) == [False, False]
 
 
 async def test_runner_finishes_interrupted_repository_rotation(lab: SimulationLab) -> None:
-    await upgrade_and_roll_back(lab, "abandoned")
+    await upgrade_and_roll_back(lab, "abandoned", archive_error=HIDDEN_KEYS)
 
     def crash(*point: str) -> None:
         if point == ("before", "register_again", snapshots.REPOSITORY.name):
@@ -166,7 +232,7 @@ async def test_runner_finishes_interrupted_repository_rotation(lab: SimulationLa
 
 
 async def test_repository_with_hidden_credentials_is_not_rotated(lab: SimulationLab, wording) -> None:
-    await upgrade_and_roll_back(lab, "abandoned")
+    await upgrade_and_roll_back(lab, "abandoned", archive_error=HIDDEN_KEYS)
 
     def fail_probe(*point: str) -> None:
         if point[:2] == ("before", "register_again"):
@@ -178,12 +244,14 @@ async def test_repository_with_hidden_credentials_is_not_rotated(lab: Simulation
     assert "access denied" in refused.value.message
     assert re.sub(r"after-rollback-\w+", "<directory>", refused.value.explanation) == wording
     assert await fetch_unsafe_flags(lab) == {"abandoned": True}
+    assert (lab.world.repository_read_only, await fetch_state(lab)) == (False, SummaryState.NEEDS_OPERATOR)
 
 
 async def test_repository_with_mounted_index_is_not_rotated(lab: SimulationLab, wording) -> None:
     await take_external_snapshot(lab, "cold")
-    await upgrade_and_roll_back(lab, "abandoned")
     lab.world.put_index_setting("index-0", "index.store.snapshot.snapshot_name", "cold")
+    assert (await upgrade_and_roll_back(lab, "abandoned")).has_unrotated_repositories
+    assert not lab.world.repository_read_only
     with pytest.raises(RefusedError) as raised:
         await lab.service.snapshots.rotate(lab.cluster)
     assert "index-0" in raised.value.message

@@ -55,14 +55,14 @@ class S3Node:
         self.run(f"snapshot restore small {snapshot} --rename {snapshot}-*")
         return fetch_document_texts(self.client, f"{snapshot}-books")
 
-    def upgrade_and_roll_back(self) -> str:
+    def upgrade_and_roll_back(self, *, succeeds: bool = True) -> str:
         """Upgrade and roll back, taking a snapshot on each version. Return the output of the rollback."""
         self.take_snapshot("before")
         self.run(f"upgrade small --to {NEW} --downtime --backup-check --watch")
         assert self.client.get("/_cat/plugins?h=component,version").text.split() == ["repository-s3", "3.8.0"]
         write_documents(self.client, range(5, 10), "lost")
         self.take_snapshot("abandoned")
-        output = self.run("task rollback small --yes --watch")
+        output = self.run("task rollback small --yes --watch", succeeds=succeeds)
         assert self.client.get("/_cat/plugins?h=component,version").text.split() == ["repository-s3", "3.3.2"]
         write_documents(self.client, range(5, 10), "second")
         return output
@@ -124,16 +124,11 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[S3Node]:
 def test_s3_repository_is_rotated_with_keystore_credentials(node: S3Node) -> None:
     node.store_keys()
     node.register_repository("shardlift", _SETTINGS)
-    assert "(abandoned)" in node.upgrade_and_roll_back()
-    node.assert_repository_unchanged()
-    assert "rolled-back" in node.run(_CHECK)
-
-    (rotated,) = json.loads(run_cli_command(node.home, "snapshot", "rotate", "small", "--json"))["rotated"]
-    assert rotated["location"].startswith(f"{s3.BUCKET}/prod/after-rollback-")
+    (directory,) = re.findall(r"subdirectory (after-rollback-\w+)", " ".join(node.upgrade_and_roll_back().split()))
     node.take_snapshot("after")
     assert node.list_repositories() == {
-        "shardlift": _SETTINGS | {"base_path": rotated["location"].removeprefix(f"{s3.BUCKET}/")},
-        rotated["archive"]: _SETTINGS | {"readonly": "true"},
+        "shardlift": _SETTINGS | {"base_path": f"prod/{directory}"},
+        f"shardlift-before-{directory[-8:]}": _SETTINGS | {"readonly": "true"},
     }
     assert "rolled-back" not in node.run(_CHECK)
     assert node.restore_snapshot("before") == ["first"] * 5
@@ -145,7 +140,7 @@ def test_inline_s3_credentials_survive_rollback_and_rotation(node: S3Node) -> No
     assert node.client.put("/_snapshot/shardlift", json={"type": "s3", "settings": _SETTINGS}).is_server_error
     node.client.delete("/_snapshot/shardlift").raise_for_status()
     node.register_repository("shardlift", _SETTINGS | s3.KEYS)
-    output = node.upgrade_and_roll_back()
+    output = node.upgrade_and_roll_back(succeeds=False)
     node.assert_repository_unchanged()
 
     assert "delete the snapshot repository shardlift, and register it again with its credentials" in output
@@ -156,7 +151,7 @@ def test_inline_s3_credentials_survive_rollback_and_rotation(node: S3Node) -> No
     node.assert_repository_unchanged()
     assert node.restore_snapshot("before") == ["first"] * 5
 
-    (directory,) = re.findall(r"register a new repository whose path ends in ([\w-]+)", refusal)
+    (directory,) = re.findall(r"a path that ends in ([\w-]+)", refusal)
     node.register_repository("new", _SETTINGS | s3.KEYS | {"base_path": directory})
     node.client.put("/_snapshot/new/after?wait_for_completion=true").raise_for_status()
     node.run(_CHECK)  # only this snapshot has the restored index

@@ -31,6 +31,7 @@ CHANGED_BEHAVIOR = {
     "More indices are refused by a rebuild": "tests/unit/reindex/test_refused_indices.py",
     "Commands run their task without a server": "tests/flows/cli/test_without_server.py",
     "An abort does not approve a canary": "tests/flows/execution/test_canary_abort.py",
+    "A rollback rotates snapshot repositories": "tests/flows/execution/test_rollback_snapshots.py",
 }
 
 

@@ -190,7 +190,7 @@ def delete(
 
 @app.command("rotate")
 def rotate(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
-    """Point repositories at an empty subdirectory, so that snapshots after a rollback are safe. Deletes nothing."""
+    """Rotate the repositories that a rollback could not rotate, and make them writable again. Deletes nothing."""
     result = get_api_client(context).post("clusters", cluster, "repositories", "rotate")
     if as_json:
         print_json(result)

@@ -401,6 +401,7 @@ class SnapshotDocument(TypedDict):
     state: str
     description: str
     automatic: bool
+    archive: str
     skipped: NotRequired[list[str]]
     unsafe: bool
     verification: str
@@ -805,6 +806,7 @@ class TaskDocument(TypedDict):
     findings: list[FindingDocument]
     stages: list[str]
     ignored_rules: list[str]
+    has_unrotated_repositories: bool
     rejected: bool
     waiting_for: str | None
     hold_until: str | None
@@ -911,6 +913,7 @@ class AbortedTaskDocument(TypedDict):
     findings: list[FindingDocument]
     stages: list[str]
     ignored_rules: list[str]
+    has_unrotated_repositories: bool
     rejected: bool
     waiting_for: str | None
     hold_until: str | None
@@ -1075,6 +1078,7 @@ class ListedTask(TypedDict):
     findings: list[FindingDocument]
     stages: list[str]
     ignored_rules: list[str]
+    has_unrotated_repositories: bool
     rejected: bool
     waiting_for: str | None
     hold_until: str | None
@@ -1162,6 +1166,7 @@ class StartedTaskDocument(TypedDict):
     findings: list[FindingDocument]
     stages: list[str]
     ignored_rules: list[str]
+    has_unrotated_repositories: bool
     rejected: bool
     waiting_for: str | None
     hold_until: str | None

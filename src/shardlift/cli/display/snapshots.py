@@ -125,6 +125,7 @@ def format_snapshot_state(snapshot: api.SnapshotDocument) -> str:
     missing = f"{snapshot['failed_shards']} of {pluralize(snapshot['shards'], 'shard')} missing"
     label = _STATE_LABELS.get(snapshot["state"], snapshot["state"].lower())
     label += ", unsafe after rollback" if snapshot.get("unsafe") else ""
+    label += ", archived" if snapshot.get("archive") else ""
     label += f", needs {snapshot['required_version']}" if needs_new_version(snapshot) else ""
     if snapshot["state"] == SnapshotState.SUCCESS:
         label += _VERIFICATIONS.get(snapshot.get("verification", ""), "")

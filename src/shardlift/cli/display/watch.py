@@ -97,7 +97,8 @@ def follow_task(
         print_notice(
             "its upgrade path has more hops; " + format_watch_hint(session, follow_path, tracker.task["cluster_id"])
         )
-    return CommandResult(0 if tracker.task["status"] == TaskStatus.SUCCESS else 1, tracker.get_full_task())
+    is_done = tracker.task["status"] == TaskStatus.SUCCESS and not tracker.task.get("has_unrotated_repositories")
+    return CommandResult(0 if is_done else 1, tracker.get_full_task())
 
 
 def _is_last_hop(client: NativeApiClient, task: api.TaskDocument) -> bool:

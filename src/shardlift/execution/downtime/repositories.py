@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext
-from shardlift.execution.undo_log import RETRYABLE_STATUSES
-from shardlift.messages.formatting import format_names
-from shardlift.messages.quoting import quote_name
 from shardlift.model import ObservedSnapshot
-from shardlift.model.abandoned_history import find_unsafe_period_start, get_repository_location, list_snapshots_since
-from shardlift.planning.rules.backups import advise_repository_rotation
+from shardlift.model.abandoned_history import (
+    AbandonedHistory,
+    find_unsafe_period_start,
+    get_repository_location,
+    list_snapshots_since,
+    list_unrotated,
+)
 from shardlift.store.rollback_journal import RollbackJournal
 from shardlift.timing.deadlines import active_timeout
 
@@ -41,22 +43,12 @@ async def record_repositories_used_by_new_version(ctx: StepContext, journal: Rol
     await journal.record_repositories(ctx.task_id, exposed, frozenset())
 
 
-async def repair_repositories(ctx: StepContext, journal: RollbackJournal) -> tuple[str, ...]:
-    """Re-register the snapshot repositories that the new version changed.
-
-    Returns notes about the remaining steps for the operator.
-    """
-    history = (await journal.load_abandoned_history())[-1]
+async def reload_stale_repositories(ctx: StepContext, history: AbandonedHistory) -> tuple[str, ...]:
+    """Re-register the snapshot repositories that the new version changed. Return a note for each that fails."""
     exposed = history.exposed or {}
-    try:
-        definitions = await ctx.engine.fetch_repository_definitions()
-    except EngineError as error:
-        if error.status in RETRYABLE_STATUSES:
-            raise
-        return (f"Shardlift cannot check the snapshot repositories: {error.message}",)
     # The engine disables such a repository. If it was empty before the upgrade, it may still be listed as empty.
     stale = {}
-    for name, definition in definitions.items():
+    for name, definition in (await ctx.engine.fetch_repository_definitions()).items():
         try:
             if not await ctx.engine.list_snapshots(name, detailed=()) and exposed.get(
                 get_repository_location(definition)
@@ -64,23 +56,20 @@ async def repair_repositories(ctx: StepContext, journal: RollbackJournal) -> tup
                 stale[name] = definition
         except EngineError:
             stale[name] = definition
-    notes = await ctx.undo_log.reregister_repositories(stale)
-    affected = await verify_repositories(ctx.engine, journal)
-    registered = set(map(get_repository_location, definitions.values()))
-    affected |= {location: names for location, names in exposed.items() if names and location not in registered}
-    return *notes, *_describe_affected_repositories(ctx.cluster.name, affected)
+    return await ctx.undo_log.reregister_repositories(stale)
 
 
 async def verify_repositories(engine: Engine, journal: RollbackJournal, only: str = "") -> dict[str, Sequence[str]]:
-    """Check the writable repositories for snapshots that a rollback has made unsafe.
+    """Check the writable and the locked repositories for snapshots that a rollback has made unsafe.
 
     Unaffected repositories are recorded in the journal. Returns the names of the unsafe snapshots in each affected
     repository.
     """
     affected: dict[str, Sequence[str]] = {}
-    if not await journal.load_abandoned_history():
+    if not (histories := await journal.load_abandoned_history()):
         return affected
-    for name, location in (await fetch_writable_locations(engine)).items():
+    locked = {entry.name for entry in list_unrotated(histories) if entry.is_locked}
+    for name, location in (await fetch_writable_locations(engine, locked)).items():
         if only not in {"", name}:
             continue
         snapshots = None
@@ -93,9 +82,9 @@ async def verify_repositories(engine: Engine, journal: RollbackJournal, only: st
     return affected
 
 
-async def fetch_writable_locations(engine: Engine) -> dict[str, str]:
-    """Return the location of each writable repository, by name."""
-    writable = {repo.name for repo in await engine.list_repositories() if not repo.read_only}
+async def fetch_writable_locations(engine: Engine, also: Collection[str] = ()) -> dict[str, str]:
+    """Return the location of each writable repository, and of those in `also`, by name."""
+    writable = {repo.name for repo in await engine.list_repositories() if not repo.read_only or repo.name in also}
     return {
         name: get_repository_location(repo)
         for name, repo in (await engine.fetch_repository_definitions()).items()
@@ -117,13 +106,3 @@ async def _record_repository_state(
             exposed, clean = None if exposed is None else {location: [], **exposed}, clean - {location}
         if (exposed, clean) != (history.exposed, history.clean):
             await journal.record_repositories(history.task_id, exposed, clean)
-
-
-def _describe_affected_repositories(cluster: str, affected: Mapping[str, Sequence[str]]) -> tuple[str, ...]:
-    notes = tuple(
-        f"snapshots in repository {quote_name(repository)} since the upgrade "
-        f"({format_names([*map(quote_name, names)]) or 'unreadable'}) "
-        "do not count as backups, nor do new ones, which may reuse their files"
-        for repository, names in affected.items()
-    )
-    return (*notes, advise_repository_rotation(cluster)) if notes else ()

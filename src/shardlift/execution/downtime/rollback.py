@@ -15,7 +15,8 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError, RefusedError
 from shardlift.execution.context import StepContext, StepFailedError, StepResult, Steps, make_skipped_step
 from shardlift.execution.downtime.rejoin import ClusterRejoinSteps
-from shardlift.execution.downtime.repositories import record_repositories_used_by_new_version, repair_repositories
+from shardlift.execution.downtime.repositories import record_repositories_used_by_new_version
+from shardlift.execution.downtime.safe_backups import secure_repositories
 from shardlift.execution.downtime.state import FullRestartState
 from shardlift.execution.host_work import get_host_operations
 from shardlift.execution.nodes.versions import verify_rollback_data
@@ -100,7 +101,7 @@ class RollbackSteps:
     def __init__(self, downtime: FullRestartState) -> None:
         self._downtime = downtime
         self._upgrade_id = str(downtime.task.plan.undoes)
-        self._rejoin = ClusterRejoinSteps(downtime, self._repair_repositories)
+        self._rejoin = ClusterRejoinSteps(downtime, self._secure_repositories)
 
     @property
     def steps(self) -> Steps:
@@ -174,11 +175,7 @@ class RollbackSteps:
             await ctx.undo_log.mark_changes_unreverted(await self._downtime.journal.list_task_changes(self._upgrade_id))
         return await self._rejoin.start_node(ctx)
 
-    async def _repair_repositories(self, ctx: StepContext) -> tuple[str, ...]:
-        """Repair snapshot repositories after a rollback.
-
-        The engine disables a repository after a rollback if the new version created or deleted a snapshot in it.
-        """
+    async def _secure_repositories(self, ctx: StepContext) -> tuple[str, ...]:
         if self._downtime.task.plan.automatic:  # the new version never elected a master
             return ()
-        return await repair_repositories(ctx, self._downtime.journal)
+        return await secure_repositories(ctx, self._downtime.journal)

@@ -129,6 +129,7 @@ class SnapshotDocument(Document):
     state: str = make_nested_field("observed.state", "IN_PROGRESS, SUCCESS, PARTIAL (shards are missing) or FAILED")
     description: str = Field(description="Description from the request")
     automatic: bool = Field(description="Whether a policy took it")
+    archive: str = Field(description="The read-only repository that has held it since a rollback; otherwise empty")
     skipped: list[str] = Field(
         default=[],
         exclude_if=lambda names: not names,

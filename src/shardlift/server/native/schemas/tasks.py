@@ -170,6 +170,9 @@ class TaskHead(Document):
     ignored_rules: list[str] = make_nested_field(
         "plan.rule_options.ignore_rules", "The rules that its request ignored", default=[]
     )
+    has_unrotated_repositories: bool = Field(
+        default=False, description="Whether this rollback has left a snapshot repository that needs an operator"
+    )
     rejected: bool = Field(description="Whether an operator has rejected its canary")
     waiting_for: str | None = Field(description="Why it is waiting between two nodes, and what to do; otherwise null")
     hold_until: Timestamp | None = Field(description="ISO 8601, UTC; when its maintenance window opens; null for none")
