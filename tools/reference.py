@@ -115,7 +115,9 @@ def known_issues() -> Iterator[str]:
         if issue.running:
             conditions.append(f"running ≥ {issue.running[0]}, < {issue.running[1]}")
         target = f"{issue.engine} ≥ {issue.target[0]}, < {issue.target[1]}"
-        result = "blocks" if issue.blocks else "warns"
+        result = "blocks" if issue.blocks or issue.harms else "warns"
+        if issue.shown_by:
+            result += f" with `{issue.shown_by}`, otherwise warns"
         rows.append((target, "; ".join(conditions), f"{issue.what} ([source]({issue.source}))", result))
     return format_table(("Target", "Only with", "Issue", "Check"), rows)
 

@@ -23,7 +23,7 @@ from shardlift.admission.checks.check import (
     check_cluster_only,
     check_with_downtime_alternative,
 )
-from shardlift.admission.checks.comparison_history import find_comparison_warnings
+from shardlift.admission.checks.comparison_history import add_failed_comparisons
 from shardlift.admission.checks.reports import CheckReport
 from shardlift.admission.checks.task_history import add_node_duration_estimate
 from shardlift.config.settings import Settings
@@ -121,14 +121,13 @@ class Admission:
         `stages`: the lines for the stages that the caller has finished.
         """
         require_not_busy(cluster)
-        if intent.kind is not TaskKind.REBOOTING:
-            intent = replace(intent, rehearse=intent.installs_image and intent.rehearse is not False)
-        intent = await add_node_duration_estimate(self.store, cluster, intent)
-        cluster = await self.verify_snapshot_repositories(cluster, intent)
         hosts = self.backend.get_cluster_driver(cluster)
+        can_rehearse = hosts.inspects if intent.kind is TaskKind.REBOOTING else intent.installs_image
+        intent = replace(intent, rehearse=can_rehearse and intent.rehearse is not False)
+        intent = await add_node_duration_estimate(self.store, cluster, intent)
+        intent = await add_failed_comparisons(self.store, cluster, hosts, intent)
+        cluster = await self.verify_snapshot_repositories(cluster, intent)
         claim = self.create_claim(cluster)
-        can_compare = intent.kind is TaskKind.UPGRADING and hosts.inspects
-        warnings = await find_comparison_warnings(self.store, cluster, image) if can_compare else ()
         draft = None
         with self.activities.record(cluster.id) as progress:
             progress.stages += dict.fromkeys(stages)
@@ -141,7 +140,7 @@ class Admission:
                 )
                 await claim.require_unclaimed()  # another task explains what the rules have found
                 draft = self._build_task(cluster, intent, report, rule_input)
-                progress.findings = (*warnings, *draft.plan.findings)
+                progress.findings = draft.plan.findings
                 intent = replace(intent, down_nodes=frozenset(node.name for node in rule_input.missing_nodes))
 
             async def try_admit_task() -> Task:
@@ -154,9 +153,7 @@ class Admission:
                     )
                     passed = () if check is None else (CHECK_STAGE,)  # the hosts can still refuse a draft
                     finished = tuple(dict.fromkeys((*progress.stages, *passed)))
-                    task = replace(
-                        task, plan=replace(task.plan, findings=(*warnings, *task.plan.findings), stages=finished)
-                    )
+                    task = replace(task, plan=replace(task.plan, stages=finished))
                     if draft is None:  # only now, so that a refused request writes nothing
                         await claims.enter_async_context(claiming)
                     if check is not None:

@@ -420,6 +420,9 @@ class Engine(Protocol):
         `wait_nodes`: wait until the cluster has at least this many nodes.
         """
 
+    async def fetch_dangling_indices(self, nodes: tuple[ObservedNode, ...]) -> tuple[str, ...] | None:
+        """Return the indices that are only on a disk, or None if one of these members cannot list them."""
+
     async def fetch_shards(self) -> tuple[ShardCopy, ...]:
         """Return every shard copy in the master's routing table, without sizes."""
 

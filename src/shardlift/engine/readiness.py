@@ -9,7 +9,7 @@ Some requests can fail because a read-only account lacks the privileges. Their d
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from datetime import date, datetime
 from typing import Any, TypeVar
@@ -20,6 +20,7 @@ from shardlift.engine.parsers import Json, detect_container_nodes, parse_data_mo
 from shardlift.engine.templates import TEMPLATES, parse_template_definitions
 from shardlift.errors import EngineError
 from shardlift.model import Deprecation, EngineKind, ObservedHost, ObservedNode, ObservedTemplate, Readiness, Version
+from shardlift.model.templates import TemplateDefinition
 from shardlift.releases.build_dates import parse_build_date
 from shardlift.releases.dates import needs_build_date
 
@@ -37,6 +38,7 @@ DEPRECATIONS = Call(
 DEPRECATIONS_6 = Call("GET", "/_xpack/migration/deprecations", DEPRECATIONS.params)
 _FIRST_WITHOUT_XPACK_PREFIX = 7
 DATE_FORMATS = Call("GET", "/_cluster/state/metadata", {"filter_path": "metadata.templates.*.mappings.**.format"})
+LEGACY_TEMPLATES = Call("GET", "/_template")  # the cluster state of Elasticsearch 6 omits their aliases
 # Shards load these bit sets only for nested and join fields. Reading all mappings would take much longer.
 NESTED = Call("GET", "/_nodes/stats/indices/segments", {"filter_path": "nodes.*.indices.segments.fixed_bit_set*"})
 INGEST = Call("GET", "/_nodes/stats/ingest", {"filter_path": "nodes.*.ingest.total.count", "timeout": "3s"})
@@ -86,6 +88,10 @@ async def fetch_readiness(
         fetch_optional(TEMPLATES, parse_template_definitions, wanted=bool(known)),
         fetch_optional(INGEST, count_ingested_documents, wanted=one_ingest_node),
     )
+    if formats is not None:
+        formats = _add_dynamic_date_formats(formats, definitions or ())
+    has_formats = any(found and not name.startswith(".") for name, found in (formats or {}).items())
+    legacy_templates = await fetch_optional(LEGACY_TEMPLATES, dict, wanted=has_formats)
     prefix = find_api_prefix(nodes)
     deprecations, hosts, expiry, agents, old_security, domains = await asyncio.gather(
         fetch_optional(DEPRECATIONS_6, parse_v6_deprecations, wanted=elasticsearch)
@@ -109,6 +115,7 @@ async def fetch_readiness(
         user_agents=agents or frozenset(),
         read_errors=unread,
         date_formats=formats or {},
+        legacy_templates=legacy_templates or {},
         nested_documents=bool(nested),
         build_dates=build_dates or {},
         containers=frozenset(containers),
@@ -174,6 +181,13 @@ def parse_date_formats(state: Json) -> dict[str, tuple[str, ...]]:
     """Return the date formats in the mappings of each legacy template, by its name."""
     templates = state.get("metadata", {}).get("templates", {})
     return {name: tuple(sorted({*_collect_formats(template)})) for name, template in sorted(templates.items())}
+
+
+def _add_dynamic_date_formats(
+    formats: Mapping[str, tuple[str, ...]], templates: Iterable[TemplateDefinition]
+) -> dict[str, tuple[str, ...]]:
+    dynamic = {template.name: template.mappings.get("dynamic_date_formats", ()) for template in templates}
+    return {**formats, **{name: (*formats.get(name, ()), *found) for name, found in dynamic.items() if found}}
 
 
 def _collect_formats(part: object) -> Iterator[str]:

@@ -136,7 +136,7 @@ class RestEngine(RestSnapshots, Engine):
         ids = {name: node_id for node_id, name in node_names.items()}
         indices = await asyncio.to_thread(_parse_response, state_call, parsers.parse_indices, metadata)
         sizes = await asyncio.to_thread(_parse_response, calls.STATS_WITH_SIZES, parsers.parse_shard_sizes, stats)
-        dangling = None if members.unresponsive else await self._fetch_dangling_indices(nodes)  # it waits for all
+        dangling = None if members.unresponsive else await self.fetch_dangling_indices(nodes)  # it waits for all
         readiness_data = None
         if readiness:
             readiness_data = await self._fetch_readiness(nodes, state_call, metadata, stats)
@@ -495,8 +495,7 @@ class RestEngine(RestSnapshots, Engine):
         body = await self._transport.query_node(node, calls.OWN_VERSION, timeout_s=_PING_TIMEOUT_S)
         return _parse_response(calls.OWN_VERSION, lambda response: min(parsers.parse_versions(response)), body)
 
-    async def _fetch_dangling_indices(self, nodes: tuple[ObservedNode, ...]) -> tuple[str, ...] | None:
-        """Return the dangling indices, or None if any node is too old to list them."""
+    async def fetch_dangling_indices(self, nodes: tuple[ObservedNode, ...]) -> tuple[str, ...] | None:
         if any(node.engine is EngineKind.ELASTICSEARCH and node.version < _FIRST_DANGLING for node in nodes):
             return None
         return await self._fetch_optional(self._fetch(calls.DANGLING, parsers.parse_dangling_indices))

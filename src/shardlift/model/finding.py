@@ -9,8 +9,6 @@ from typing import Any
 
 from shardlift.messages.remedy import Remedy, get_commands
 
-NAMES_KNOWN = "names_known"  # the rule that warns when a listed name matches no node
-
 
 class Severity(StrEnum):
     """The severity of a finding. BLOCK stops the operation, while WARN is only reported."""
@@ -24,6 +22,7 @@ class FindingTag(StrEnum):
 
     PASSES_BY_ITSELF = "passes_by_itself"
     NODE_WOULD_NOT_START = "node_would_not_start"
+    IGNORING_DELETES_DATA = "ignoring_deletes_data"
     SNAPSHOT_POSSIBLE = "snapshot_possible"
     ALLOCATION_CAN_BE_ENABLED = "allocation_can_be_enabled"
     DOWNTIME_POSSIBLE = "downtime_possible"
@@ -37,6 +36,7 @@ class Prediction(StrEnum):
 
     FAILED_START = "failed_start"
     FAILED_REQUESTS = "failed_requests"
+    LASTING_HARM = "lasting_harm"
 
 
 class Timing(StrEnum):

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import date, datetime
+from typing import Any
 
 from shardlift.model.authentication import AuthenticationMethod
 from shardlift.model.image import Version
@@ -81,6 +82,7 @@ class Readiness:
     `endpoint_expiry`: the expiry date of the certificate at each URL. The certificate may belong to a proxy.
     `open_searches`: the number of scroll and point-in-time contexts (one per shard) on each node that has any.
     `date_formats`: the date formats in each template. They are collected only on Elasticsearch 6.
+    `legacy_templates`: the operator's templates among those, with their aliases, if the account may read them.
     `nested_documents`: whether the cluster has nested documents. This is checked only before OpenSearch 2.12.
     `build_dates`: the responding node's build date. It is fetched only if the release list lacks one.
     `containers`: the nodes that run in a container.
@@ -103,6 +105,7 @@ class Readiness:
     endpoint_expiry: Mapping[str, datetime] = field(default_factory=dict)
     open_searches: Mapping[str, int] = field(default_factory=dict)
     date_formats: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    legacy_templates: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     nested_documents: bool = False
     build_dates: Mapping[Version, date] = field(default_factory=dict)
     containers: frozenset[str] = frozenset()

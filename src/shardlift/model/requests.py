@@ -77,7 +77,7 @@ class TaskOptions(RuleOptions):
 
     `policy`: how the task proceeds from node to node.
     `rehearse`: whether to first test-start a copy of each node on the target image, which requires host access. If
-    None, only an upgrade task rehearses.
+    None, a task rehearses, and a check does not.
     `needs_batches`: whether to reject the request if nodes can only stop one at a time. This is for clients that do not
     preview the plan.
     """
@@ -192,7 +192,7 @@ class RestartRequest:
     by: Literal["role", "node", "az"] = "role"
     value: str = "all"
     policy: Policy = field(default_factory=Policy)
-    rehearse: bool = False
+    rehearse: bool | None = None
     ignore_rules: tuple[str, ...] = ()
 
 
@@ -210,7 +210,7 @@ class Intent(TaskOptions):
     `hosts`: the new host of each node that moves.
     `snapshot_first`, `rebuilds_first`: the check assumes that a snapshot, or a rebuild of old indices, comes first.
     `node_downtime_s`: how long a node was down in the cluster's previous task, or None if unknown.
-    `skipped`: warnings about requested names that match no node.
+    `failed_comparisons`: see `RuleInput`.
     `down_nodes`: the nodes that the task repairs, if they are known. A restart does not wait for their rehearsal.
     """
 
@@ -224,7 +224,7 @@ class Intent(TaskOptions):
     snapshot_first: bool = False
     rebuilds_first: bool = False
     node_downtime_s: float | None = None
-    skipped: tuple[Finding, ...] = ()
+    failed_comparisons: Mapping[str, Finding] = field(default_factory=dict)
     down_nodes: frozenset[str] = frozenset()
 
     @property

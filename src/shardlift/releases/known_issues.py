@@ -11,6 +11,7 @@ from shardlift.releases.data import load_toml_tables
 
 _Range = tuple[Version, Version]
 REMOTE_CLUSTER = "cluster.remote.*"
+TIMESTAMP = "@timestamp"
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +34,8 @@ class KnownIssue:
     remote_cluster: bool = False
     each_upgrade: bool = False
     loses_data: bool = False
+    harms: bool = False
+    shown_by: str | None = None
 
     @property
     def conditions(self) -> tuple[str, ...]:

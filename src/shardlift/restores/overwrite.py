@@ -15,6 +15,7 @@ from shardlift.admission.admission import RequestDeadline
 from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, FencedError, RefusedError, ShardliftError, UsageError
 from shardlift.execution.changes import ChangeSender
+from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import command, quote_name, request
 from shardlift.messages.remedy import advise
@@ -26,10 +27,12 @@ from shardlift.model.snapshot import VerificationStatus
 from shardlift.planning.restore.plan import RestorePlan, describe_overwrite
 from shardlift.planning.restore.safety_snapshot import (
     is_shard_unreadable,
+    list_indices_on_absent_nodes,
     list_unsaved_indices,
     warn_about_unassigned_primaries,
 )
 from shardlift.planning.restore.selection import AUDIT_LOG, SECURITY_FEATURE, SYSTEM_PREFIXES
+from shardlift.planning.roles import is_data_node
 from shardlift.snapshots.listing import fetch_cluster_snapshot
 from shardlift.snapshots.repository import NoRepositoryError
 from shardlift.snapshots.service import SnapshotService
@@ -103,6 +106,7 @@ class OverwriteGuard:
         if not self.plan.is_destructive:
             return SafetySnapshotResult()
         require_permission(Permission.OVERWRITE)
+        await self._require_no_data_on_absent_nodes()
         if confirm != self.target.name:
             if failure := await self.snapshots.find_verification_error(self.target):
                 warnings = (*warnings, f"{_UNRELIABLE}: {failure}")
@@ -128,9 +132,26 @@ class OverwriteGuard:
             raise RefusedError(f"cannot take the safety snapshot: {error.message}", remedy=error.remedy) from None
         except EngineError as error:
             raise self._translate_engine_error("take the safety snapshot", error) from None
-        return SafetySnapshotResult(
-            snapshot, list_unsaved_indices(self.plan.replaced, await self._wait_for_snapshot(name, deadline))
-        )
+        unsaved = list_unsaved_indices(self.plan.replaced, await self._wait_for_snapshot(name, deadline))
+        if unsaved:  # a node may have left during the snapshot
+            await self._require_no_data_on_absent_nodes()
+        return SafetySnapshotResult(snapshot, unsaved)
+
+    async def _require_no_data_on_absent_nodes(self) -> None:
+        """Raise RefusedError if the safety snapshot cannot save an index that a returning node would bring back."""
+        if not (indices := list_indices_on_absent_nodes(self.plan.replaced, await self.engine.fetch_shards())):
+            return
+        members = await self.engine.fetch_members()
+        if absent := [node.name for node in self.target.nodes if node.name not in members and is_data_node(node, None)]:
+            remedy: str = f"start {format_names(absent)}; or restore under new names with --rename 'restored-*'"
+            if not get_cluster_type(self.target.driver).is_provisioned:
+                remedy = advise("{}; or, if that data is gone for good, run `{}`", remedy, advise_adoption(self.target))
+            raise RefusedError(
+                f"nothing was replaced, because the safety snapshot cannot save "
+                f"{format_names([*map(quote_name, indices)])}: a primary may be on {format_names(absent)}, which "
+                "is not in the cluster",
+                remedy=remedy,
+            )
 
     async def _select_snapshot_indices(self) -> list[str]:
         """Return the indices to include in the safety snapshot.

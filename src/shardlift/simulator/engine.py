@@ -112,7 +112,7 @@ class _BaseSimEngine(Engine):
                 snapshotted_indices=None,
                 running_operations=tuple(resizing.list_resize_tasks(world)),
                 merging_nodes=force_merges.find_merging_nodes(world),
-                dangling=(),
+                dangling=world.dangling,
                 active_features=frozenset(world.jobs - world.upgrade_modes),
                 readiness=_READY if readiness else None,
             )
@@ -198,6 +198,11 @@ class _BaseSimEngine(Engine):
             await clock.sleep(max(pause_s, 0.001))
         await self._calls.finish("health", "", effect=False)
         return compute_health(self._world, timed_out=unmet and timeout_s > 0)
+
+    async def fetch_dangling_indices(self, nodes: tuple[ObservedNode, ...]) -> tuple[str, ...] | None:
+        del nodes
+        async with self._calls.read("dangling") as world:
+            return world.dangling
 
     async def fetch_shards(self) -> tuple[ShardCopy, ...]:
         async with self._calls.read("shards") as world:

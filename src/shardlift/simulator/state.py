@@ -82,6 +82,7 @@ class SimClusterState:
         self.returns = self.undone_writes = 0
         self.repository_disabled = False
         self.repository_read_only = False
+        self.dangling: tuple[str, ...] = ()
         self.repository_shared = True
         self.may_verify = True
         self.ailments = Ailments()

@@ -7,7 +7,6 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
-from shardlift.admission.checks.comparison_history import COMPARISON_PASSED
 from shardlift.admission.checks.reports import CheckReport
 from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.formatting import collapse_findings, merge_repeated_findings
@@ -17,6 +16,7 @@ from shardlift.model.finding import FindingTag
 from shardlift.model.requests import Move, ReplaceRequest, RestartRequest
 from shardlift.model.values import parse_comma_list
 from shardlift.planning.recovery_method import RecoveryMethod
+from shardlift.planning.rules.comparisons import comparison_passed
 from shardlift.service.clusters.url_check import UrlCheckReport, detect_ongoing_restart
 from shardlift.summary.data import ActionKind, Fact, Step, Summary, SummaryAction, SummaryState
 from shardlift.summary.estimates import DOWNTIME, describe_end_of_life, estimate_plan_costs
@@ -32,6 +32,7 @@ from shardlift.summary.wording import (
     to_sentence,
 )
 
+_DETAILS_SHOWN = 6
 _NOT_DEAD = "dead_node_is_down"  # a warning that is part of the verdict
 NODE_DOWN = "nodes_present"  # also part of the verdict
 _NOT_STARTED = "Nothing was started."
@@ -209,7 +210,7 @@ def _build_unblocked_verdict(
         headline = text("{} can {}, but the node is still running", name, intent)
         step = _build_finding_step(cluster, {**alive, "remedy": "to evacuate it first, do not mark it as dead"}, image)
         return Summary(SummaryState.NEEDS_OPERATOR, headline, _NOT_STARTED, (), tuple(facts), (step,))
-    if any(finding["rule"] == COMPARISON_PASSED for finding in warnings):
+    if any(finding["rule"] == comparison_passed.id for finding in warnings):
         headline = text("{} can {}, but its comparison failed", name, intent)
         detail = f"The upgrade may break your application. {_NOT_STARTED}"
         return Summary(SummaryState.NEEDS_OPERATOR, headline, detail, facts=tuple(facts))
@@ -290,7 +291,8 @@ def _build_finding_step(cluster: Cluster, finding: FindingDict, image: str) -> S
     commands = tuple(finding["commands"])
     request = finding["remedy"] if commands == (finding["remedy"],) else ""
     remedy = "To fix it, send this request:" if request else to_sentence(finding["remedy"])
-    detail = as_message(f"Evidence: {finding['evidence']}. {remedy}")
+    listed = "; ".join(finding.get("details", ())[:_DETAILS_SHOWN])
+    detail = as_message(f"Evidence: {finding['evidence']}{listed and f': {listed}'}. {remedy}")
     action = (
         _find_remedy_action(cluster, finding, image) if cluster.id else None
     )  # a cluster that was checked by URL has no ID

@@ -15,7 +15,6 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.admission.checks.comparison_history import COMPARISON_PASSED
 from shardlift.backends.composite import open_backend
 from shardlift.background.loops import Loops, run_loops
 from shardlift.cli.commands.comparisons import render_comparison
@@ -283,26 +282,29 @@ async def test_all_views_show_document_counts_and_completion_command(slow: Hangi
     ):
         assert "20,000 of 50,000 documents" in view
         assert result["coverage"]["command"] in view
-    assert COMPARISON_PASSED not in check.text
+    assert "comparison_passed" not in check.text
 
 
 @pytest.mark.parametrize("route", ["upgrade", "route"])
-async def test_check_and_upgrade_repeat_failed_comparison(slow: HangingSandbox, route: str) -> None:
+async def test_failed_comparison_blocks_unless_it_is_ignored(slow: HangingSandbox, route: str) -> None:
     api, url = slow.world.api, f"/clusters/{slow.world.cluster.id}"
     await store_finished_comparison(slow)
     check = (await slow.world.call("POST", f"/api/v1{url}/checks", body={"image": NEW})).json()
-    warning = check["findings"][0]
-    assert (warning["rule"], warning["severity"]) == (COMPARISON_PASSED, "warn")
-    assert (check["ok"], check["summary"]["state"]) == (True, "needs_operator")
-    assert warning["commands"][0].endswith("--queries FILE")
+    (block,) = (finding for finding in check["findings"] if finding["severity"] == "block")
+    assert (check["ok"], block["rule"]) == (False, "comparison_passed")
+    assert block["commands"][0].endswith("--queries FILE")
 
     owner = await sign_in_with_link(api, await create_sign_in_link(api, api.app.state.owner_token))
     page = await owner.get(f"{url}/upgrade", params={"image": NEW}, follow_redirects=True)
     assert "min_score" in page.text
 
-    (await slow.world.call("POST", f"/api/v1{url}/{route}", body={"image": NEW})).raise_for_status()
+    assert (await slow.world.call("POST", f"/api/v1{url}/{route}", body={"image": NEW})).status_code == 412
+    body = {"image": NEW, "ignore_rules": ["comparison_passed"]}
+    (
+        await owner.post(f"/api/v1{url}/{route}", json=body, headers={"X-Auth-Token": api.app.state.owner_token})
+    ).raise_for_status()
     _, (task,) = await slow.world.service.store.list_tasks(slow.world.cluster.id, limit=1)
-    assert task.plan.findings[0].rule == COMPARISON_PASSED
+    assert "comparison_passed" in [finding.rule for finding in task.plan.findings]
 
 
 @pytest.mark.parametrize("word", ["лампа", "\t\r\n"])

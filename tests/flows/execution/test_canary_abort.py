@@ -228,3 +228,12 @@ async def test_migration_holds_canary_of_failed_rejection(fast_home: Path) -> No
     async with lab.use_state_dir(fast_home) as migrated:
         cluster = await migrated.service.load_cluster(lab.cluster.id)
     assert cluster.held_canary == HeldCanary(upgrade.total[0], upgrade.id, OLD.id)
+
+
+@slow
+async def test_abort_does_not_empty_canary_beside_dangling_index(lab: SimulationLab) -> None:
+    upgrade = await start_canary_upgrade(lab)
+    lab.world.dangling = ("ghost",)
+    await lab.service.abort(upgrade.id)
+    assert "dangling index: ghost" in (await lab.run_tasks()).fail_message
+    assert is_canary_excluded(lab, upgrade.total[0])

@@ -211,3 +211,10 @@ def test_nodes_are_spread_evenly_with_fewest_moves(
         stay = sum(min(count, least + (at < odd)) for at, count in enumerate(wanted))
         assert sum(node.name in moves for node in same_type) == len(same_type) - stay
     assert all(moves[node.name] != node.zone for node in nodes if node.name in moves)
+
+
+async def test_replacement_is_refused_beside_dangling_index(lab: SimulationLab) -> None:
+    lab.world.dangling = ("ghost",)
+    with pytest.raises(RefusedError) as refusal:
+        await lab.service.start_move(ReplaceRequest(lab.cluster.id, lab.cluster.nodes[0].name))
+    assert [finding.rule for finding in refusal.value.findings] == ["dangling_indices"]

@@ -10,10 +10,11 @@ import sqlite3
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
-from shardlift.admission.checks.comparison_history import find_comparison_warnings
+from shardlift.admission.checks.comparison_history import add_failed_comparisons
 from shardlift.backends.composite import open_home_service
 from shardlift.background.loops import run_all_loops
 from shardlift.config.settings import Settings
@@ -25,7 +26,9 @@ from shardlift.model import (
     NewHost,
     Rebuild,
     SnapshotState,
+    Strategy,
     Task,
+    TaskKind,
     TaskStatus,
     UpgradePath,
     UpgradePathStatus,
@@ -34,6 +37,7 @@ from shardlift.model import (
 from shardlift.model.changes import IndexResult
 from shardlift.model.comparison import DataCoverage
 from shardlift.model.defaults import ChangedDefault
+from shardlift.model.requests import Intent
 from shardlift.model.rule_options import RuleOptions
 from shardlift.model.task import Mode
 from shardlift.model.values.renaming import RenamePattern
@@ -402,11 +406,13 @@ async def test_upgrade_that_has_not_run_keeps_rule_options_and_removes_claim(com
 
 
 @pytest.mark.parametrize("commit", WITH_CLAIMS)
-async def test_failed_comparison_is_loaded_and_repeated_as_warning(commit: str, fast_home: Path) -> None:
+async def test_failed_comparison_is_loaded_and_repeated_as_finding(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service:
         cluster = await service.load_cluster("failed-comparison")
         (job,) = await service.comparisons.list_recent(cluster)
-        (warning,) = await find_comparison_warnings(service.store, cluster, service.backend.get_image(OS_3))
+        intent = Intent(TaskKind.UPGRADING, Strategy.IN_PLACE)
+        intent = await add_failed_comparisons(service.store, cluster, SimpleNamespace(inspects=True), intent)
+        (warning,) = intent.failed_comparisons.values()
     assert job.comparison.file_notes == ("line 3 has an unused part",)
     outcome = job.comparison.outcome
     assert [(index.documents, index.total_documents) for index in outcome.copied] == [(200, 500)]

@@ -306,7 +306,7 @@ def test_check_reports_elasticsearch_6_deprecations(site_of: OpenSite) -> None:
         findings = site.shardlift(*check)[1]["findings"]
 
         (remedy,) = (finding["remedy"] for finding in findings if finding["rule"] == "date_formats_compatible")
-        dates["_doc"]["properties"]["time"]["format"] = remedy.partition("for example, ")[2].split()[0]
+        dates["_doc"]["properties"]["time"]["format"] = remedy.partition("ssZ with ")[2].split(";")[0]
         site.app.request_as_admin("PUT _template/events", {"index_patterns": ["events-*"], "mappings": dates})
         site.app.request_as_admin("PUT events-1/_doc/1", {"time": "2026-01-05T12:00:00+01:00"})
         assert "date_formats_compatible" not in {finding["rule"] for finding in site.shardlift(*check)[1]["findings"]}

@@ -43,6 +43,9 @@ UNGRANTED_CALLS = {
         "system_indices.build_create_documents_call",
         "system_indices.build_create_index_with_aliases_call",
     },
+    "the corrected template for a Joda pattern, in place of which the finding lists the edits": {
+        "readiness.LEGACY_TEMPLATES"
+    },
     "the times of a search through a canary, which are left out without the privilege": {
         "calls.build_test_search_call"
     },

@@ -33,7 +33,7 @@ from shardlift.model.host_programs import MissingPrograms
 from shardlift.model.lifecycle import PolicyStatus
 from shardlift.model.readiness import DataMount
 from shardlift.planning.lifecycle_work import ILM_PIN
-from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.planning.rules.rule_input import RuleInput, predicts_harm
 from tests.support.clusters.observations import (
     AWARENESS,
     CLUSTER,
@@ -174,6 +174,17 @@ BLOCKS: dict[str, RuleInput] = {
         cluster=replace(CLUSTER, kept=RollbackData("t", OLD.id, OLD.reference, datetime.now(UTC)))
     ),
     "canary_decided": make_rule_input(cluster=replace(CLUSTER, held_canary=HeldCanary(NAMES[0], "t", OLD.id))),
+    "members_known": make_rule_input(nodes=(*make_observation().nodes, make_observed_node("stranger-9-1"))),
+    "dangling_indices": make_rule_input(dangling=("ghost",)),
+    "date_formats_compatible": make_rule_input(
+        nodes=tuple(make_observed_node(name, "6.8.23", engine=ES) for name in NAMES),
+        indices=(make_observed_index(created_by=ES, created_on=Version(6, 8, 23)),),
+        image=replace(NEW, engine=ES, version=Version(7, 17, 29)),
+        readiness=Readiness(deprecations=(), date_formats={"events": ("YYYY-MM-dd",)}),
+    ),
+    "comparison_passed": make_rule_input(
+        failed_comparisons={NEW.reference: predicts_harm(reason="it failed", evidence="a query", remedy="fix it")}
+    ),
     "all_nodes_stop": make_full_restart_input(
         nodes=(*map(make_observed_node, NAMES[:2]), make_observed_node("stranger-9-1"))
     ),
@@ -190,7 +201,6 @@ BLOCKS: dict[str, RuleInput] = {
 }
 # Rule ID -> an input for which a warning from this rule is the only finding
 WARNS: dict[str, RuleInput] = {
-    "members_known": make_rule_input(nodes=(*make_observation().nodes, make_observed_node("stranger-9-1"))),
     "dead_node_is_down": make_rule_input(IN_PLACE, discards_data=True, selected_nodes=frozenset(NAMES[:1])),
     "no_pinned_indices": make_rule_input(delayed_indices={"books": ILM_PIN}),
     "policies_keep_running": make_rule_input(policies=PolicyStatus(uses_ism=True)),
@@ -201,7 +211,6 @@ WARNS: dict[str, RuleInput] = {
     "engine_files_unchanged": make_rule_input(
         hosts={NAMES[0]: replace(HOST, home_changes=HomeChanges((HomeFile("bin/opensearch-env", "changed"),)))}
     ),
-    "dangling_indices": make_rule_input(dangling=("ghost",)),
     "way_back_permitted": make_rule_input(missing_privileges=("cluster:admin/snapshot/restore",)),
     "writes_go_on": make_rule_input(
         IN_PLACE, indices=(make_observed_index(settings={"index.write.wait_for_active_shards": "all"}),)
@@ -254,12 +263,6 @@ WARNS: dict[str, RuleInput] = {
             make_observed_index("filebeat-7.12.1", created_on=Version(1, 3, 20)),
             make_observed_index(created_on=Version(1, 3, 20)),
         ),
-    ),
-    "date_formats_compatible": make_rule_input(
-        nodes=tuple(make_observed_node(name, "6.8.23", engine=ES) for name in NAMES),
-        indices=(make_observed_index(created_by=ES, created_on=Version(6, 8, 23)),),
-        image=replace(NEW, engine=ES, version=Version(7, 17, 29)),
-        readiness=Readiness(deprecations=(), date_formats={"events": ("YYYY-MM-dd",)}),
     ),
     "cluster_stays_reachable": make_rule_input(readiness=Readiness(containers=frozenset(NAMES), endpoints=1)),
     "compose_project_ready": make_rule_input(

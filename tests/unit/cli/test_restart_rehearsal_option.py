@@ -30,17 +30,19 @@ class RefusingServer:
 
 
 @pytest.mark.parametrize(
-    ("fields", "options", "is_sent"),
+    ("fields", "options", "sent"),
     [
         ({"can_rehearse": True}, [], True),
         ({"can_rehearse": True}, ["--no-rehearse"], False),
-        ({"can_rehearse": True}, ["--check"], False),
+        ({"can_rehearse": True}, ["--check"], None),
         ({"can_rehearse": True}, ["--check", "--rehearse"], True),
-        ({}, [], False),
-        ({}, ["--rehearse"], False),
+        ({}, [], None),
+        ({}, ["--rehearse"], None),
     ],
 )
-def test_rehearsal_is_requested_only_if_the_server_offers_it(fields: dict, options: list[str], is_sent: bool) -> None:
+def test_rehearsal_is_requested_only_if_the_server_offers_it(
+    fields: dict, options: list[str], sent: bool | None
+) -> None:
     server = RefusingServer(fields)
     run(["restart", "books", *options], Session(server))
-    assert [body.get("rehearse", "omitted") for body in server.bodies] == [is_sent or "omitted"]
+    assert [body.get("rehearse") for body in server.bodies] == [sent]

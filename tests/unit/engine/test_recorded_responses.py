@@ -45,6 +45,7 @@ ENGINE_SPECIFIC = {
         *("readiness.DEPRECATIONS", "readiness.parse_deprecations", "readiness._parse_deprecation"),
         *("readiness.DEPRECATIONS_6", "readiness.parse_v6_deprecations"),
         *("readiness.DATE_FORMATS", "readiness.parse_date_formats"),
+        *("readiness.LEGACY_TEMPLATES", "readiness._add_dynamic_date_formats"),
         *("restores.PRIVILEGES", "restores.parse_missing_privileges"),
         *("restores.build_explain_policies_call", "restores.parse_explained_steps"),
         *("index_roles.ROLES", "index_roles.parse_index_roles", "cluster_objects.build_move_to_step_call"),

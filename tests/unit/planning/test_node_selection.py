@@ -69,17 +69,17 @@ def test_unknown_name_raises_error_with_suggestion(names: tuple[str, ...], by, t
 @pytest.mark.parametrize(
     ("by", "typed", "message"),
     [
-        ("node", "es-1,ES-2", "has no node 'ES-2', so the restart skips it; did you mean es-2?"),
-        ("node", "id-a,2", "2 could mean es-10, which is at that position, or es-2, so the restart skips it"),
+        ("node", "es-1,ES-2", "has no node 'ES-2'; did you mean es-2?"),
+        ("node", "id-a,2", "2 could mean es-10, which is at that position, or es-2"),
         ("node", ",".join([*(f"db-{at}" for at in range(1000)), "es-1"]), "has no node 'db-0'"),
-        ("az", "a,B", "is in zone 'B', so the restart skips it; did you mean b?"),
+        ("az", "a,B", "is in zone 'B'; did you mean b?"),
     ],
     ids=lambda value: value[:12],
 )
-def test_unknown_names_in_list_are_skipped_with_warning(by, typed: str, message: str) -> None:
-    intent = build_move_intent(make_cluster_with_nodes(LOGS), RestartRequest("", by, typed), None)
-    assert intent.selected_nodes == {"es-1"}
-    assert message in f"{intent.skipped[0].reason}; {intent.skipped[0].remedy}"
+def test_unknown_name_in_list_is_refused(by, typed: str, message: str) -> None:
+    with pytest.raises(UsageError) as raised:
+        build_move_intent(make_cluster_with_nodes(LOGS), RestartRequest("", by, typed), None)
+    assert message in f"{raised.value.message}; {raised.value.remedy}"
 
 
 def test_replace_accepts_node_position_but_not_pattern() -> None:

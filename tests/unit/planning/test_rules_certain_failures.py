@@ -253,7 +253,7 @@ def test_upgrades_that_break_log_shippers_are_reported(source: str, target: str,
 
 
 @pytest.mark.parametrize(
-    ("pattern", "warns"),
+    ("pattern", "blocks"),
     [
         ("epoch_millis||yyyy-MM-dd'T'HH:mm:ssZ", True),
         ("yyyy-MM-dd'T'HH:mm:ss'Z'", False),
@@ -261,11 +261,11 @@ def test_upgrades_that_break_log_shippers_are_reported(source: str, target: str,
         ("strictYearMonth||strict_date_optional_time", False),
     ],
 )
-def test_joda_date_patterns_in_templates_warn(pattern: str, *, warns: bool) -> None:
+def test_joda_date_patterns_in_templates_block(pattern: str, *, blocks: bool) -> None:
     nodes = tuple(make_observed_node(name, "6.8.23", engine=ES) for name in NAMES)
     readiness = Readiness(date_formats={"events": (pattern,), ".watches": ("YYYY",)})
     inputs = make_rule_input(nodes=nodes, readiness=readiness, image=replace(NEW, version=Version(1, 3, 20)))
-    assert ("date_formats_compatible" in get_rule_ids(check_plan(inputs))) is warns
+    assert ("date_formats_compatible" in get_rule_ids(check_plan(inputs))) is blocks
 
 
 def test_nested_sort_bug_is_reported_only_with_nested_documents() -> None:

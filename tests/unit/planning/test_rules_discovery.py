@@ -176,7 +176,7 @@ def test_recoveries_and_retries_are_never_blocked():
     [
         ("cluster.name", "other", ["block"]),
         ("node.name", "other", ["warn"]),
-        ("path.data", "/other", ["warn"]),
+        ("path.data", "/other", ["block"]),
         ("path.data", "/data/", []),
         ("node.name", "${HOSTNAME}", []),
     ],

@@ -40,9 +40,9 @@ def test_unchanged_home_gets_no_warning() -> None:
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_identical_hosts_share_warnings(case: str, wording) -> None:
+def test_identical_hosts_share_findings(case: str, wording) -> None:
     findings = find_warnings(CASES[case])
-    assert {finding.severity for finding in findings} == {Severity.WARN}
+    assert (Severity.BLOCK in {finding.severity for finding in findings}) is (case in {"history", "replaced JAR"})
     assert "\n\n".join("\n".join((one.reason, one.evidence, *one.details, one.remedy)) for one in findings) == wording
 
 

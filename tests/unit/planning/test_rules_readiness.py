@@ -327,10 +327,10 @@ def test_known_issue_can_depend_on_index_setting() -> None:
     assert (finding.rule, finding.severity) == ("known_faults", Severity.WARN)
 
 
-def test_check_warns_about_loss_of_legacy_notebooks() -> None:
+def test_check_blocks_loss_of_legacy_notebooks() -> None:
     indices = (make_observed_index(), make_observed_index(".opensearch-observability"))
     (finding,) = check_plan(make_rule_input(indices=indices))
-    assert (finding.rule, finding.severity) == ("known_faults", Severity.WARN)
+    assert (finding.rule, finding.severity) == ("known_faults", Severity.BLOCK)
 
 
 def test_remote_clusters_must_be_upgraded_first() -> None:

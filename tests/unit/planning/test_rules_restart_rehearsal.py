@@ -32,7 +32,7 @@ _BAD_METADATA = replace(_UNEDITED, rehearsal=replace(_BAD_INDEX, refuses_metadat
         (replace(_UNEDITED, password=PasswordSource(has_vendor_command=True)), {}, [Severity.BLOCK]),
         (_UNEDITED, {}, [Severity.WARN]),
         (replace(_EDITED, has_operator_script=True), {}, [Severity.WARN]),
-        (_EDITED, {"reboots": True}, [Severity.WARN]),
+        (_EDITED, {"reboots": True}, [Severity.BLOCK]),
         (replace(_EDITED, rehearsal=replace(_FAILED, tls_failed=True)), {}, [Severity.WARN]),
         (replace(_EDITED, rehearsal=Rehearsal(starts=None, cause="no memory")), {}, [Severity.WARN]),
         (replace(_EDITED, rehearsal=Rehearsal(starts=True)), {}, []),

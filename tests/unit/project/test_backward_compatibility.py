@@ -32,6 +32,9 @@ CHANGED_BEHAVIOR = {
     "Commands run their task without a server": "tests/flows/cli/test_without_server.py",
     "An abort does not approve a canary": "tests/flows/execution/test_canary_abort.py",
     "A rollback rotates snapshot repositories": "tests/flows/execution/test_rollback_snapshots.py",
+    "Evidence of lasting harm blocks": "tests/unit/planning/test_lasting_harm.py",
+    "A restore does not replace data that is on an absent node": "tests/flows/snapshots/test_restore_absent_nodes.py",
+    "A restart refuses unknown names": "tests/unit/server/test_legacy_requests.py",
 }
 
 

@@ -16,7 +16,6 @@ from shardlift.admission.checks.check import CLUSTER_FREE
 from shardlift.cli.main import COMMANDS
 from shardlift.manual import get_manual_text, load_manual_pages, make_heading_anchor, parse_headings
 from shardlift.model import Gates, Strategy, SubStep, WaitAction, build_wait_commands
-from shardlift.model.finding import NAMES_KNOWN
 from shardlift.planning.advice import blocked_copies
 from shardlift.planning.estimates import new_indices
 from shardlift.planning.gates import report_unknown_gates
@@ -66,7 +65,7 @@ def test_generated_doc_sections_are_up_to_date(reference: Any):
 
 
 def test_standalone_rules_and_gates_are_documented():
-    outside = {blocked_copies.RULE, new_indices.RULE, CLUSTER_FREE, NAMES_KNOWN, ZONE_KNOWN}
+    outside = {blocked_copies.RULE, new_indices.RULE, CLUSTER_FREE, ZONE_KNOWN}
     assert outside <= extract_anchors((ROOT / "docs/rules.md").read_text("utf-8"))
     gates = Gates(search_latency_ms=1, write_latency_ms=1, rejections=1, heap_percent=1, disk_percent=1)
     documented = {row[1].strip("`") for row in read_table_rows("docs/control.md", "`[a-z_]+`")}

@@ -151,21 +151,6 @@ async def test_restore_over_existing_index_requires_administrator_and_confirmati
     assert (lab.world.shards[name, 0].acknowledged, lab.world.indices[name].aliases) == (newest - 1, {"shelf": {}})
 
 
-async def test_index_missing_from_safety_snapshot_is_reported(tmp_path: Path, wording) -> None:
-    async with open_lab(tmp_path, indices=1, shards=3, replicas=0) as lab:
-        (name,) = lab.world.indices
-        await lab.service.snapshots.create(lab.cluster, "saved")
-        await lab.clock.sleep(600)
-        lab.world.kill_node(next(node for node in lab.world.nodes if node != lab.world.elected))
-        await lab.clock.sleep(120)
-        with pytest.raises(UsageError) as raised:
-            await replace_index(lab, confirm="")
-        assert raised.value.field == "confirm"
-        assert raised.value.message == wording
-        started = await replace_index(lab)
-        assert (started.unsaved, [name in warning for warning in started.report.warnings]) == ((name,), [True])
-
-
 @pytest.mark.slow
 async def test_restore_can_be_undone_with_long_index_list(tmp_path: Path) -> None:
     async with open_lab(tmp_path, indices=150, shards=1, replicas=0) as lab:

@@ -89,26 +89,17 @@ def test_check_warns_about_new_zone(books: Callable[..., tuple[int, Any, str]]) 
     assert [finding["subject"] for finding in out["findings"] if finding["rule"] == "zone_known"] == ["zone-z"]
 
 
-def test_cli_restart_skips_unknown_node_with_warning(books: Callable[..., tuple[int, Any, str]], wording) -> None:
-    args = ("restart", "books", "--node", "books-ess-esn-1-1,books-ess-esn-2", "--json")
-    code, out, _ = books(*args, "--check")
-    assert (code, [finding["subject"] for finding in out["findings"] if finding["rule"] == "names_known"]) == (
-        0,
-        ["books-ess-esn-2"],
-    )
-    code, out, err = books(*args)
-    assert (code, out["batches"], err.count("warning")) == (0, [["books-ess-esn-1-1"]], 1)
-    (warning,) = (line for line in err.splitlines() if "'books-ess-esn-2'" in line)
-    assert warning == wording
+def test_cli_restart_refuses_unknown_node(books: Callable[..., tuple[int, Any, str]]) -> None:
+    code, error, _ = books("restart", "books", "--node", "books-ess-esn-1-1", "--node", "books-ess-esn-2", "--json")
+    assert (code, error["value"]) == (2, "books-ess-esn-2")
+    assert books("task", "list", "books", "--json")[1]["total"] == 0
 
 
 @pytest.mark.asyncio(loop_scope="session")
-async def test_css_restart_skips_unknown_node_with_warning(world: ApiProject) -> None:
+async def test_css_restart_refuses_unknown_node(world: ApiProject) -> None:
     body = {"type": "node", "value": f"{world.cluster.nodes[0].id},typo"}
-    with structlog.testing.capture_logs() as logs:
-        response = await world.call("POST", world.get_cluster_path("/restart").replace("/v1.0/", "/v2.0/"), body=body)
-    assert response.status_code == 200, response.text
-    assert "unknown_name" in [line["event"] for line in logs]
+    response = await world.call("POST", world.get_cluster_path("/restart").replace("/v1.0/", "/v2.0/"), body=body)
+    assert (response.status_code, "typo" in response.text) == (400, True)
 
 
 def test_zone_differing_only_in_case_is_rejected_unless_configured(

@@ -245,6 +245,7 @@ async def build_rule_input(
         snapshot_first=intent.snapshot_first,
         rebuilds_first=intent.rebuilds_first,
         node_downtime_s=intent.node_downtime_s,
+        failed_comparisons=intent.failed_comparisons,
     )
 
 

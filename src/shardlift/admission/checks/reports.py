@@ -81,11 +81,6 @@ class CheckReport:
         )
         return replace(report, read_first=None) if report.is_impossible else report
 
-    def add_warnings(self, warnings: tuple[Finding, ...]) -> CheckReport:
-        """Return the report with these warnings first, also in its alternative with a full-cluster restart."""
-        restart = self.with_downtime and self.with_downtime.add_warnings(warnings)
-        return replace(self, findings=(*warnings, *self.findings), with_downtime=restart)
-
     def clear_findings_if_up_to_date(self) -> CheckReport:
         """Return the report without findings if the cluster is already up to date.
 

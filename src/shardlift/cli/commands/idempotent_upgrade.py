@@ -56,8 +56,6 @@ def _fetch_upgrade_states(client: NativeApiClient, refs: Sequence[str], image: s
     for _, state in states:
         if state["state"] not in {"needed", "reached", "running"}:
             raise RefusedError(f"no upgrade was started: {state['reason']}", remedy=read_remedy(state))
-        if state["reason"]:
-            print_notice(state["reason"], lead="warning: ")
     return states
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, NoReturn
 
@@ -31,9 +30,8 @@ from shardlift.cli.options.common import (
     normalize_node_types,
 )
 from shardlift.cli.options.watch_options import Timeout, Until, Watch
-from shardlift.errors import RefusedError, ShardliftError, UsageError
+from shardlift.errors import RefusedError, UsageError
 from shardlift.messages.formatting import format_names
-from shardlift.model.finding import NAMES_KNOWN
 from shardlift.model.values import parse_comma_list
 
 if TYPE_CHECKING:
@@ -176,13 +174,13 @@ def restart(
         body["ignore_rules"] = ignore_rule
     if not check if rehearse is None else rehearse:
         body |= _request_rehearsal(get_api_client(context), cluster, is_explicit=bool(rehearse))
+    elif rehearse is False:
+        body["rehearse"] = False
     if check:
         _check_task(get_api_client(context), cluster, "restart", body, as_json=as_json)
     session = get_cli_session(context)
     if can_hold(yes=yes, as_json=as_json):
         preview_restart_and_hold(session, cluster, body)
-    elif by != "role" and "," in value:  # a check reports these as findings
-        _warn_about_unknown_names(get_api_client(context), cluster, by, value)
     raise typer.Exit(show_or_run_new_task(session, start_restart(session, cluster, body), watch=watch, as_json=as_json))
 
 
@@ -193,23 +191,6 @@ def _request_rehearsal(client: NativeApiClient, ref: str, *, is_explicit: bool) 
     if is_explicit:
         print_notice("--rehearse has no effect, because the server is too old or has no access to the hosts")
     return {}
-
-
-def _warn_about_unknown_names(client: NativeApiClient, ref: str, by: str, value: str) -> None:
-    """Warn about node or zone names in `value` that match no node.
-
-    The names are first compared with the cluster's node list. The server's full restart check, which provides the
-    warning text, runs only if a name is not found there.
-    """
-    with suppress(ShardliftError):  # starting the task reports the error
-        nodes = client.get("clusters", ref, states=False)["nodes"]
-        known = {name for node in nodes for name in ((node["zone"],) if by == "az" else (node["id"], node["name"]))}
-        if {*parse_comma_list(value)} - known:
-            body = {"by": by, "value": value}
-            report: api.CheckAnswer = post_and_show_progress(client, ref, "restart", "checks", body=body)
-            for finding in report["findings"]:
-                if finding["rule"] == NAMES_KNOWN:
-                    print_notice(f"warning: {finding['reason']}; {finding['remedy']}")
 
 
 def _check_task(client: NativeApiClient, ref: str, move: str, body: Mapping[str, object], *, as_json: bool) -> NoReturn:

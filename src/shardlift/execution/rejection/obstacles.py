@@ -9,6 +9,7 @@ from shardlift.errors import DriverError, NotFoundError, RefusedError, Unrespons
 from shardlift.hosts.protocol import Driver, Hosts, require_capability
 from shardlift.messages.formatting import format_names
 from shardlift.messages.quoting import quote_name
+from shardlift.messages.remedy import advise
 from shardlift.model import Cluster, Image, NodePlan, Task
 from shardlift.model.restore import NameKind
 from shardlift.planning.rejection import (
@@ -31,6 +32,11 @@ async def fetch_rejection_obstacle(
     if unknown := [name for name in members.unresponsive_names if name != canary]:
         return RejectionObstacle(
             UnresponsiveMemberError(unknown).message, "wait for a response, and check the node's log"
+        )
+    if not members.unresponsive and (dangling := await engine.fetch_dangling_indices(members.responding)):
+        return RejectionObstacle(
+            f"its disk may have the only copy of a dangling index: {format_names([*map(quote_name, dangling)])}",
+            advise("import or delete each index in GET _dangling (`shardlift docs rules#dangling_indices`)"),
         )
     state = RejectionContext(
         members.responding, await engine.fetch_shards(), (await engine.fetch_health()).status, closed

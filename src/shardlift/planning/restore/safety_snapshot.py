@@ -13,6 +13,8 @@ from shardlift.model.restore import SnapshotContents
 _UNREADABLE_SHARD = re.compile(r"primary shard (is not allocated|hasn't been started)|CorruptIndexException")
 # The engine checks the repository's own files with Lucene, too. It wraps such an error in this exception.
 _DAMAGED_REPOSITORY = "CorruptStateException"
+# The reasons for an unassigned primary that is corrupt, or has never had data since its creation or restore.
+_WITHOUT_DATA = frozenset({"ALLOCATION_FAILED", "INDEX_CREATED", "NEW_INDEX_RESTORED", "EXISTING_INDEX_RESTORED"})
 
 
 def is_shard_unreadable(reason: str) -> bool:
@@ -23,6 +25,19 @@ def is_shard_unreadable(reason: str) -> bool:
     return _UNREADABLE_SHARD.search(reason) is not None and _DAMAGED_REPOSITORY not in reason
 
 
+def list_indices_on_absent_nodes(replaced: Collection[str], copies: Collection[ShardCopy]) -> list[str]:
+    """Return the replaced indices with an unassigned primary whose data may be on a node that has left."""
+    unassigned = {copy.group for copy in copies if copy.primary and copy.node is None and copy.index in replaced}
+    return sorted(
+        {
+            copy.index
+            for copy in copies
+            if copy.group in unassigned
+            and (copy.unassigned_reason not in _WITHOUT_DATA if copy.primary else copy.unassigned_reason == "NODE_LEFT")
+        }
+    )
+
+
 def warn_about_unassigned_primaries(replaced: Collection[str], copies: Iterable[ShardCopy]) -> tuple[str, ...]:
     """Return the warning for the confirmation prompt, if the safety snapshot will miss an index."""
     unassigned = sorted({copy.index for copy in copies if copy.primary and copy.node is None} & {*replaced})
@@ -30,8 +45,7 @@ def warn_about_unassigned_primaries(replaced: Collection[str], copies: Iterable[
         return ()
     warning = (
         "the safety snapshot cannot save indices with unassigned primaries: "
-        f"{format_names([*map(quote_name, unassigned)])}. If a "
-        "node that is down still has their data, start it first, or that data will be lost"
+        f"{format_names([*map(quote_name, unassigned)])}"
     )
     return (warning,)
 

@@ -16,7 +16,7 @@ from shardlift.planning.plan.votes import find_relocating_masters, find_temporar
 from shardlift.planning.roles import get_expected_data_nodes, get_expected_masters
 from shardlift.planning.rules.leftovers import iter_external_allocation_exclusions
 from shardlift.planning.rules.placement import list_short_indices
-from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, predicts_harm, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
 from shardlift.planning.rules.unassigned import is_replica_awaiting_rejoin
 from shardlift.planning.safety import (
@@ -84,23 +84,32 @@ def report_unresponsive_member(rule_input: RuleInput, name: str) -> Finding:
     )
 
 
-@rule(RuleStage.PLAN, mode=RestartMode.ROLLING)
+@rule(RuleStage.PLAN | RuleStage.NODE, mode=RestartMode.ROLLING, ignorable="an unmanaged node")
 def members_known(rule_input: RuleInput) -> Iterator[Finding]:
-    """Warns about a node that is not managed by Shardlift, and is therefore skipped.
+    """Shardlift manages every member of the cluster.
 
-    The cluster may reject that node at its next restart. Adopt the cluster again, stop the node, or upgrade it manually
-    before the master-eligible nodes.
+    A task skips a node that has joined since the adoption. An upgrade would leave it on the old version, and the
+    cluster may reject it at its next restart. The rule therefore blocks an upgrade, unless that node already runs the
+    target version. It warns before other tasks. Adopt the cluster again, stop the node, or upgrade it manually.
     """
     known = {node.name for node in rule_input.cluster.nodes} | rule_input.spare_names
-    upgrades = rule_input.kind is TaskKind.UPGRADING
-    action = "upgrade it manually, before the master-eligible nodes" if upgrades else "adopt the cluster again"
-    for member in rule_input.observation.nodes:
-        if member.name not in known:
+    target = rule_input.image
+    for member in (node for node in rule_input.observation.nodes if node.name not in known):
+        evidence = f"it runs {member.engine} {member.version} at {member.address}"
+        if rule_input.kind is TaskKind.UPGRADING and (member.engine, member.version) != (target.engine, target.version):
+            action = "adopt the cluster again, or " * (rule_input.node is None and rule_input.has_operator_installation)
+            yield predicts_harm(
+                member.name,
+                reason="this node is not managed by Shardlift, and would stay on its old version",
+                evidence=evidence,
+                remedy=f"{action}upgrade it manually; or stop it if it is no longer needed",
+            )
+        elif rule_input.node is None:
             yield warns(
                 member.name,
                 reason="this node is not managed by Shardlift, and will be skipped",
-                evidence=f"it runs {member.engine} {member.version} at {member.address}",
-                remedy=f"{action}; or stop it if it is no longer needed",
+                evidence=evidence,
+                remedy="adopt the cluster again; or stop it if it is no longer needed",
             )
 
 

@@ -10,10 +10,12 @@ from shardlift.messages.formatting import format_names, format_release, pluraliz
 from shardlift.messages.remedy import advise, join_remedies
 from shardlift.model import EngineKind, Finding, Image, ObservedNode, Version
 from shardlift.model.deprecation_log import DeprecatedUse, DeprecationLog, merge_uses
-from shardlift.planning.rules.rule_input import RuleInput, format_cluster_setting_request, informs, warns
+from shardlift.planning.rules.rule_input import RuleInput, format_cluster_setting_request, informs, predicts_harm, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, rule
+from shardlift.planning.rules.write_clients import removes_types
 
 _MESSAGES_MAX = 50
+_TYPES_REMOVAL = "[types removal]"
 _QUIET_LEVELS = frozenset({"off", "fatal", "error", "critical"})
 # These Elasticsearch releases, and all of OpenSearch, log at the level DEPRECATION, which is just below WARN.
 _BELOW_WARN = Version(7, 10, 0), Version(7, 16, 0)
@@ -30,15 +32,26 @@ def _has_logs_for_new_major(rule_input: RuleInput) -> bool:
     return bool(rule_input.deprecation_logs) and any(is_new_major_version(node, rule_input.image) for node in nodes)
 
 
-@rule(RuleStage.PLAN, kinds=UPGRADES, only_if=_has_logs_for_new_major)
+@rule(RuleStage.PLAN, kinds=UPGRADES, only_if=_has_logs_for_new_major, ignorable="a request with a mapping type")
 def no_deprecated_requests(rule_input: RuleInput) -> Iterator[Finding]:
     """Before a new major version: the nodes' deprecation logs show no recent use of a deprecated feature.
 
-    The rule needs host access, and only warns. It lists each distinct message with its last time and clients. It also
-    warns if a log is disabled, unreadable or incomplete. See `shardlift docs changes#deprecated-requests`.
+    The rule needs host access. It blocks for requests with a mapping type (`_type`) if the target rejects those. It
+    warns about other messages, and if a log is disabled, unreadable or incomplete. It lists each distinct message with
+    its last time and clients. See `shardlift docs changes#deprecated-requests`.
     """
     logs = rule_input.deprecation_logs
-    if uses := merge_uses(use for log in logs.values() for use in log.uses):
+    uses = list(merge_uses(use for log in logs.values() for use in log.uses))
+    if typed := [use for use in uses if _TYPES_REMOVAL in use.message and removes_types(rule_input)]:
+        yield predicts_harm(
+            reason=f"clients send requests with a mapping type, which {format_release(rule_input.image.reference)} "
+            "rejects",
+            evidence=f"the deprecation log has {_TYPES_REMOVAL} messages",
+            details=map(_format_use, typed[:_MESSAGES_MAX]),
+            remedy="remove the type from these requests. Their messages stay in the log for up to 35 days, so then "
+            "check that none is recent",
+        )
+    if uses := [use for use in uses if use not in typed]:
         nodes = format_names([name for name, log in logs.items() if log.uses])
         omitted = f"; these are the latest {_MESSAGES_MAX}" if len(uses) > _MESSAGES_MAX else ""
         yield warns(

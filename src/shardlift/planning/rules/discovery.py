@@ -22,7 +22,7 @@ from shardlift.planning.discovery import (
     needs_first_election,
     predict_reachability,
 )
-from shardlift.planning.rules.rule_input import RuleInput, blocks, predicts_failed_start, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, predicts_failed_start, predicts_harm, warns
 from shardlift.planning.rules.scope import RuleStage, rule
 from shardlift.planning.start_order import SeedGraph
 
@@ -41,15 +41,15 @@ def _is_checked(rule_input: RuleInput) -> bool:
     kinds=_NOT_RECOVERIES,
     only_if=_is_checked,
     verified_if=lambda rule_input: bool(rule_input.discovery),
-    ignorable="missing or unreachable seed hosts of a node",
+    ignorable="missing or unreachable seed hosts of a node, or a changed `path.data`",
 )
 def node_finds_cluster(rule_input: RuleInput) -> Iterator[Finding]:
     """On an adopted cluster: the discovery settings let each node start again and rejoin.
 
     A node needs the address of another master-eligible node. Elasticsearch's enrollment gives none to the first node.
     With host access, the rule reads the settings file, `unicast_hosts.txt`, `-E` options and the environment, so it
-    passes as soon as you have fixed a file. It also blocks if `cluster.name` was changed, and warns if `node.name` or
-    `path.data` was. Host names and discovery plugins are assumed to work.
+    passes as soon as you have fixed a file. It also blocks if `cluster.name` or `path.data` was changed, and warns if
+    `node.name` was. Host names and discovery plugins are assumed to work.
 
     With `--downtime`, a master-eligible node needs no seed hosts if the others list it. The rule then warns, and the
     task starts that node first. It blocks only if no start order can work.
@@ -308,7 +308,7 @@ class _DiscoveryCheck:
             new, old = (",".join(map(posixpath.normpath, source.get_list(key) or ())) for source in (config, running))
             is_comparable = new and old and "$" not in new and (key == "node.name" or new.startswith("/"))
             if is_comparable and new != old:
-                yield warns(
+                yield (predicts_harm if key == "path.data" and not config.uncertainty else warns)(
                     reason=f"the node may rejoin {consequence}, because {key} has changed since it started",
                     evidence=f"it would be {new} instead of {old}",
                     remedy=advise_setting(config, key, json.dumps(old)),

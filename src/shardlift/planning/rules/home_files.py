@@ -12,7 +12,7 @@ from shardlift.messages.formatting import format_names, pluralize
 from shardlift.messages.quoting import command, to_printable
 from shardlift.messages.remedy import advise
 from shardlift.model import Finding, HostReport, Image
-from shardlift.model.finding import FindingTag, Timing
+from shardlift.model.finding import Timing
 from shardlift.model.home_files import (
     COPIES_DIR,
     COPY_FILES_MAX,
@@ -23,7 +23,7 @@ from shardlift.model.home_files import (
     TrustStoreState,
 )
 from shardlift.planning.rules.outside_files import check_outside_files
-from shardlift.planning.rules.rule_input import RuleInput, warns
+from shardlift.planning.rules.rule_input import RuleInput, predicts_harm, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, rule
 
 _FILES_SHOWN = 10
@@ -34,14 +34,20 @@ def _has_home_changes(rule_input: RuleInput) -> bool:
     return any(report.home_changes is not None for report in rule_input.hosts.values())
 
 
-@rule(RuleStage.PLAN | RuleStage.HOSTS, kinds=UPGRADES, verified_if=_has_home_changes)
+@rule(
+    RuleStage.PLAN | RuleStage.HOSTS,
+    kinds=UPGRADES,
+    verified_if=_has_home_changes,
+    ignorable="a file in a plugin, or a replaced JAR",
+)
 def engine_files_unchanged(rule_input: RuleInput) -> Iterator[Finding]:
     """With `--ssh` or `--here`: no file of the engine's installation was changed, added or deleted.
 
     An upgrade replaces the engine's files, including the plugins, the bundled JDK, its trust store, and a package's
     systemd unit. Shardlift keeps a copy of yours, carries added certificates over, and prints a drop-in for an edited
-    unit. The rule only warns, also if it cannot check the files. It ignores configuration, data and logs. See
-    `shardlift docs hosts#changed-engine-files`.
+    unit. The rule blocks for a file in an added plugin, such as a dictionary, because its loss changes search results.
+    It also blocks for a JAR that you replaced with another version. Otherwise it warns, also if it cannot check the
+    files. It ignores configuration, data and logs. See `shardlift docs hosts#changed-engine-files`.
     """
     nodes = defaultdict[Finding, list[str]](list)
     for node in rule_input.nodes_to_stop:
@@ -76,13 +82,7 @@ def _check_home(host: HostReport, changes: HomeChanges, image: Image) -> Iterato
     if changes.files:
         yield _report_files(host, changes)
     yield from check_outside_files(host, changes)
-    if remedy := advise_replaced_jars(host):
-        yield warns(
-            reason="a JAR that you replaced stays beside the new release's, so the node will probably not start",
-            evidence=format_names([added for added, _ in _list_replaced_jars(host)]),
-            remedy=remedy,
-            tag=FindingTag.NODE_WOULD_NOT_START,
-        )
+    yield from _check_harmful_changes(host, changes)
     if obstacle := _find_certificate_obstacle(host, changes):
         remedy = _advise_manual_import(host)
         if changes.trust_store is TrustStoreState.CHANGED:
@@ -91,6 +91,22 @@ def _check_home(host: HostReport, changes: HomeChanges, image: Image) -> Iterato
             remedy = "check that it runs and that /tmp has free space, then check again"
         yield warns(
             reason="certificates that you added to the JDK cannot be carried over", evidence=obstacle, remedy=remedy
+        )
+
+
+def _check_harmful_changes(host: HostReport, changes: HomeChanges) -> Iterator[Finding]:
+    if lost := [to_printable(file.name) for file in changes.files if file.change == "plugin"]:
+        yield predicts_harm(
+            reason="the new version of an added plugin would lack these files, which can change search results",
+            evidence=format_names(lost),
+            remedy="move them to the configuration directory and point the plugin there, or add them to the plugin's "
+            "new package. Files that the new package already has need no action",
+        )
+    if remedy := advise_replaced_jars(host):
+        yield predicts_harm(
+            reason="a JAR that you replaced stays beside the new release's, so the node will probably not start",
+            evidence=format_names([added for added, _ in _list_replaced_jars(host)]),
+            remedy=remedy,
         )
 
 

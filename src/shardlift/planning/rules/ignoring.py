@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from shardlift.messages.remedy import advise
 from shardlift.model import Finding, Severity, TaskKind
-from shardlift.model.finding import Prediction
+from shardlift.model.finding import FindingTag, Prediction
 from shardlift.planning.rules.rule_input import RuleInput
 
 _TASKS_WITH_OPTION = {TaskKind.UPGRADING, TaskKind.REBOOTING}
@@ -25,13 +25,18 @@ _PROTECTS = {rule: subject for subject, rules in _SAFEGUARDS.items() for rule in
 
 
 def apply_ignored_rules(finding: Finding, rule_input: RuleInput) -> Finding:
-    """Return a block as a warning if the request ignores it. Otherwise, add to its remedy whether that is possible."""
+    """Return a block as a warning if the request ignores it. Otherwise, add to its remedy whether that is possible.
+
+    A prediction of lasting harm also only warns if the task is needed to repair a node.
+    """
     if finding.severity is not Severity.BLOCK:
         return finding
+    if finding.prediction is Prediction.LASTING_HARM and rule_input.is_needed_for_repair:
+        return replace(finding, severity=Severity.WARN)
     key = _make_key(finding, rule_input)
     obstacle = _find_obstacle(finding, key, rule_input)
     if finding.rule not in rule_input.ignore_rules:
-        if obstacle or rule_input.kind not in _TASKS_WITH_OPTION:
+        if obstacle or rule_input.kind not in _TASKS_WITH_OPTION or finding.tag is FindingTag.IGNORING_DELETES_DATA:
             return finding
         return _extend_remedy(finding, advise("or, if this finding is wrong, use `--ignore-rule {}`", finding.rule))
     if obstacle:

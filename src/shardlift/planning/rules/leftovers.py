@@ -89,7 +89,7 @@ def canary_decided(rule_input: RuleInput) -> Iterator[Finding]:
     if not (is_canary_down if rule_input.kind is TaskKind.UPGRADING else rule_input.is_only_repairing):
         yield blocks(
             held.node,
-            reason="the canary of an earlier upgrade is neither approved nor rejected",
+            reason="the canary of an earlier task is neither approved nor rejected",
             evidence=f"task {held.task_id} left it excluded from shard allocation",
             remedy=advise_held_canary(rule_input.cluster, held),
         )

@@ -17,6 +17,7 @@ from shardlift.model import (
     Version,
     get_forced_awareness_key,
 )
+from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.remedy_requests import (
     format_index_deletion,
     format_replica_removal,
@@ -27,7 +28,7 @@ from shardlift.planning.allocation.eligibility import find_eligible_nodes
 from shardlift.planning.allocation.limits import parse_list_setting
 from shardlift.planning.lifecycle_work import find_managed_indices
 from shardlift.planning.roles import get_expected_data_nodes
-from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, predicts_harm, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
 
 _FIRST_DANGLING = Version(7, 9, 0)
@@ -193,7 +194,7 @@ def closed_indices_replicated(rule_input: RuleInput) -> Iterator[Finding]:
             )
 
 
-@rule(RuleStage.PLAN)
+@rule(RuleStage.PLAN, ignorable="a search node with mounted indices, on hosts that Shardlift upgrades")
 def searchable_snapshots(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns about indices mounted from a snapshot, because each relocation reads from the repository again.
 
@@ -229,7 +230,9 @@ def _check_search_role(rule_input: RuleInput, *, mounted: bool) -> Iterator[Find
                 remedy="remove the role search from node.roles, and restart the node",
             )
         elif mounted:
-            report = warns if rule_input.has_operator_installation else blocks
+            report: Callable[..., Finding] = blocks
+            if rule_input.has_operator_installation:  # with --by-hand, the operator can change the role
+                report = predicts_harm if rule_input.can_translate_config else warns
             yield report(
                 node.name,
                 reason="in OpenSearch 3, only nodes with the role warm can open indices mounted from snapshots",
@@ -238,13 +241,16 @@ def _check_search_role(rule_input: RuleInput, *, mounted: bool) -> Iterator[Find
             )
 
 
-@rule(RuleStage.PLAN, mode=RestartMode.ROLLING)
+@rule(RuleStage.PLAN | RuleStage.NODE, mode=RestartMode.ROLLING, ignorable="a dangling index")
 def dangling_indices(rule_input: RuleInput) -> Iterator[Finding]:
-    """Warns about indices that are on disk but not in the cluster state (`GET _dangling`).
+    """No index is on a disk but missing from the cluster state (`GET _dangling`).
 
-    An evacuation does not relocate them, so they are lost when their node is emptied. Import or delete them.
+    An evacuation does not relocate such an index, so it is lost when its node is emptied. The rule blocks a task that
+    empties a node, including the rejection of a canary, and otherwise warns. Import or delete the index.
     """
     dangling = rule_input.observation.dangling
+    if rule_input.node is not None and not (dangling and rule_input.wipes_data):
+        return
     if dangling is None:
         elastic = (node for node in rule_input.observation.nodes if node.engine is EngineKind.ELASTICSEARCH)
         too_old = any(node.version < _FIRST_DANGLING for node in elastic)
@@ -254,12 +260,13 @@ def dangling_indices(rule_input: RuleInput) -> Iterator[Finding]:
             remedy="search the node logs for 'dangling'; if GET _cat/indices lists every index you expect, continue",
         )
     elif dangling:
-        yield warns(
+        yield (predicts_harm if rule_input.wipes_data else warns)(
             format_names(list(dangling)),
             reason=(
                 f"{pluralize(len(dangling), 'index is', 'indices are')} dangling, and would be lost in an evacuation"
             ),
             evidence="GET _dangling lists them",
+            tag=FindingTag.IGNORING_DELETES_DATA,
             remedy=advise(
                 "for each index_uuid in GET _dangling, import the index with {}; or {}, which deletes all its "
                 "documents",

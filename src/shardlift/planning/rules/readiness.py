@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import timedelta
 
 from shardlift.messages.formatting import format_names, format_release
@@ -16,10 +16,16 @@ from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.remedy_requests import format_index_update
 from shardlift.planning.paths.versions import find_index_incompatibility
 from shardlift.planning.rules.leftovers import format_settings_removal
-from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, predicts_failed_start, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, informs, predicts_failed_start, predicts_harm, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_readiness_data, rule
 from shardlift.releases.jvm_options import list_incompatible_jvm_options
-from shardlift.releases.known_issues import REMOTE_CLUSTER, KnownIssue, format_documents_condition, list_release_issues
+from shardlift.releases.known_issues import (
+    REMOTE_CLUSTER,
+    TIMESTAMP,
+    KnownIssue,
+    format_documents_condition,
+    list_release_issues,
+)
 from shardlift.releases.removed_settings import find_removed_setting
 
 OVERRIDE = "compatibility.override_main_response_version"
@@ -49,7 +55,8 @@ _FIRST_AFTER_XPACK_PREFIX = 7
 def known_faults(rule_input: RuleInput) -> Iterator[Finding]:
     """The target version has no known issue that affects this cluster.
 
-    An issue blocks if requests fail, nodes cannot join, or documents can be lost. Other issues are warnings. The
+    An issue blocks if requests fail, nodes cannot join, results are wrong, or data can be lost. It only warns if it
+    needs a condition that the cluster does not show. Wrong results do not block an upgrade that has begun. The
     finding gives the source and a safer upgrade path. An issue that the running version already has is only reported if
     the upgrade itself triggers it. For the list, see `shardlift docs troubleshooting#known-issues`.
     """
@@ -58,12 +65,36 @@ def known_faults(rule_input: RuleInput) -> Iterator[Finding]:
     for fault in find_known_issues(rule_input, assume_authentication=unknown):
         if unknown and fault.authentication is not None and fault.blocks:
             continue  # an assumption must not block; `logins_tested` reports the issue
-        report = warns if not fault.blocks else blocks if fault.loses_data else predicts_failed_start
+        report: Callable[..., Finding] = warns
+        if fault.blocks:
+            report = blocks if fault.loses_data else predicts_failed_start
+        elif not (unknown and fault.authentication) and _is_harm_shown(rule_input, fault):
+            report = predicts_harm
         yield report(
             reason=f"upgrading to {rule_input.image.reference} has a known issue: {fault.what}",
             evidence=fault.source,
             remedy=fault.better,
         )
+
+
+def _is_harm_shown(rule_input: RuleInput, fault: KnownIssue) -> bool:
+    observation, target = rule_input.observation, rule_input.image
+    if not fault.harms or any(
+        (node.engine, node.version) == (target.engine, target.version) for node in observation.nodes
+    ):
+        return False
+    if fault.shown_by == TIMESTAMP:
+        templates = (observation.readiness and observation.readiness.template_definitions) or ()
+        return any(index.name.startswith(".ds-") for index in observation.indices) or any(
+            TIMESTAMP in template.mappings.get("properties", {}) and not template.is_managed for template in templates
+        )
+    return fault.shown_by is None or _has_setting(rule_input, fault.shown_by)
+
+
+def _has_setting(rule_input: RuleInput, setting: str) -> bool:
+    key, _, value = setting.partition("=")
+    indices = rule_input.observation.indices
+    return _is_setting_in_effect(rule_input, key, value) or any(index.settings.get(key) == value for index in indices)
 
 
 def find_known_issues(rule_input: RuleInput, *, assume_authentication: bool) -> list[KnownIssue]:
@@ -78,12 +109,8 @@ def find_known_issues(rule_input: RuleInput, *, assume_authentication: bool) -> 
     features = {plugin.name for node in observation.nodes for plugin in node.plugins} | {
         index.name for index in observation.indices
     }
-    for setting in {fault.setting for fault in faults if fault.setting is not None}:
-        key, _, value = setting.partition("=")
-        if _is_setting_in_effect(rule_input, key, value) or any(
-            index.settings.get(key) == value for index in observation.indices
-        ):
-            features.add(setting)
+    settings = {fault.setting for fault in faults if fault.setting is not None}
+    features |= {setting for setting in settings if _has_setting(rule_input, setting)}
     indices = {fault.documents for fault in faults if fault.documents is not None}
     features |= {format_documents_condition(index) for index in indices if _may_have_documents(rule_input, index)}
     if _may_have_remote_cluster(rule_input):
@@ -297,12 +324,12 @@ def _advise_removal_from_files(rule_input: RuleInput, key: str) -> str:
     return f"remove it from {places}, recreate those nodes' containers one at a time"
 
 
-@rule(RuleStage.PLAN, kinds=UPGRADES, verified_if=has_readiness_data)
+@rule(RuleStage.PLAN, kinds=UPGRADES, verified_if=has_readiness_data, ignorable="a client that is too old")
 def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
     """No client is too old for the target version.
 
     The rule blocks OpenSearch 3 while `compatibility.override_main_response_version` is true, as a cluster setting or
-    in a node's file. Before a new major version of Elasticsearch, it warns about Beats, Logstash, Kibana and clients
+    in a node's file. Before a new major version of Elasticsearch, it blocks for Beats, Logstash, Kibana and clients
     that are two major versions older. It sees only the recent clients of the node that it queries.
     """
     readiness = rule_input.observation.readiness
@@ -333,7 +360,7 @@ def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
         if (match := _ELASTIC_PROGRAM.search(agent)) and int(match[2]) < target.version.major - 1
     )
     if old:
-        yield warns(
+        yield predicts_harm(
             reason=f"some clients are too old for Elasticsearch {target.version.major}",
             evidence=format_names(old),
             remedy=f"upgrade them to the latest {target.version.major - 1}.x release first; GET _nodes/stats/http "

@@ -71,6 +71,7 @@ class RuleInput(RuleOptions):
     `snapshot_first`: whether Shardlift takes a snapshot before the task.
     `rebuilds_first`: whether it rebuilds the indices that are too old before the task.
     `node_downtime_s`: the seconds that a node was down in the cluster's last task, or None if unknown.
+    `failed_comparisons`: the finding about each release whose comparison has failed, by its reference.
     """
 
     observation: Observation
@@ -104,6 +105,7 @@ class RuleInput(RuleOptions):
     snapshot_first: bool = False
     rebuilds_first: bool = False
     node_downtime_s: float | None = None
+    failed_comparisons: Mapping[str, Finding] = field(default_factory=dict)
 
     @property
     def offered_versions(self) -> frozenset[Version] | None:
@@ -199,6 +201,11 @@ class RuleInput(RuleOptions):
         return self.nodes_to_repair == self.nodes_to_stop
 
     @property
+    def is_needed_for_repair(self) -> bool:
+        """Whether a missing node depends on this task. Only an upgrade repairs a partially upgraded node."""
+        return bool(self.nodes_to_repair) and (self.is_only_repairing or self.kind is TaskKind.UPGRADING)
+
+    @property
     def is_repair(self) -> bool:
         """Whether `node` is already missing from the cluster, so that working on it does not reduce availability."""
         return self.node is not None and self.node.name not in self.observation.members
@@ -230,6 +237,23 @@ def blocks(
 
 predicts_failed_start = partial(blocks, prediction=Prediction.FAILED_START)
 """Like `blocks`, for a prediction that a node will not start or rejoin."""
+
+
+def predicts_harm(
+    subject: str = "",
+    *,
+    reason: str,
+    evidence: str,
+    remedy: str,
+    tag: FindingTag | None = None,
+    details: Iterable[str] = (),
+) -> Finding:
+    """Return a block for this cluster's evidence of wrong results, lost data, a failed start or lasting write failures.
+
+    It can always be ignored, and only warns if it would prevent a repair. See `RuleInput.is_needed_for_repair`.
+    """
+    finding = blocks(subject, reason=reason, evidence=evidence, remedy=remedy, prediction=Prediction.LASTING_HARM)
+    return replace(finding, tag=tag, details=tuple(details))
 
 
 def warns(

@@ -16,7 +16,7 @@ from shardlift.planning.reindex.rejected_parts import Correction, Draft, Rejecte
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.releases.removed_settings import RemovedSetting, find_removed_setting_value
 
-_REQUEST_CHARS_MAX = 20_000
+REQUEST_CHARS_MAX = 20_000
 _PUT_REQUESTS = {
     ObjectKind.COMPONENT_TEMPLATE: "PUT _component_template/{}",
     ObjectKind.INDEX_TEMPLATE: "PUT _index_template/{}",
@@ -75,7 +75,7 @@ def _advise_correction(template: TemplateDefinition, draft: Draft, parts: Sequen
     body = template.build_request_body(draft.settings, draft.mappings)
     update = request(_PUT_REQUESTS[template.kind], template.name, body=body)
     is_corrected = all(part.correction is not Correction.MANUAL for part in parts)
-    if template.is_complete and is_corrected and len(update) <= _REQUEST_CHARS_MAX:
+    if template.is_complete and is_corrected and len(update) <= REQUEST_CHARS_MAX:
         return advise("store the corrected template, also in any application that installs it: {}", update)
     edits = "; ".join(dict.fromkeys(part.advice for part in parts))
     current = request("GET " + template.kind.path, template.name)

@@ -77,8 +77,10 @@ class RestartBody(RequestBody):
         "state directory",
     )
     reboot: LenientBool = Field(default=False, description="Reboot each host while its node is stopped")
-    rehearse: LenientBool = Field(
-        default=False, description="First start a sandboxed copy of each node with its current files"
+    rehearse: LenientBool | None = Field(
+        default=None,
+        description="First start a sandboxed copy of each node with its current files, if Shardlift has host access; "
+        "by default true for a task, and false for a check",
     )
     ignore_rules: IgnoredRules = ()
 

@@ -26,7 +26,6 @@ from shardlift.model import (
     TaskKind,
     ZoneChange,
 )
-from shardlift.model.finding import NAMES_KNOWN
 from shardlift.model.requests import Intent, MigrateRequest, Move, ReplaceRequest, RestartRequest
 from shardlift.model.values import normalize_keyword, parse_comma_list
 from shardlift.model.values.names import format_name_suggestion
@@ -195,7 +194,7 @@ def _build_restart_intent(cluster: Cluster, request: RestartRequest) -> Intent:
     Only shards without replicas are moved off the nodes. Raises UsageError if the request is invalid.
     """
     validate_full_restart_options(request.policy)
-    names, errors = _select_node_names(cluster, request.by, request.value)
+    names = _select_node_names(cluster, request.by, request.value)
     if not names:
         raise UsageError(
             f"no node of cluster {cluster.name} matches {request.by} {request.value!r}",
@@ -212,22 +211,10 @@ def _build_restart_intent(cluster: Cluster, request: RestartRequest) -> Intent:
             value=request.value,
             remedy="do not select nodes, or omit --downtime",
         )
-    skipped = tuple(
-        Finding(
-            NAMES_KNOWN,
-            Severity.WARN,
-            str(error.value),
-            f"{error.message}, so the restart skips it",
-            "",
-            error.remedy or "",
-        )
-        for error in errors
-    )
     return Intent(
         TaskKind.REBOOTING,
         Strategy.IN_PLACE,
         selected_nodes=names,
-        skipped=skipped,
         policy=request.policy,
         rehearse=request.rehearse,
         ignore_rules=request.ignore_rules,
@@ -260,16 +247,16 @@ def select_nodes_by_type(cluster: Cluster, inst_type: str, field: str) -> tuple[
     return tuple(node for node in cluster.nodes if node.instance_type == inst_type)
 
 
-def _select_node_names(cluster: Cluster, by: str, value: str) -> tuple[frozenset[str], list[UsageError]]:
+def _select_node_names(cluster: Cluster, by: str, value: str) -> frozenset[str]:
     selectors = sorted({part.strip() for part in value.split(",") if part.strip()})
     if by == "role":
         return frozenset(
             node.name
             for selector in selectors
             for node in select_nodes_by_type(cluster, normalize_keyword(selector), "value")
-        ), []
-    nodes, errors = (select_nodes_by_name if by == "node" else select_nodes_by_zone)(cluster, selectors, "value")
-    return frozenset(node.name for node in nodes), errors
+        )
+    nodes = (select_nodes_by_name if by == "node" else select_nodes_by_zone)(cluster, selectors, "value")
+    return frozenset(node.name for node in nodes)
 
 
 def _get_migration_type(request: MigrateRequest, target: Sequence[str]) -> str:

@@ -54,8 +54,6 @@ class NodeMaintenance:
                 _log.warning("new_zone", cluster=cluster.name, zone=new.subject, reason=new.reason, remedy=new.remedy)
             require_not_busy(cluster)  # Check before selecting nodes, because a running task can move them.
         intent = moves.build_move_intent(cluster, request, self._get_spare_hosts(cluster))
-        for finding in intent.skipped:
-            _log.warning("unknown_name", cluster=cluster.name, reason=finding.reason, remedy=finding.remedy)
         require_not_busy(cluster)  # Check before selecting the image, because a running task can change it.
         await self._validate_host_options(cluster, intent)
         task = await self._admission.admit_task(
@@ -79,7 +77,7 @@ class NodeMaintenance:
         else:
             with self._admission.activities.record(cluster.id):
                 report = await check_with_downtime_alternative(self._backend, self._clock, cluster, image, intent)
-        return replace(report, findings=(*new_zones, *intent.skipped, *report.findings))
+        return replace(report, findings=(*new_zones, *report.findings))
 
     def _get_spare_hosts(self, cluster: Cluster) -> Mapping[str, str] | None:
         """Return the cluster's spare hosts, or None if its nodes change zones without changing hosts."""

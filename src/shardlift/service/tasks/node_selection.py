@@ -14,7 +14,7 @@ from shardlift.model import Cluster, Node
 from shardlift.model.values import normalize_keyword, strip_input
 from shardlift.model.values.names import format_name_suggestion, is_wildcard_match
 
-_SEARCHES_MAX, _ERRORS_MAX = 50, 10  # Limited because each one scans all nodes.
+_SEARCHES_MAX = 50  # Limited because each one scans all nodes.
 
 
 def resolve_node(cluster: Cluster, ref: str, field: str, error: type[ShardliftError] = NotFoundError) -> Node:
@@ -52,12 +52,10 @@ def resolve_node(cluster: Cluster, ref: str, field: str, error: type[ShardliftEr
     )
 
 
-def select_nodes_by_name(cluster: Cluster, refs: Sequence[str], field: str) -> tuple[list[Node], list[UsageError]]:
-    """Return the nodes that match `refs`, and errors for the first few entries that do not match.
+def select_nodes_by_name(cluster: Cluster, refs: Sequence[str], field: str) -> list[Node]:
+    """Return the nodes that match `refs`. Raises UsageError for the first entry that matches none.
 
-    Each entry is a wildcard pattern such as `data-*`, or a reference that `resolve_node` accepts. For backward
-    compatibility, unmatched entries are tolerated if at least one entry is an exact node name or ID. Otherwise, the
-    first one raises UsageError.
+    Each entry is a wildcard pattern such as `data-*`, or a reference that `resolve_node` accepts.
     """
     exact = {key: node for node in cluster.nodes for key in (node.id, node.name)}
     searched = {ref for ref in refs if ref not in exact and ("*" in ref or ref.isdecimal())}
@@ -65,46 +63,26 @@ def select_nodes_by_name(cluster: Cluster, refs: Sequence[str], field: str) -> t
         reason = f"specify at most {_SEARCHES_MAX} patterns and positions"
         raise UsageError(reason, field=field, value=len(searched), remedy="use node names instead")
     selected = []
-    lenient = not exact.keys().isdisjoint(refs)
-    errors: list[UsageError] = []
     for ref in refs:
-        if len(errors) >= _ERRORS_MAX and ref not in exact and ref not in searched:
-            continue
-        matches = (
-            [node for node in cluster.nodes if is_wildcard_match(node.name, strip_input(ref))]
-            if ref in searched
-            else []
-        )
-        try:
-            selected += matches or [exact.get(ref) or resolve_node(cluster, ref, field, UsageError)]
-        except UsageError as error:
-            if not lenient:
-                raise
-            errors.append(error)
-    return selected, errors
+        candidates = cluster.nodes if ref in searched else ()
+        matches = [node for node in candidates if is_wildcard_match(node.name, strip_input(ref))]
+        selected += matches or [exact.get(ref) or resolve_node(cluster, ref, field, UsageError)]
+    return selected
 
 
-def select_nodes_by_zone(cluster: Cluster, zones: Sequence[str], field: str) -> tuple[list[Node], list[UsageError]]:
-    """Return the nodes in the given zones, and errors for the first few zones that have no nodes.
-
-    If none of the zones has any nodes, the first UsageError is raised instead.
-    """
+def select_nodes_by_zone(cluster: Cluster, zones: Sequence[str], field: str) -> list[Node]:
+    """Return the nodes in the given zones. Raises UsageError for the first zone that has no nodes."""
     known = sorted({node.zone for node in cluster.nodes} - {""})
-    selected = [node for node in cluster.nodes if node.zone and node.zone in zones]
-    errors = [
-        UsageError(
-            f"no node of cluster {cluster.name} is in zone {zone!r}",
+    if (unknown := min({*zones} - {*known}, default=None)) is not None:
+        raise UsageError(
+            f"no node of cluster {cluster.name} is in zone {unknown!r}",
             field=field,
-            value=zone,
-            remedy=f"{format_name_suggestion(zone, known)}its zones are {format_names(known)}"
+            value=unknown,
+            remedy=f"{format_name_suggestion(unknown, known)}its zones are {format_names(known)}"
             if known
             else "its nodes have no zones",
         )
-        for zone in sorted({*zones} - {*known})[:_ERRORS_MAX]
-    ]
-    if errors and not selected:
-        raise errors[0]
-    return selected, errors
+    return [node for node in cluster.nodes if node.zone in zones]
 
 
 def _find_names_with_number(names: Sequence[str], number: int) -> list[str]:

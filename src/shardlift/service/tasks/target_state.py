@@ -5,7 +5,7 @@ Unattended jobs rely on the result, so an unknown state is never reported as REA
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum, auto
 
@@ -15,6 +15,7 @@ from shardlift.hosts.kinds import get_cluster_type
 from shardlift.messages.formatting import format_names
 from shardlift.messages.remedy import Remedy, advise
 from shardlift.model import Cluster, Image, ObservedNode, TaskKind, TaskStatus
+from shardlift.model.containers import advise_adoption
 from shardlift.model.job import Job, JobKind, JobStatus
 from shardlift.store.jobs import JobStore
 from shardlift.store.store import Store
@@ -146,29 +147,15 @@ class _TargetEvaluator:
                 node.image_id
             ):
                 return None
+        release = target.engine, target.version
+        if skipped := [member.name for member in members.values() if (member.engine, member.version) != release]:
+            reason = f"{cluster.name} has unmanaged nodes that do not run {target.reference}: {format_names(skipped)}"
+            remedy = advise("adopt the cluster again (`{}`), or stop those nodes", advise_adoption(cluster))
+            return self._make_refused_state(reason, remedy)
         if not problem:
-            return replace(
-                self._needed, state=TargetStatus.REACHED, reason=self._describe_skipped_nodes(members.values())
-            )
+            return replace(self._needed, state=TargetStatus.REACHED)
         reason = f"Shardlift cannot verify that all nodes of {cluster.name} run {target.reference}, because {problem}"
         return self._make_refused_state(reason, advise("run `shardlift status {}`, and fix the problem", cluster.name))
-
-    def _describe_skipped_nodes(self, members: Iterable[ObservedNode]) -> str:
-        """Return a warning about unmanaged nodes that do not run the target version, if there are any.
-
-        This assumes that all managed nodes already run the target version. Upgrades skip unmanaged nodes, with a
-        warning from the `members_known` rule.
-        """
-        cluster = self._needed.cluster
-        target = self._needed.target
-        names = [
-            member.name for member in members if (member.engine, member.version) != (target.engine, target.version)
-        ]
-        if not names:
-            return ""
-        return (
-            f"{cluster.name} has nodes that Shardlift does not manage, with a different version: {format_names(names)}"
-        )
 
     def evaluate_history(self, jobs: Sequence[Job], upgrades: Sequence[UpgradeRecord]) -> TargetState:
         """Return REFUSED if the last upgrade to this target ended early, and NEEDED otherwise.

@@ -10,7 +10,7 @@ from shardlift.admission.checks.check import (
     check_with_downtime_alternative,
     require_idle_for_check,
 )
-from shardlift.admission.checks.comparison_history import find_comparison_warnings
+from shardlift.admission.checks.comparison_history import add_failed_comparisons
 from shardlift.admission.checks.path_check import check_hops, fetch_rebuild_input
 from shardlift.admission.checks.reports import CheckReport, HopReport
 from shardlift.admission.checks.task_history import add_node_duration_estimate
@@ -46,10 +46,7 @@ class UpgradeChecker:
         if first.check.is_impossible:
             return first, *later
         hops = (await self._check_first_rebuild(upgrade, first), *later)
-        hops = await self._mark_possible_snapshots(upgrade, hops)
-        if not self._admission.backend.get_cluster_driver(upgrade.cluster).inspects:
-            return hops
-        return tuple([await self._add_comparison_warnings(upgrade.cluster, hop) for hop in hops])
+        return await self._mark_possible_snapshots(upgrade, hops)
 
     async def _mark_possible_snapshots(
         self, upgrade: ResolvedUpgrade, hops: tuple[HopReport, ...]
@@ -86,10 +83,6 @@ class UpgradeChecker:
                 refusal.findings = blocking
                 refusal.remedy = "; ".join(dict.fromkeys(finding.remedy for finding in blocking))
 
-    async def _add_comparison_warnings(self, cluster: Cluster, report: HopReport) -> HopReport:
-        warnings = await find_comparison_warnings(self._admission.store, cluster, report.hop.image)
-        return replace(report, check=report.check.add_warnings(warnings))
-
     async def _check_hops(self, upgrade: ResolvedUpgrade, *, as_path: bool) -> tuple[HopReport, ...]:
         cluster = upgrade.cluster
         request = upgrade.request
@@ -99,6 +92,7 @@ class UpgradeChecker:
         hosts = admission.backend.get_cluster_driver(cluster)
         intent = build_upgrade_intent(cluster, request, snapshot_first=request.snapshot)
         intent = await add_node_duration_estimate(admission.store, cluster, replace(intent, rehearse=False))
+        intent = await add_failed_comparisons(admission.store, cluster, hosts, intent)
         intent = replace(intent, rebuilds_first=bool(upgrade.old_indices))
         # A task that needs several hops is refused, so its rehearsal would only delay the check of the path.
         rehearses = bool(request.rehearse) and hosts.inspects and (as_path or len(upgrade.hops) == 1)
