@@ -11,6 +11,7 @@ from enum import IntEnum
 
 from shardlift.access.audit import set_audit_action
 from shardlift.access.permissions import AccessLevel, Permission, deny_by_default, needs_permission
+from shardlift.config.settings import Settings
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.messages.remedy import advise
 from shardlift.store.keys import hash_token
@@ -149,9 +150,10 @@ class SessionService:
     Only token digests are stored, so tokens cannot be recovered from the database.
     """
 
-    def __init__(self, store: SessionStore, clock: Clock) -> None:
+    def __init__(self, store: SessionStore, clock: Clock, settings: Settings) -> None:
         self._store = store
         self._clock = clock
+        self._settings = settings
 
     @needs_permission(Permission.SHARE)
     async def create_link(self, user: SessionUser, *, shared: bool = False, wall: bool = False) -> str:
@@ -169,14 +171,14 @@ class SessionService:
     @needs_permission(Permission.SIGN_IN)
     async def find_user_by_sign_in_link(self, link: str) -> SessionUser | None:
         """Return the user that a link signs in as, or None if the link is invalid."""
-        row = await self._store.find(hash_token(link), self._clock.now())
+        row = await self._find_link(hash_token(link))
         return _build_user(row) if row is not None and row.kind in _SESSION_KINDS else None
 
     @needs_permission(Permission.SIGN_IN)
     async def redeem_link(self, link: str) -> NewSession:
         """Create a session from a sign-in link. Raises NotFoundError if the link is no longer valid."""
         digest = hash_token(link)
-        row = await self._store.find(digest, self._clock.now())
+        row = await self._find_link(digest)
         is_valid = (
             row is not None and row.kind in _SESSION_KINDS and (row.kind != "link" or await self._store.remove(digest))
         )
@@ -208,6 +210,7 @@ class SessionService:
         now = self._clock.now()
         by_digest = {hash_token(token): token for token in tokens}
         rows = [row for row in await self._store.find_all(by_digest, now) if row.kind in _SESSION_KINDS.values()]
+        rows = [row for row in rows if await self._keep_if_granted(row)]
         for row in rows:
             if row.kind == "screen" and (row.until - now).total_seconds() < SHARED_LINK_TTL_S - _RENEW_INTERVAL_S:
                 await self._store.extend_expiry(row.token_sha256, now + timedelta(seconds=SHARED_LINK_TTL_S))
@@ -234,6 +237,33 @@ class SessionService:
     @needs_permission(Permission.SIGN_OUT)
     async def end_session(self, token: str) -> None:
         await self._store.remove(hash_token(token))
+
+    @needs_permission(Permission.SIGN_IN)
+    async def end_replaced_session(self, token: str) -> None:
+        """End the session of a browser that has signed in again, possibly as another user."""
+        await self._store.remove(hash_token(token))
+
+    async def _find_link(self, digest: str) -> SessionRow | None:
+        row = await self._store.find(digest, self._clock.now())
+        return row if row is not None and await self._keep_if_granted(row) else None
+
+    async def _keep_if_granted(self, row: SessionRow) -> bool:
+        """Return whether a session or link is still allowed. End it if it needs a list of viewers, and there is none.
+
+        Rows without an account are from builds in which such a viewer could also share links.
+        """
+        if (
+            row.role != Role.VIEWER
+            or row.key_sha256
+            or row.account == OWNER
+            or self._settings.get_names("oidc_viewers")
+        ):
+            return True
+        is_shared_by_operator = bool(row.account) and row.kind in _GUEST_KINDS
+        if is_shared_by_operator or not (row.account or self._settings.oidc_issuer):
+            return True
+        await self._store.remove(row.token_sha256)
+        return False
 
     async def _issue_token(self, user: SessionUser, kind: str, valid_s: float, link_sha256: str = "") -> str:
         token = secrets.token_urlsafe(32)

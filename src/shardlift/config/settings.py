@@ -127,7 +127,7 @@ class Settings(BaseSettings):
         description="comma-separated scopes; empty: `profile`, `email`, and `groups` if the provider offers it",
     )
     oidc_groups_claim: str = Field(default="groups", description="claim that lists a user's groups")
-    oidc_viewers: str = Field(default="", description="groups with read-only access; empty: every authenticated user")
+    oidc_viewers: str = Field(default="", description="groups with read-only access; `*`: every authenticated user")
     oidc_operators: str = Field(default="", description="comma-separated groups whose members can upgrade clusters")
     oidc_administrators: str = Field(default="", description="groups whose members are administrators")
     port: int = Field(default=8450, ge=0, le=65535, description="port that `serve` listens on, 0 for any free one")

@@ -128,6 +128,7 @@ class ClusterContext:
     `with_node_address`: returns the cluster with the named node at the given address, on either its new or its old
     host.
     `get_image`: returns the release with the given image ID.
+    `read_host_command`: returns a policy's host command with its secret arguments.
     """
 
     journal: Journal
@@ -140,6 +141,7 @@ class ClusterContext:
     clock: Clock
     with_node_address: Callable[[Cluster, str, str, NewHost | None], Cluster]
     get_image: Callable[[str], Image]
+    read_host_command: Callable[[Policy], Awaitable[tuple[str, ...]]]
     claim: ClusterClaim
     snapshots: RequestedSnapshots
 
@@ -193,6 +195,7 @@ class StepContext:
     relocate: Callable[[str], Awaitable[None]]
     wait_for_access: Callable[[], Awaitable[None]]
     record_join: Callable[[], None]
+    read_host_command: Callable[[Policy], Awaitable[tuple[str, ...]]]
     snapshots: RequestedSnapshots
     policy: Policy = field(default_factory=Policy)
     also_down: frozenset[str] = frozenset()

@@ -233,6 +233,7 @@ class TaskRun:
             relocate=partial(self.record_node_address, plan),
             wait_for_access=self.access_wait.wait,
             record_join=partial(self.access_wait.record_join, plan),
+            read_host_command=context.read_host_command,
             snapshots=context.snapshots,
             policy=self.task.policy,
             also_down=self._also_down[plan.name],

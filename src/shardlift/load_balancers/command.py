@@ -13,6 +13,7 @@ from shardlift.lease_gate import limit_pause
 from shardlift.load_balancers.protocol import WriteOnlyLoadBalancer
 from shardlift.messages.remedy import advise
 from shardlift.model import Node, TrafficAction, fill_placeholders, get_placeholder_values
+from shardlift.model.secret_arguments import mask_arguments
 from shardlift.processes.subprocesses import DEFAULT_UMASK, format_output_suffix, get_child_environment
 from shardlift.timing.deadlines import active_timeout
 
@@ -65,7 +66,7 @@ class CommandHook(WriteOnlyLoadBalancer):
             code = None
         finally:
             await _kill_process_group(process)
-        output = format_output_suffix(tail.decode("utf-8", "replace"))
+        output = format_output_suffix(mask_arguments(tail.decode("utf-8", "replace"), self._argv))
         if code is None:
             raise HookError(
                 f"the traffic hook {argv[0]} did not {action} {node.name} within {self._timeout_s:g} s{output}",

@@ -9,6 +9,7 @@ from enum import StrEnum
 from urllib.parse import urlsplit
 
 from shardlift.model.cluster import InstanceType, Node
+from shardlift.model.secret_arguments import hide_arguments
 from shardlift.model.values import Choice
 
 PLACEHOLDERS = ("node", "address", "port", "action")
@@ -47,7 +48,7 @@ class TrafficHook:
 
     `timeout_s` applies to one hook call, and `in_flight_timeout_s` to the wait for the node's in-flight requests. A
     command uses `argv`; HTTP uses `url`, `method` and `headers`; HAProxy uses `socket` (an absolute path, or HOST:PORT)
-    and `backends`. The URL and headers may contain secrets, so `repr` and `to_redacted_dict` omit them.
+    and `backends`. The arguments, URL and headers may contain secrets, so `repr` and `to_redacted_dict` omit them.
     """
 
     kind: HookKind
@@ -55,7 +56,7 @@ class TrafficHook:
     timeout_s: float = 10.0
     in_flight_timeout_s: float = 60.0
     leftovers: Leftovers = Leftovers.FAIL
-    argv: tuple[str, ...] = ()
+    argv: tuple[str, ...] = field(default=(), repr=False)
     url: str = field(default="", repr=False)
     method: str = "POST"
     headers: tuple[tuple[str, str], ...] = field(default=(), repr=False)
@@ -70,16 +71,16 @@ class TrafficHook:
     def target(self) -> str:
         """The hook's command, URL or socket for display, without secrets."""
         if self.kind is HookKind.COMMAND:
-            return " ".join(self.argv)
+            return " ".join(hide_arguments(self.argv))
         if self.kind is HookKind.HAPROXY:
             return f"{self.socket}, backend {', '.join(self.backends)}"
         parts = urlsplit(self.url)
         return f"{self.method} {parts.scheme}://{parts.netloc.rpartition('@')[2].lower()}/..."
 
     def to_redacted_dict(self) -> dict[str, object]:
-        """Serialize the hook without secrets, keeping only the URL's host and port and the header names."""
+        """Serialize the hook without secrets, keeping only the program, or the host, port and header names."""
         details: dict[HookKind, dict[str, object]] = {
-            HookKind.COMMAND: {"command": list(self.argv)},
+            HookKind.COMMAND: {"command": list(hide_arguments(self.argv))},
             HookKind.HTTP: {"url": self.target, "headers": [name for name, _ in self.headers]},
             HookKind.HAPROXY: {"socket": self.socket, "backends": list(self.backends)},
         }

@@ -114,6 +114,7 @@ class Policy:
     `windows`: the maintenance windows. If empty, work on a node can start at any time.
     `by_hand`: whether an operator performs the host operations, while Shardlift performs all other steps.
     `host_command`: a command that performs the host operations in place of the operator.
+    `host_command_id`: the ID of that command in `HostCommandStore`, if its arguments are hidden here.
     `script`: a file on the Shardlift server that each host runs while its node is down for a restart.
     `reboot`: whether each host reboots while its node is down, after running any script.
     `downtime`: whether all nodes stop together. Such a task has no canary.
@@ -127,6 +128,7 @@ class Policy:
     script: str = ""
     reboot: bool = False
     downtime: bool = False
+    host_command_id: str = ""
 
     @property
     def is_operator_managed(self) -> bool:

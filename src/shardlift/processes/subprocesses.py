@@ -20,6 +20,7 @@ from typing import BinaryIO
 
 from shardlift.messages.destructive_advice import add_warnings
 from shardlift.messages.quoting import to_printable
+from shardlift.model.secret_arguments import mask_arguments
 
 _TAIL_BYTES = 2000
 _MAX_SHOWN_CHARS = 300
@@ -61,7 +62,7 @@ async def run_program(
     """Run a program to completion. Raises OSError if it cannot be started.
 
     After `timeout_s`, the program and all its children are terminated. If this call is canceled, the program keeps
-    running.
+    running. Its arguments are masked in the returned output.
     """
     start_s = time.monotonic()
     with output.open("ab") as file:
@@ -77,7 +78,7 @@ async def run_program(
         if code is None:
             await _kill_process_group(process)
         fcntl.flock(file, fcntl.LOCK_UN)  # a service that the program has started may have inherited the lock
-    return ProgramResult(code, _read_tail(output), time.monotonic() - start_s)
+    return ProgramResult(code, _read_tail(output, argv), time.monotonic() - start_s)
 
 
 async def _acquire_lock(file: BinaryIO, deadline_s: float) -> bool:
@@ -134,11 +135,11 @@ async def _kill_process_group(process: subprocess.Popen[bytes]) -> None:
         await _wait_for_exit(process, time.monotonic() + _TERM_S)
 
 
-def _read_tail(output: Path) -> str:
+def _read_tail(output: Path, argv: Sequence[str]) -> str:
     with output.open("rb") as file:
-        file.seek(max(0, file.seek(0, os.SEEK_END) - _TAIL_BYTES))
+        file.seek(max(0, file.seek(0, os.SEEK_END) - 2 * _TAIL_BYTES))  # more, so that the cut splits no secret
         text = file.read().decode("utf-8", "replace")
-    return flatten_output(text)
+    return flatten_output(mask_arguments(text, argv)[-_TAIL_BYTES:])
 
 
 def flatten_output(text: str) -> str:

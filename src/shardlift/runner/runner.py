@@ -35,6 +35,7 @@ from shardlift.snapshots.starter import SnapshotStarter
 from shardlift.store.database import DatabaseStalledError, StoreError
 from shardlift.store.encryption import Encryption, EncryptionError
 from shardlift.store.hooks import HookStore
+from shardlift.store.host_commands import HostCommandStore
 from shardlift.store.journal import Journal
 from shardlift.store.leases import LateRenewalError, Lease, Leases, PendingWork
 from shardlift.store.rollback_journal import RollbackJournal
@@ -96,6 +97,7 @@ class Runner:
         self._unreachable = UnreachableClusters(self.clock)
         database, encryption = self.store.database, Encryption(self.settings.master_key_path)
         self._hooks = HookStore(database, encryption)
+        self._host_commands = HostCommandStore(database, encryption)
         self._snapshot_starter = SnapshotStarter(
             SnapshotStore(database), SnapshotObjectStore(database, encryption), self.store, self.backend, self.clock
         )
@@ -342,6 +344,7 @@ class Runner:
             clock=self.backend.get_clock(cluster, self.clock),
             with_node_address=self.backend.replace_node_address,
             get_image=partial(self.backend.get_target_image, cluster),
+            read_host_command=self._host_commands.read,
             claim=self._create_claim(cluster),
             snapshots=CanarySnapshotTaker(self._snapshot_starter, journal.lease, cluster, engine),
         )

@@ -228,6 +228,16 @@ class Service(Subsystems):
         set_audit_action("cluster.hook", project_id=cluster.project_id, cluster_id=cluster.id, subject=cluster.name)
         return await self._hooks.set(cluster, hook)
 
+    @needs_permission(Permission.NAME_PROGRAMS)
+    async def read_hook_command(self, cluster: Cluster) -> tuple[str, ...]:
+        """Return the cluster's command hook with its secret arguments. Raises EncryptionError."""
+        return await self._hooks.read_command(cluster)
+
+    @needs_permission(Permission.NAME_PROGRAMS)
+    async def read_host_command(self, task: Task) -> tuple[str, ...]:
+        """Return the task's host command with its secret arguments. Raises EncryptionError."""
+        return await self.host_commands.read(task.policy)
+
     @needs_permission(Permission.READ)
     async def fetch_node_states(self, cluster: Cluster, spares: Sequence[Node] = ()) -> dict[str, NodeState]:
         """Return the process ID and reported version of each node, including `spares`, by node name."""

@@ -49,6 +49,7 @@ async def open_service(
         service = Service(database, backend, settings, clock or SystemClock(), owner)
         if had_project and not await service.list_projects():
             raise make_missing_database_error(settings.database_path, had_project, shared=database.shared)
+        await service.host_commands.encrypt_migrated()
         try:
             yield service
         finally:

@@ -33,6 +33,7 @@ from shardlift.store.audit import AuditStore
 from shardlift.store.database import Database
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import HookStore
+from shardlift.store.host_commands import HostCommandStore
 from shardlift.store.jobs import JobStore
 from shardlift.store.keys import KeyStore
 from shardlift.store.leases import Leases
@@ -101,7 +102,7 @@ class Subsystems:
             self.store, clock, settings.project_clusters_max, backend.get_image, self._create_claim
         )
         self.task_changes = TaskChangeFeed(database, self.store, clock, self._add_queue_position)
-        self.sessions = SessionService(SessionStore(database), clock)
+        self.sessions = SessionService(SessionStore(database), clock, settings)
         self.monitor = Monitor(backend, clock)
         self.memberships = MembershipCache(backend, clock)
         self.runner_detector = RunnerDetector()
@@ -109,6 +110,7 @@ class Subsystems:
         self.adoption = Adoption(self.store, backend, self._encryption, clock, settings, hold_lease=self.leases.hold)
         self._objects = SnapshotObjectStore(database, self._encryption)
         self._jobs = JobStore(database)
+        self.host_commands = HostCommandStore(database, self._encryption)
         self.upgrade_paths = UpgradePaths(self.store, self._jobs, clock, self._abort_task, self._clean_up_hosts)
 
     @needs_permission(Permission.INTERNAL)
@@ -198,7 +200,7 @@ class Subsystems:
     def upgrades(self) -> Upgrades:
         from shardlift.service.tasks.upgrades import Upgrades
 
-        return Upgrades(self.admission, self.node_versions, self._checker, self._jobs, self.audit)
+        return Upgrades(self.admission, self.node_versions, self._checker, self._jobs, self.audit, self.host_commands)
 
     @cached_property
     def spare_hosts(self) -> SpareHosts:
@@ -211,7 +213,14 @@ class Subsystems:
         from shardlift.service.tasks.node_maintenance import NodeMaintenance
 
         return NodeMaintenance(
-            self.store, self.backend, self.settings, self.clock, self.node_versions, self.spare_hosts, self.admission
+            self.store,
+            self.backend,
+            self.settings,
+            self.clock,
+            self.node_versions,
+            self.spare_hosts,
+            self.admission,
+            self.host_commands,
         )
 
     @cached_property

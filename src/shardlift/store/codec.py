@@ -202,15 +202,17 @@ def decode_rebuild(data: Mapping[str, Any]) -> Rebuild:
 
 
 def encode_policy(policy: Policy) -> dict[str, object]:
-    return {
-        **_get_adapter(Policy).dump_python(policy, mode="json"),
-        "windows": [str(window) for window in policy.windows],
-    }
+    document: dict[str, object] = _get_adapter(Policy).dump_python(policy, mode="json")
+    if policy.host_command_id:  # as one word, so that an older process cannot run the program with wrong arguments
+        document["host_command"] = [" ".join(policy.host_command)]
+    return document | {"windows": [str(window) for window in policy.windows]}
 
 
 def decode_policy(data: Mapping[str, Any]) -> Policy:
     windows = tuple(Window.parse(text) for text in data.get("windows", ()))
     policy: Policy = _get_adapter(Policy).validate_python({**data, "windows": windows})
+    if policy.host_command_id:
+        return replace(policy, host_command=tuple(policy.host_command[0].rsplit(" ", 1)))
     return policy
 
 

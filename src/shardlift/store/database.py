@@ -96,7 +96,7 @@ class Database(ABC):
         return None
 
     @abstractmethod
-    async def purge(self) -> None:
+    async def purge(self, *, keep_backups: bool = False) -> None:
         """Rewrite the database files so that free pages no longer contain deleted or overwritten data."""
 
     async def shrink(self) -> None:

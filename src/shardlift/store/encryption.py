@@ -30,7 +30,7 @@ from shardlift.config.text_files import decode_text
 from shardlift.errors import BusyError, ShardliftError, UsageError
 from shardlift.messages.quoting import command
 from shardlift.messages.remedy import advise
-from shardlift.store.tables import access_key, cluster
+from shardlift.store.tables import access_key, cluster, host_command
 
 _PREFIX = "v1."
 _KEY_BYTES = 32
@@ -228,7 +228,13 @@ def _compute_key_id(key: bytes) -> str:
     return hashlib.sha256(b"shardlift master key id\0" + key).hexdigest()[:16]
 
 
-_ENCRYPTED = (access_key.c.secret, access_key.c.previous_secret, cluster.c.traffic_hook_sealed, cluster.c.access)
+_ENCRYPTED = (
+    access_key.c.secret,
+    access_key.c.previous_secret,
+    cluster.c.traffic_hook_sealed,
+    cluster.c.access,
+    host_command.c.argv,
+)
 
 
 def load_used_key_ids(connection: Connection) -> frozenset[str]:

@@ -26,6 +26,7 @@ from shardlift.store.codec import from_row
 from shardlift.store.database import Database, fetch_rows, fetch_value, write_rows
 from shardlift.store.encryption import Encryption, load_used_key_ids
 from shardlift.store.hooks import reencrypt_clusters
+from shardlift.store.host_commands import reencrypt_host_commands
 from shardlift.store.saved_indices import reencrypt_saved_indices
 from shardlift.store.snapshot_objects import reencrypt_snapshot_objects
 from shardlift.store.store import insert_project
@@ -119,6 +120,7 @@ class KeyStore:
                     .values(secret=self._encrypt_secret(row.ak, key.sk, viewer=row.viewer), previous_secret=previous)
                 )
             await reencrypt_clusters(connection, self.encryption)
+            await reencrypt_host_commands(connection, self.encryption)
             await reencrypt_snapshot_objects(connection, self.encryption)
             await reencrypt_saved_indices(connection, self.encryption)
         return len(rows)

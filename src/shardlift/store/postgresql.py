@@ -239,14 +239,16 @@ class PostgresqlDatabase(Database):
         async with self.read() as connection:
             return list((await connection.execute(text(statement), dict(values))).all())
 
-    async def purge(self) -> None:
+    async def purge(self, *, keep_backups: bool = False) -> None:
         """Rewrite the tables that hold encrypted data.
 
         PostgreSQL's WAL and backups still retain old data.
         """
+        del keep_backups
         with _StoreErrors():
             async with await open_connection(self._url, autocommit=True) as connection:
                 await connection.execute("VACUUM FULL access_key")
+                await connection.execute("VACUUM FULL host_command")
                 await connection.execute("VACUUM FULL cluster")
                 await connection.execute("VACUUM FULL snapshot_objects")
                 await connection.execute("VACUUM FULL saved_index")

@@ -99,14 +99,15 @@ class SqliteDatabase(Database):
             return self._sync_reader.execute(statement, values).fetchall()
         return None
 
-    async def purge(self) -> None:
+    async def purge(self, *, keep_backups: bool = False) -> None:
         """Vacuum the database and its WAL, and delete the pre-migration backups.
 
         Raises StoreError if the database is in use.
         """
         with _StoreErrors(self._path):
             await asyncio.to_thread(_vacuum_database, self._path)
-        await asyncio.to_thread(delete_migration_backups, self._path)
+        if not keep_backups:
+            await asyncio.to_thread(delete_migration_backups, self._path)
 
     async def shrink(self) -> None:
         ((free, pages),) = await self.lookup("SELECT * FROM pragma_freelist_count, pragma_page_count", {})

@@ -264,6 +264,15 @@ saved_index = Table(
     Column("encrypted", Text, nullable=False),
 )
 
+# The encrypted words of a host command, as JSON. Tasks and jobs refer to it in `Policy.host_command_id`.
+host_command = Table(
+    "host_command",
+    metadata,
+    Column("id", String(32), primary_key=True),
+    Column("cluster_id", ForeignKey("cluster.id", ondelete="CASCADE"), nullable=False, index=True),
+    Column("argv", Text, nullable=False),
+)
+
 node = Table(
     "node",
     metadata,

@@ -45,7 +45,6 @@ from shardlift.model.wait import CANARY_INCIDENTS, CanaryProblem
 from shardlift.service.home.profile import read_credentials
 from shardlift.service.service import Service
 from shardlift.store.encryption import Encryption
-from shardlift.store.hooks import HookStore
 from shardlift.store.jobs import JobStore
 from shardlift.store.pending_changes import PendingChanges
 from shardlift.store.saved_indices import SavedIndexJournal
@@ -490,9 +489,18 @@ async def test_read_only_key_stays_read_only(commit: str, fast_home: Path) -> No
 async def test_hook_and_host_command_keep_their_arguments(commit: str, fast_home: Path) -> None:
     async with open_recorded_state_dir(commit, fast_home) as service:
         cluster = await service.load_cluster("secret-commands")
-        hook = await HookStore(service.store.database, Encryption(service.settings.master_key_path)).read(cluster.id)
-        task = await _get_latest_task(service, "secret-commands")
+        hook = await service.read_hook_command(cluster)
+        command = await service.read_host_command(await _get_latest_task(service, "secret-commands"))
         (job,) = await JobStore(service.store.database).list_running(cluster.id)
-    assert hook.argv == ("/bin/echo", "-u", "admin:hook-password", "{action}", "{node}")
-    assert task.policy.host_command[-1] == "ansible_become_password=command-password"
-    assert job.request.policy.host_command == task.policy.host_command
+        next_command = await service.host_commands.read(job.request.policy)
+    assert hook == ("/bin/echo", "-u", "admin:hook-password", "{action}", "{node}")
+    assert command[-1] == "ansible_become_password=command-password"
+    assert next_command == command
+
+
+@pytest.mark.parametrize("commit", WITH_COMMANDS)
+async def test_migration_leaves_no_arguments_in_the_database(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        path = service.settings.database_path
+        stored = b"".join(file.read_bytes() for file in (path, Path(f"{path}-wal")) if file.exists())
+    assert [word for word in (b"hook-password", b"command-password") if word in stored] == []

@@ -146,14 +146,14 @@ async def test_oidc_scopes_setting_overrides_requested_scopes(fast_home: Path, p
     provider.granted = ("openid", "profile", "email")
     async with open_browser(fast_home, provider.url) as browser:
         assert "SHARDLIFT_OIDC_SCOPES" in (await browser.get(await fetch_callback_url(browser))).text
-    async with open_browser(fast_home, provider.url, oidc_scopes="profile,email") as browser:
+    async with open_browser(fast_home, provider.url, oidc_scopes="profile,email", oidc_viewers="*") as browser:
         assert await sign_in_with_provider(browser) == "ann, viewer"
 
 
 async def test_groups_fall_back_to_userinfo_endpoint(fast_home: Path, provider: FakeOidcProvider) -> None:
     """Okta omits groups from the ID token when it also issues an access token."""
     provider.claims, users = {}, []
-    async with open_browser(fast_home, provider.url, oidc_operators="sre") as browser:
+    async with open_browser(fast_home, provider.url, oidc_operators="sre", oidc_viewers="*") as browser:
         for userinfo in ({"sub": "1", "groups": ["sre"]}, {"sub": "another", "groups": ["sre"]}, None):
             provider.userinfo = userinfo
             users.append(await sign_in_with_provider(browser))
@@ -173,6 +173,24 @@ async def test_oidc_viewers_setting_restricts_access(fast_home: Path, provider: 
         refused = await browser.get(await fetch_callback_url(browser))
     assert users == ["ann, viewer", "ann, operator", None, None, None]
     assert (refused.status_code, "SHARDLIFT_OIDC_VIEWERS" in refused.text) == (403, True)
+
+
+async def test_empty_list_of_viewers_means_nobody(fast_home: Path, provider: FakeOidcProvider) -> None:
+    async with open_browser(fast_home, provider.url, oidc_operators="dba") as browser:
+        assert await sign_in_with_provider(browser) is None
+
+
+@pytest.mark.parametrize(
+    ("settings", "user"), [({"oidc_viewers": "*"}, None), ({"oidc_operators": "sre"}, "ann, operator")]
+)
+async def test_only_viewers_are_signed_out_when_their_list_is_empty(
+    fast_home: Path, provider: FakeOidcProvider, settings: dict[str, str], user: str | None
+) -> None:
+    async with open_browser(fast_home, provider.url, **settings) as earlier:
+        assert await sign_in_with_provider(earlier) is not None
+    async with open_browser(fast_home, provider.url, oidc_operators="sre") as browser:
+        browser.cookies = earlier.cookies
+        assert await browser.fetch_current_user() == user
 
 
 async def test_invalid_issuer_error_mentions_setting(fast_home: Path, provider: FakeOidcProvider) -> None:

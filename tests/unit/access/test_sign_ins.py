@@ -204,3 +204,12 @@ async def test_replacing_another_users_session_requires_confirmation(api: ApiCli
     assert await owner_browser.fetch_current_user() == "root, owner", (
         "`shardlift open` on the server needs no confirmation"
     )
+
+
+async def test_switching_user_ends_the_previous_session(api: ApiClient, key: Credentials) -> None:
+    browser = await sign_in_as_owner(api)
+    copy = Browser(api)
+    copy.cookies.update(browser.cookies)
+    assert await copy.fetch_current_user() == "root, owner"
+    await browser.submit_form(await create_sign_in_link(api, key.token))
+    assert await copy.fetch_current_user() is None

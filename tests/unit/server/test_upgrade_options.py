@@ -107,7 +107,7 @@ OPTIONS = {name: make_flag(name) for name in RULE_FLAGS} | {
 async def test_option_table_covers_every_request_field() -> None:
     declared = {option.name for kind in (UpgradeRequest, Policy) for option in fields(kind)}
     internal, restart_only = (
-        {"cluster_id", "image", "policy", "needs_batches", "accepted_findings"},
+        {"cluster_id", "image", "policy", "needs_batches", "accepted_findings", "host_command_id"},
         {"script", "reboot"},
     )
     assert declared - internal - restart_only == OPTIONS.keys()

@@ -23,6 +23,7 @@ from shardlift.model.observation import Members
 from shardlift.model.sub_step import STOPPING
 from shardlift.planning.rejection import is_bootstrap_impossible
 from shardlift.processes.subprocesses import format_output_suffix, run_program
+from shardlift.store.encryption import EncryptionError
 
 # Progress keys while the script runs: the state directory ID of the server that runs it, and its deadline. If that
 # server is lost, the script keeps running, and only a server with the same state directory can see it exit.
@@ -117,7 +118,10 @@ async def _fetch_members(ctx: StepContext) -> Members | None:
 
 async def _run_host_command(ctx: StepContext, action: str) -> dict[str, object]:
     """Run the host command for this node, and return its exit code, duration and output. Raises StepFailedError."""
-    command = ctx.policy.host_command
+    try:
+        command = await ctx.read_host_command(ctx.policy)
+    except EncryptionError as error:
+        raise StepFailedError(error.message, remedy=error.remedy or "") from None
     state_dir_id = load_state_dir_id(ctx.settings.home)
     if ctx.host_command_progress.get(_STATE_DIR_KEY, state_dir_id) != state_dir_id:
         await _wait_for_orphaned_command(ctx)

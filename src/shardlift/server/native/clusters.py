@@ -24,6 +24,7 @@ from shardlift.model.values.numbers import parse_duration, parse_size
 from shardlift.server.bodies import parse_native_body
 from shardlift.server.docs import build_body_spec
 from shardlift.server.native.access import CallerDep, ClusterDep, resolve_target_project
+from shardlift.server.native.arguments import reveal_hook_command
 from shardlift.server.native.operations import OperationDocument
 from shardlift.server.native.schemas.base import Document, ImageRef, RequestBody, make_nested_field
 from shardlift.server.native.schemas.clusters import TrafficHookDocument
@@ -139,7 +140,9 @@ async def set_hook(caller: ClusterDep) -> HookAnswer:
     body = parse_native_body(HookBody, caller.body)
     values = body.model_dump(exclude={"command"}) | {"headers": tuple(_parse_header(header) for header in body.headers)}
     hook = TrafficHook(argv=body.command, **values)
-    return HookAnswer.model_validate(await caller.service.set_hook(caller.cluster.id, hook))
+    answer = HookAnswer.model_validate(await caller.service.set_hook(caller.cluster.id, hook))
+    await reveal_hook_command(caller.service, caller.cluster, answer.traffic_hook)
+    return answer
 
 
 @router.delete("/{cluster}/hook", summary="Removes the traffic hook of a cluster")

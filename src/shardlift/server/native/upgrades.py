@@ -14,6 +14,7 @@ from shardlift.server.auth.callers import ClusterCaller
 from shardlift.server.bodies import parse_native_body
 from shardlift.server.docs import build_body_spec
 from shardlift.server.native.access import CheckClusterDep, ClusterDep
+from shardlift.server.native.arguments import reveal_host_command
 from shardlift.server.native.check_summaries import attach_summary, summarize_refusal
 from shardlift.server.native.policies import apply_request_policy
 from shardlift.server.native.schemas.base import Document, ImageRef, Text, make_nested_field
@@ -97,7 +98,7 @@ async def upgrade(caller: ClusterDep) -> StartedTaskDocument:
     assert started.task is not None, "only a group upgrade has no task"
     document = StartedTaskDocument.from_task(started.task, caller.clock.now())
     document.snapshot_warnings = list_snapshot_warnings(started.checks, snapshot=body.snapshot)
-    return body.add_ignored_fields(document)
+    return await reveal_host_command(caller.service, started.task, document)
 
 
 @router.get("/upgrade", summary="Whether the upgrade to a target is needed")

@@ -16,7 +16,7 @@ from shardlift.access.sessions import Role, SessionUser
 from shardlift.config.settings import Settings
 from shardlift.config.text_files import parse_secret, read_file_or_stdin
 from shardlift.errors import ShardliftError, UsageError
-from shardlift.server.web.visitors import ForbiddenError, get_app_service, set_session_cookie
+from shardlift.server.web.visitors import ForbiddenError, get_app_service, switch_session
 from shardlift.tls.contexts import create_client_tls_context
 
 if TYPE_CHECKING:
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 _COOKIE = "shardlift-provider"
 _PATH = "/sign-in"
 _COOKIE_TTL_S = 600
+_EVERYBODY = "*"
 _SCOPES = "openid profile email"
 
 _log = structlog.get_logger(__name__)
@@ -76,7 +77,9 @@ async def complete_sign_in(request: Request) -> Response:
     if service.settings.oidc_groups_claim not in claims:
         claims = {**await _fetch_userinfo(provider, tokens), **claims}
     response = RedirectResponse("/", 303)
-    set_session_cookie(request, response, await service.sessions.create_session(_build_user(claims, service.settings)))
+    await switch_session(
+        request, response, await service.sessions.create_session(_build_user(claims, service.settings))
+    )
     response.delete_cookie(_COOKIE, path=_PATH)
     return response
 
@@ -110,7 +113,7 @@ def _build_user(claims: Mapping[str, Any], settings: Settings) -> SessionUser:
         role = Role.ADMINISTRATOR
     elif groups & settings.get_names("oidc_operators"):
         role = Role.OPERATOR
-    elif viewers and not groups & viewers:
+    elif not (_EVERYBODY in viewers or groups & viewers):
         raise ForbiddenError(
             f"{name} is not in any group with access, according to the provider's claim {settings.oidc_groups_claim!r}",
             remedy="ask an administrator to add you to a group in SHARDLIFT_OIDC_VIEWERS",

@@ -107,11 +107,13 @@ def get_cookie_name(request: Request) -> str:
     return f"shardlift-{request.url.port or request.url.scheme}"
 
 
-def set_session_cookie(request: Request, response: Response, token: str, *, persistent: bool = False) -> None:
-    """Set the session cookie.
+async def switch_session(request: Request, response: Response, token: str, *, persistent: bool = False) -> None:
+    """Set the session cookie, and end the session that it replaces.
 
     If `persistent` is true, the cookie is kept for a year. Otherwise, it expires when the browser closes.
     """
+    if previous := request.cookies.get(get_cookie_name(request)):
+        await get_app_service(request).sessions.end_replaced_session(previous)
     secure = request.url.scheme == "https"
     age_s = _YEAR_S if persistent else None
     response.set_cookie(get_cookie_name(request), token, age_s, httponly=True, samesite="lax", secure=secure, path="/")

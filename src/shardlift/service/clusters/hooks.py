@@ -64,6 +64,11 @@ class HookService:
         out = await self._hooks.write(cluster.id, hook)
         return HookUpdate(await self._store.load_cluster(cluster.id), out, tried)
 
+    async def read_command(self, cluster: Cluster) -> tuple[str, ...]:
+        """Return the words of the cluster's command hook. Raises EncryptionError."""
+        hook = await self._hooks.read(cluster.id)
+        return () if hook is None else hook.argv
+
     async def _probe_load_balancer(self, cluster: Cluster, hook: TrafficHook) -> bool:
         """Query the load balancer for every node. Return False if this type of hook does not support queries."""
         nodes = [node for node in cluster.nodes if hook.is_enabled_for(node)]

@@ -26,6 +26,7 @@ from shardlift.service.clusters.spare_hosts import SpareHosts
 from shardlift.service.tasks import moves
 from shardlift.service.tasks.upgrade_types import validate_host_options
 from shardlift.store.cluster_status import require_not_busy
+from shardlift.store.host_commands import HostCommandStore
 from shardlift.store.store import Store
 from shardlift.timing.clock import Clock
 
@@ -43,6 +44,7 @@ class NodeMaintenance:
     _node_versions: NodeVersionTracker
     _spare_hosts: SpareHosts
     _admission: Admission
+    _host_commands: HostCommandStore
 
     async def start(self, cluster: Cluster, request: Move, deadline: RequestDeadline | None) -> Task:
         set_audit_action(moves.ACTIONS[type(request)], project_id=cluster.project_id, cluster_id=cluster.id)
@@ -56,6 +58,7 @@ class NodeMaintenance:
         intent = moves.build_move_intent(cluster, request, self._get_spare_hosts(cluster))
         require_not_busy(cluster)  # Check before selecting the image, because a running task can change it.
         await self._validate_host_options(cluster, intent)
+        intent = replace(intent, policy=await self._host_commands.seal(cluster.id, intent.policy))
         task = await self._admission.admit_task(
             cluster, self._get_current_image(cluster, intent), intent, deadline=deadline
         )

@@ -35,6 +35,7 @@ from shardlift.service.tasks.upgrade_checks import UpgradeChecker
 from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade, add_old_indices, resolve_images, validate_group
 from shardlift.service.tasks.upgrade_types import require_host_access, validate_host_options
 from shardlift.store.cluster_status import require_not_busy
+from shardlift.store.host_commands import HostCommandStore
 from shardlift.store.jobs import JobStore, make_job_conflict_error
 
 _CONCURRENT_CHECKS = 4
@@ -64,6 +65,7 @@ class Upgrades:
     _checker: UpgradeChecker
     _jobs: JobStore
     _audit: AuditLog
+    _host_commands: HostCommandStore
 
     @needs_permission(Permission.CHECK)
     async def resolve(self, request: UpgradeRequest, project_id: str | None = None) -> ResolvedUpgrade:
@@ -74,11 +76,13 @@ class Upgrades:
         """Authorize, validate and resolve an upgrade request.
 
         The node versions are refreshed, because operators can upgrade nodes without Shardlift. If `store` is true, the
-        refreshed versions are also saved.
+        refreshed versions are also saved, and so is the host command.
         """
         authorize_policy(request.policy)
         authorize_ignored_rules(request.ignore_rules)
         validate_full_restart_options(request.policy, request.strategy, request.batch_size)
+        if store:
+            request = replace(request, policy=await self._host_commands.seal(cluster.id, request.policy))
         backend = self._admission.backend
         cluster = await self._node_versions.refresh_versions(cluster, save=store)
         return await add_old_indices(backend, resolve_images(backend, cluster, request))

@@ -42,7 +42,10 @@ class TrafficHookDocument(Document):
     """A traffic hook, without its secrets."""
 
     kind: Literal["command", "http", "haproxy"] = Field(description="Type of hook")
-    command: list[str] | None = Field(default=None, description="Program and arguments, for command")
+    command: list[str] | None = Field(
+        default=None,
+        description="Program, for command. Its arguments are `***`, except when the owner sets it or shows one cluster",
+    )
     url: str | None = Field(default=None, description="Method, scheme, host and port, for http")
     headers: list[str] | None = Field(default=None, description="Names of headers, for http")
     socket: str | None = Field(default=None, description="Runtime socket, for haproxy")

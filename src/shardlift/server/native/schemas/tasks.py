@@ -78,7 +78,10 @@ class PolicyDocument(Document):
     )
     windows: list[Text] = Field(description="When Shardlift may start on a node; empty for any time")
     by_hand: bool = Field(description="Whether an operator does the work on the hosts")
-    host_command: list[str] = Field(description="Script and arguments that do the work on the hosts; empty for none")
+    host_command: list[str] = Field(
+        description="Script that does the work on the hosts; empty for none. Its arguments are `***`, except when the "
+        "owner starts, shows or lists tasks"
+    )
     script: str = Field(default="", description="Script that each host runs while its node is stopped; empty for none")
     reboot: bool = Field(default=False, description="Whether each host reboots while its node is stopped")
     downtime: bool = Field(default=False, description="Whether all nodes stop together")

@@ -25,7 +25,7 @@ from shardlift.server.web.visitors import (
     read_form,
     require_allowed_host,
     sanitize_redirect_path,
-    set_session_cookie,
+    switch_session,
 )
 from shardlift.summary.data import SummaryState
 
@@ -127,7 +127,7 @@ async def sign_in(request: Request) -> Response:
             f"/enter/{await service.sessions.create_link(user)}?{urlencode({'next': next_url})}", 303
         )
     response = RedirectResponse(next_url, 303)
-    set_session_cookie(request, response, await service.sessions.create_session(user))
+    await switch_session(request, response, await service.sessions.create_session(user))
     return response
 
 
@@ -181,7 +181,7 @@ async def change_person(visit: VisitorDep, link: str, next: str = "/") -> Respon
 async def _sign_in_with_link(request: Request, link: str, next_url: str) -> Response:
     response = RedirectResponse(sanitize_redirect_path(next_url), 303)
     session = await get_app_service(request).sessions.redeem_link(link)
-    set_session_cookie(request, response, session.token, persistent=session.is_persistent)
+    await switch_session(request, response, session.token, persistent=session.is_persistent)
     return response
 
 
