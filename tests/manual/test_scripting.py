@@ -54,7 +54,7 @@ def test_scheduled_upgrade_command_is_idempotent(books, fast_home: Path, tmp_pat
 @pytest.mark.parametrize("options", [(), ("--snapshot",)])
 def test_status_reports_upgrade_that_nothing_runs(books, options: tuple[str, ...]) -> None:
     upgrade = ("upgrade", "books", "--to", "3.4", *options)
-    assert books(*upgrade)[0] == 0
+    assert books(*upgrade, submit_only=True)[0] == 0
     assert books("status", "books", "--json")[1]["interrupted"] is True
     assert books(*upgrade, "--if-needed", "--watch")[0] == 0
     assert books("status", "books", "--json")[1]["interrupted"] is False

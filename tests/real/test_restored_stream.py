@@ -1,4 +1,7 @@
-"""A restore deletes the data stream that it has just created, if an allocation filter fails its write index."""
+"""Tests for restores of a data stream from a snapshot that Shardlift did not take.
+
+A restore deletes the data stream that it has just created, if an allocation filter fails its write index.
+"""
 
 from __future__ import annotations
 
@@ -31,3 +34,9 @@ def test_data_stream_is_restored_again_without_its_unmet_filter(shardlift, monke
             result = site.restore_snapshot("--indices", "events", "--json", snapshot="external")
             assert [entry["index"] for entry in result["dropped_filters"]] == [".ds-events-000001"]
             assert admin("GET events/_count")["count"] == 1
+
+            admin("PUT events/_settings", {"index.default_pipeline": "deleted"})
+            admin("PUT _snapshot/backups/unwritable?wait_for_completion=true")
+            admin("DELETE _data_stream/events")
+            result = site.restore_snapshot("--indices", "events", "--json", snapshot="unwritable", code=1)
+            assert [entry["name"] for entry in result["missing"]] == ["deleted"]

@@ -104,7 +104,7 @@ class NodePlan:
     `repair`: whether the node was already out of the cluster at planning time.
     `canary`: whether the node needs an operator's approval before it receives shard copies.
     `from_version`: the node's version before the task, or empty if unknown.
-    `to_zone`: the new zone, or None if unchanged.
+    `from_zone`, `to_zone`: the old and the new zone, or None if unchanged.
     `host`: the new host, if the node moves.
     `leaving`: the copies that the dry run expects to move off the node, or None without a dry run. Used only for the
     ETA.
@@ -138,6 +138,7 @@ class NodePlan:
     host: NewHost | None = None
     leaving: OutgoingCopies | None = None
     lacks_old_version: bool = False
+    from_zone: str | None = None
     single_copy_indices: tuple[str, ...] = ()
 
     @property

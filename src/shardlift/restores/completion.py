@@ -84,12 +84,14 @@ class RestoreFinisher:
         try:
             return await self._complete(plan, contents, now, everything=everything)
         except (EngineError, FencedError) as error:
-            unchecked = f"cannot check templates, pipelines, policies and aliases: {error.message}"
+            unchecked = MissingDependency(
+                "dependency_check",
+                self.snapshot,
+                f"cannot check templates, pipelines, policies and aliases: {error.message}",
+                advise("run `{}`", self._format_resume_command()),
+            )
             return RestoreReport(
-                created=tuple(self._created),
-                missing=tuple(self._missing),
-                suspended=tuple(self._suspended),
-                warnings=(advise("{}. Run `{}`", unchecked, self._format_resume_command()),),
+                created=tuple(self._created), missing=(*self._missing, unchecked), suspended=tuple(self._suspended)
             )
 
     async def _complete(

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import difflib
 import json
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, TypeVar
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, TypeVar, get_args
 
 from pydantic import BaseModel, ValidationError
 
@@ -15,6 +16,8 @@ from shardlift.server.errors import BAD_AGENCY, BAD_PARAMETER, NULL_BODY, ApiErr
 Model = TypeVar("Model", bound=BaseModel)
 
 _FIELDS_DEPTH = 3  # policy, gates, heap_percent
+_SIMILARITY_MIN = 0.8
+_NAME_MAX = 32  # comparing long names is slow
 
 
 def parse_json_body(body: bytes) -> dict[str, Any] | None:
@@ -93,11 +96,32 @@ def parse_native_body(model: type[Model], body: bytes) -> Model:
     try:
         return model.model_validate(parse_json_body(body) or {})
     except ValidationError as error:
+        if unknown := next((entry["loc"] for entry in error.errors() if entry["type"] == "extra_forbidden"), None):
+            raise make_unknown_field_error(str(unknown[-1]), _list_field_paths(model)) from None
         field, problem = describe_first_error(error.errors())
         cause = error.errors()[0].get("ctx", {}).get("error")
         if isinstance(cause, InvalidValueError):  # its message already includes the value, unless that is secret
             raise UsageError(f"{field}: {cause.problem}", field=field, remedy=cause.remedy) from None
         raise UsageError(problem, field=field) from None
+
+
+def make_unknown_field_error(name: str, known: Iterable[str] = (), noun: str = "field") -> UsageError:
+    """Build the error for a name that a request does not have. `known` has dotted paths, such as `policy.canary`."""
+    paths = {path.rpartition(".")[2]: path for path in known}
+    similar = difflib.get_close_matches(name[:_NAME_MAX], paths, 1, _SIMILARITY_MIN)
+    return UsageError(
+        f"{quote_client_value(name)} is not a {noun} of this request",
+        field=name,
+        remedy=f"use {paths[similar[0]]}" if similar else "remove it; /docs describes each request",
+    )
+
+
+def _list_field_paths(model: type[BaseModel]) -> Iterator[str]:
+    for name, field in model.model_fields.items():
+        for kind in (field.annotation, *get_args(field.annotation)):
+            if isinstance(kind, type) and issubclass(kind, BaseModel):
+                yield from (f"{name}.{path}" for path in _list_field_paths(kind))
+        yield name
 
 
 def describe_first_error(errors: Sequence[Mapping[str, Any]]) -> tuple[str, str]:

@@ -120,10 +120,14 @@ def build_group_verdict(checks: Sequence[GroupMemberCheck], *, snapshot: bool = 
     risk = f"{format_count(unsaved, 'cluster has', 'clusters have')} no complete snapshot to fall back on." * (
         unsaved > 0
     )
+    sound = sum(describe_member_check(check).state is SummaryState.OK for check in checks)
+    doubtful = format_count(len(ready) - sound, "cluster has", "clusters have")
     return Summary(
-        SummaryState.OK if len(ready) == len(checks) else SummaryState.NEEDS_OPERATOR,
-        f"{len(ready)} of {format_count(len(checks), 'cluster')} can be upgraded to {target} now",
-        join_text(("Nothing was started.", risk)),
+        SummaryState.OK if sound == len(checks) else SummaryState.NEEDS_OPERATOR,
+        f"{sound} of {format_count(len(checks), 'cluster')} can be upgraded to {target} now",
+        join_text(
+            ("Nothing was started.", f"{doubtful} a host issue or an ignored finding." * (len(ready) > sound), risk)
+        ),
     )
 
 

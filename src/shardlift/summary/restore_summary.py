@@ -11,7 +11,7 @@ from shardlift.messages.quoting import quote_name
 from shardlift.model.cluster_objects import format_object_kind
 from shardlift.model.restore import IndexRestore
 
-_ABOUT_INDICES = ("lifecycle_suspension", "ism_assignment", "backing_index", "allocation_filter")
+_NOT_OBJECTS = ("lifecycle_suspension", "ism_assignment", "backing_index", "allocation_filter", "dependency_check")
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +76,7 @@ def iter_restore_problems(report: Mapping[str, Any]) -> Iterator[tuple[str, str]
     groups: dict[tuple[str, str], list[Mapping[str, str]]] = {}
     for obj in report.get("missing", ()):
         # Each refusal mentions its own request, but they share one remedy.
-        groups.setdefault((obj["kind"] if obj["kind"] in _ABOUT_INDICES else "", obj["remedy"]), []).append(obj)
+        groups.setdefault((obj["kind"] if obj["kind"] in _NOT_OBJECTS else "", obj["remedy"]), []).append(obj)
     for (kind, remedy), missing in groups.items():
         subject = (
             format_names([quote_name(entry["name"]) for entry in missing])

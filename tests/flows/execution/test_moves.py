@@ -198,7 +198,7 @@ def test_nodes_are_spread_evenly_with_fewest_moves(
 ) -> None:
     base = make_cluster("p" * 32, len(zones), (A,)).nodes
     nodes = [replace(node, zone=zone, instance_type=kind) for node, zone, kind in zip(base, zones, types, strict=False)]
-    moves = plan_zone_changes(nodes, target)
+    moves = plan_zone_changes(nodes, zones, target)
     for kind in InstanceType:
         same_type = [node for node in nodes if node.instance_type is kind]
         after = Counter(moves.get(node.name, node.zone) for node in same_type)

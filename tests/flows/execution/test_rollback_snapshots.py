@@ -13,12 +13,15 @@ from shardlift.engine.protocol import ProbeError
 from shardlift.errors import EngineError, RefusedError
 from shardlift.model import Policy, SnapshotSettings, Task
 from shardlift.model.requests import RestartRequest, UpgradeRequest
+from shardlift.server.app import create_app
 from shardlift.simulator import snapshots
 from shardlift.store.history import prune_history
 from shardlift.store.tables import step
 from shardlift.summary import state_loader
 from shardlift.summary.data import SummaryState
 from shardlift.summary.facts import describe_last_snapshot
+from tests.support.api.api_client import ApiClient
+from tests.support.api.web_ui_client import sign_in_with_token
 from tests.support.clusters.worlds import NEW, Crash, SimulationLab, open_lab
 from tests.support.tasks.full_restarts import DOWNTIME, submit_full_restart_upgrade
 
@@ -257,3 +260,13 @@ async def test_repository_with_mounted_index_is_not_rotated(lab: SimulationLab, 
     assert "index-0" in raised.value.message
     assert raised.value.message == wording
     assert await fetch_unsafe_flags(lab) == {"cold": False, "abandoned": True}
+
+
+async def test_restore_form_marks_an_unsafe_snapshot_and_offers_a_safe_one(lab: SimulationLab) -> None:
+    await take_external_snapshot(lab, "before")
+    await upgrade_and_roll_back(lab, "abandoned", archive_error=HIDDEN_KEYS)
+    api = ApiClient(lab.service, create_app(lab.service, clock=lab.clock), lab.clock)
+    browser = await sign_in_with_token(api, (await lab.service.keys.create(lab.cluster.project_id)).token)
+    page = await browser.get(f"/clusters/{lab.cluster.id}/snapshots")
+    labels = re.findall(r"<option[^>]*>(.*?)</option>", page.text)
+    assert [label.partition(",")[0] for label in labels] == ["before", "abandoned (unsafe after rollback"]

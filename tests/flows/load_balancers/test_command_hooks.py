@@ -49,7 +49,7 @@ async def test_hook_error_includes_tail_of_output(fast_home: Path, wording) -> N
     with pytest.raises(HookError) as error:
         await CommandHook((path, "{action}", "{node}"), 20).remove_node(NODE, None)
     assert "no such pool" in error.value.message
-    assert re.sub("xx+", "<padding>", error.value.message) == wording
+    assert re.sub("x{20,}", "<padding>", error.value.message) == wording
     assert len(error.value.message) < 700
     with pytest.raises(HookError) as raised:
         await CommandHook((str(fast_home / "none"),), 5).remove_node(NODE, None)

@@ -103,7 +103,7 @@ def test_restoring_indices_creates_only_their_dependencies(site_of: OpenSite, wo
         for path in ("_ingest/pipeline/p*", "_scripts/add-tax", "_scripts/rank", "_search/pipeline/listed"):
             app.request_as_admin(f"DELETE {path}")
 
-        renamed = site.restore_snapshot("--indices", EVENTS, "--rename", "old-*", "--json")
+        renamed = site.restore_snapshot("--indices", EVENTS, "--rename", "old-*", "--json", code=1)
         assert ([obj["name"] for obj in renamed["missing"]], renamed["created"]) == (["old-events"], [])
         send_remedy_request(site, renamed["missing"][0]["remedy"])
         app.request_as_admin("POST old-events/_rollover")
@@ -184,7 +184,7 @@ def test_backing_indices_are_replaced_inside_their_data_stream(site_of: OpenSite
 
         corrupt_index(site, f".ds-{EVENTS}-000003")  # the write index
         app.request_as_admin(f"DELETE {second}")
-        result = site.restore_snapshot("--indices", EVENTS, "--replace", "--yes", "--json")
+        result = site.restore_snapshot("--indices", EVENTS, "--replace", "--yes", "--json", code=1)
         assert (first in result["replaced"], get_object_names(result["missing"])) == (True, {f"backing_index {second}"})
         send_remedy_request(site, result["missing"][0]["remedy"])
         app.request_as_admin(f"POST {EVENTS}/_refresh")
@@ -215,7 +215,7 @@ def test_ilm_is_suspended_only_for_indices_it_would_delete(site_of: OpenSite) ->
         )  # the default
 
         site.assign_roles("shardlift")
-        (unprotected,) = site.restore_snapshot("--indices", "expired", "--rename", "copy", "--json")["missing"]
+        (unprotected,) = site.restore_snapshot("--indices", "expired", "--rename", "copy", "--json", code=1)["missing"]
         send_remedy_request(site, unprotected["remedy"])
         site.assign_roles("shardlift", "shardlift_restore")
         result = site.restore_snapshot("--indices", "expired,orders-000001", "--json")
@@ -245,7 +245,7 @@ def test_restore_without_restore_role_reports_skipped_objects(site_of: OpenSite,
             app.request_as_admin(f"DELETE {path}")
 
         assert site.restore_snapshot("--indices", PRODUCTS, "--json")["aliases"] is True
-        missing = site.restore_snapshot("--indices", "orders-000001", "--json")["missing"]
+        missing = site.restore_snapshot("--indices", "orders-000001", "--json", code=1)["missing"]
         (alias,) = (candidate for candidate in missing if candidate["kind"] == "alias")
         send_remedy_request(site, alias["remedy"])
         assert app.request_as_admin("GET _alias/orders")["orders-000002"]["aliases"]["orders"] == {

@@ -190,7 +190,7 @@ def test_backing_indices_keep_the_filters_that_a_node_meets(site_of: OpenSite, w
 
         site.assign_roles("shardlift", "shardlift_way_back")
         admin("DELETE _data_stream/aged")
-        (unchanged,) = site.restore_snapshot("--indices", "aged", "--json")["missing"]
+        (unchanged,) = site.restore_snapshot("--indices", "aged", "--json", code=1)["missing"]
         send_request(site, unchanged["remedy"].removeprefix("send "))
         assert fetch_filters(site, "aged,fresh") == expected
 

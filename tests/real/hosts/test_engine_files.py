@@ -42,7 +42,9 @@ def test_upgrade_carries_certificate_and_rollback_restores_files(
             "bin/opensearch-env (changed), lib/my own.jar (added) "
         )
         assert listed in operator.run("cluster", "inspect", "books")
-        operator.run("upgrade", "books", "--to", PATCH, "--downtime", "--no-rehearse", "--watch")
+        upgrade = ("upgrade", "books", "--to", PATCH, "--downtime", "--no-rehearse", "--watch")
+        assert f"Evidence: {_DICTIONARY}" in operator.run(*upgrade, code=3)
+        operator.run(*upgrade, "--ignore-rule", "engine_files_unchanged")
         assert homes.list_aliases() == {"private", f"vendor-{PATCH}"}
         assert homes.run(f"tail -n 1 {COPIES_DIR}/*{homes.path}/bin/opensearch-env") == "# mine\n"
         assert homes.run(f"cat {COPIES_DIR}/*{homes.path}/{_DICTIONARY}") == "acme\n"

@@ -33,7 +33,7 @@ _REPOSITORY = f"{_DATA}/backups/nfs"
 
 
 def verify_rejection(books: BooksCluster, home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Verify that rejecting a canary preserves the documents, and a repository inside the data path."""
+    """Verify that an abort rejects the canary, and preserves the documents and a repository inside the data path."""
     home.mkdir()
     list_repository = f"sudo find '{_REPOSITORY}' -type f -exec md5sum {{}} + | sort"
     with start_operator_session(books, home, monkeypatch) as operator, open_shelves(books) as shelves:
@@ -46,7 +46,7 @@ def verify_rejection(books: BooksCluster, home: Path, monkeypatch: pytest.Monkey
 
         canary = operator.upgrade_canary("3.4.0", "--no-rehearse")
         assert sorted(fetch_node_versions(books)) == [VERSION, VERSION, "3.4.0"]
-        operator.run("task", "reject", "books", "--watch")
+        operator.run("task", "abort", "books", "--watch")
         asyncio.run(wait_for_host_cleanup(books.rack, recovered=True))
 
         assert fetch_node_versions(books) == [VERSION] * 3

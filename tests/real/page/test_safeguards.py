@@ -27,7 +27,7 @@ def test_duplicate_cluster_name_and_missing_repository_are_reported(site: WebUiS
         click_button(page, "Show the plan")
         page.get_by_label("Take a snapshot first").check()
         page.locator("[name=window]").evaluate("(field, hours) => field.value = hours", make_closed_window())
-        click_button(page, "Start the upgrade")
+        click_button(page, "Update the plan")
         expect_headline(page, "Fix 1 issue first")
         expect(page.locator("#state")).to_contain_text("has no snapshot repository")
         known = site.call_api("GET", "clusters/books")["cluster_id"]

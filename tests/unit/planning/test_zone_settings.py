@@ -227,7 +227,7 @@ def test_forced_zones_never_reduce_allocatable_copies(zones: list[str], data: st
     forced = tuple(data.draw(st.lists(st.sampled_from(sorted({*zones})), unique=True, min_size=1)))
     target = data.draw(st.lists(ZONES, min_size=1, max_size=4, unique=True))
     nodes = [replace(node, zone=where[node.name]) for node in base_nodes]
-    moves = plan_zone_changes(nodes, target)
+    moves = plan_zone_changes(nodes, zones, target)
     end = where | moves
     change = ForcedZones(
         tuple(zone for zone in forced if zone not in end.values()),

@@ -37,6 +37,9 @@ CHANGED_BEHAVIOR = {
     "A restart refuses unknown names": "tests/unit/server/test_legacy_requests.py",
     "An empty list of viewers means nobody": "tests/unit/access/test_oidc.py",
     "Only the owner sees the arguments of hooks and host commands": "tests/flows/server/test_secret_arguments.py",
+    "A restore with missing objects exits with code 1": "tests/real/test_restored_stream.py",
+    "A zone change moves only the nodes of its source zones": "tests/unit/server/test_source_zones.py",
+    "Native requests reject unknown fields": "tests/unit/server/test_unknown_fields.py",
 }
 
 

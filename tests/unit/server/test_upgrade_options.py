@@ -66,7 +66,7 @@ OPTIONS = {name: make_flag(name) for name in RULE_FLAGS} | {
         css={"batch_size": 2},
     ),
     "ignore_rules": Option(
-        ("--ignore-rule", _RULE), {"ignore_rules": [_RULE]}, {"ignore_rules": _RULE, "planned_ignore_rules": _RULE},
+        ("--ignore-rule", _RULE), {"ignore_rules": [_RULE]}, {"ignore_rules": _RULE},
         lambda _, rules: rules.ignore_rules == (_RULE,),
     ),
     "via": Option(("--via", _VIA), {"via": [_VIA]}, None, lambda _, rules: rules.image.reference == _VIA),
@@ -91,7 +91,7 @@ OPTIONS = {name: make_flag(name) for name in RULE_FLAGS} | {
         lambda intent, _: intent.policy.windows,
     ),
     "downtime": Option(
-        ("--downtime",), {"policy": {"downtime": True}}, {"downtime": "yes", "planned_downtime": "yes"},
+        ("--downtime",), {"policy": {"downtime": True}}, {"downtime": "yes"},
         lambda _, rules: rules.downtime,
     ),
     "by_hand": Option(
@@ -141,10 +141,10 @@ class OptionSender:
             path.partition("/")[0], {}
         )
         body = json.dumps({"image": NEW, **extra_fields, **option.body}).encode()
-        status, text = await send_as_owner(
+        status, _ = await send_as_owner(
             self.world, "POST", f"/api/v1/{path.replace('C', f'clusters/{self.cluster.id}')}", body
         )
-        return status == 400 or next(iter(option.body)) in json.loads(text).get("ignored_fields", ())
+        return status == 400
 
     async def send_form(self, option: Option, path: str) -> bool | None:
         if option.form is None:

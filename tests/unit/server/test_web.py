@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import html
 import re
 from collections import defaultdict
 from contextlib import AsyncExitStack
@@ -190,12 +191,13 @@ async def test_full_cluster_restart_starts_only_after_plan_is_shown(world: ApiPr
             "canary": "yes",
             "downtime": "yes",
         }
-        response = await client.post(url, data=form)
+        response = await client.post(url, data=form | {"planned": "image=opensearch:3.4.0"})
         assert response.status_code == 400
         assert extract_form_error(response) == wording
         assert re.search(r"Rollback</dt>\s*<dd[^>]*>(.*?)</dd>", response.text, re.DOTALL)[1] == wording
         assert not (await world.service.list_tasks(world.cluster.id)).total
-        await client.post(url, data=form | {"planned_downtime": "yes"}, follow_redirects=True)
+        planned = html.unescape(re.search(r'name="planned" value="([^"]*)"', response.text)[1])
+        await client.post(url, data=form | {"planned": planned}, follow_redirects=True)
     (task,) = (await world.service.list_tasks(world.cluster.id)).items
     assert (task.plan.downtime, task.policy.downtime, task.policy.canary) == (True, True, False)
 

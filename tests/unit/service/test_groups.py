@@ -9,13 +9,16 @@ import pytest
 
 from shardlift.admission.checks.reports import HopReport
 from shardlift.errors import UsageError
-from shardlift.model import PlannedHop, Severity
+from shardlift.hosts.kinds import ADOPTED
+from shardlift.model import Finding, PlannedHop, Severity
+from shardlift.model.finding import FindingTag
 from shardlift.model.requests import UpgradeRequest
 from shardlift.server.native.groups import GroupBody
 from shardlift.server.web.views.overview import build_overview
 from shardlift.service.tasks.groups import GroupMemberCheck
 from shardlift.summary import state_loader
-from shardlift.summary.group_summary import describe_member_check
+from shardlift.summary.data import SummaryState
+from shardlift.summary.group_summary import build_group_verdict, describe_member_check
 from tests.support.api.api_project import NEW, ApiProject, add_cluster, make_api_project
 from tests.support.api.web_ui_client import sign_in_with_token
 
@@ -86,6 +89,16 @@ async def test_cluster_status_line_identifies_blocking_index(world: ApiProject, 
     assert warned == wording
 
 
+async def test_verdict_does_not_count_a_cluster_with_a_host_issue(world: ApiProject) -> None:
+    report = await world.service.check(UpgradeRequest(world.cluster.id, world.target.id))
+    issue = Finding("jvm_options", Severity.WARN, "n1", "it fails", "", "", tag=FindingTag.NODE_WOULD_NOT_START)
+    planned = PlannedHop(world.cluster.engine, world.cluster.version, world.target)
+    hops = [HopReport(planned, replace(report, findings=findings), 0) for findings in ((), (issue,))]
+    verdict = build_group_verdict([GroupMemberCheck(replace(world.cluster, driver=ADOPTED), (hop,)) for hop in hops])
+    assert verdict.state is SummaryState.NEEDS_OPERATOR
+    assert verdict.sentence == "1 of 2 clusters can be upgraded to OpenSearch 3.4.0 now"
+
+
 async def test_group_validates_names_first_and_parses_policy_once(world: ApiProject) -> None:
     policy = {"windows": ["mon-fri 01:00-05:00 Europe/Berlin"]}
     body = GroupBody.model_validate({"clusters": ["books"], "image": NEW, "policy": policy})
@@ -119,9 +132,15 @@ async def test_upgrade_is_blocked_immediately_if_snapshot_cannot_start(
     world: ApiProject, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("shardlift.snapshots.starter._SNAPSHOTS_MAX", 0)
-    url, body = "/api/v1/clusters/books", {"image": NEW, "snapshot": True, "clusters": ["books"]}
-    for path, status in ((f"{url}/checks", 200), (f"{url}/route", 412), ("/api/v1/groups", 412)):
-        response = await world.call("POST", path, body=body, token=True)
+    url, body = "/api/v1/clusters/books", {"image": NEW, "snapshot": True}
+    group = body | {"clusters": ["books"]}
+    requests = (
+        (f"{url}/checks", body, 200),
+        (f"{url}/route", body, 412),
+        ("/api/v1/groups", group, 412),
+    )
+    for path, sent, status in requests:
+        response = await world.call("POST", path, body=sent, token=True)
         blocks = [finding["rule"] for finding in response.json()["findings"] if finding["severity"] == "block"]
         assert (response.status_code, blocks) == (status, ["snapshot_possible"]), path
     assert (await world.call("POST", f"{url}/route/checks", body=body, token=True)).json()["ok"] is False

@@ -44,7 +44,7 @@ def migrate(
     context: typer.Context,
     cluster: ClusterRef,
     *,
-    source: Annotated[str, typer.Option("--from", help="Current zone of the nodes.")],
+    source: Annotated[str, typer.Option("--from", help="Current zones of the nodes. No other node moves.")],
     target: Annotated[str, typer.Option("--to", help="New zone. With several (a,b,c), the nodes are spread evenly.")],
     inst_type: Annotated[
         str, typer.Option("--type", help="Node type: all, data (ess), cold, client or master.")

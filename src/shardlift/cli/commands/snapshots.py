@@ -132,7 +132,10 @@ def restore(
     ] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Restore indices, and any missing aliases, templates, pipelines and scripts. Exits with code 1 if it fails."""
+    """Restore indices, and any missing aliases, templates, pipelines and scripts.
+
+    Exits with code 1 if the restore fails, or if the indices need something that is still missing.
+    """
     client = get_api_client(context)
     path: _RestorePath = ("clusters", cluster, "snapshots", snapshot, "restore")
     options = {"replace": replace, "global_state": global_state, "feature_states": feature_states}
@@ -169,7 +172,7 @@ def _report_restore(client: NativeApiClient, started: api.BegunDocument, *, no_w
     if failure is not None:
         print_notice("stopped following the restore: " + failure.explanation)
         raise typer.Exit(failure.exit_code)
-    if summary is not None and summary.advice:
+    if started["missing"] or (summary is not None and summary.advice):
         raise typer.Exit(1)
 
 

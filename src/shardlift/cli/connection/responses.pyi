@@ -311,6 +311,7 @@ class PlannedNode(TypedDict):
     rescued: bool
     repair: bool
     canary: bool
+    from_zone: str | None
     to_zone: str | None
     spare: str | None
     takes_over: bool
@@ -333,16 +334,6 @@ class ProjectDocument(TypedDict):
 class ProjectList(TypedDict):
     total: int
     projects: list[ProjectDocument]
-
-class ProposedPlanDocument(TypedDict):
-    ignored_fields: NotRequired[list[str]]
-    strategy: str
-    image_id: str
-    batches: list[list[PlannedNode]]
-    downtime: bool
-    downtime_s: float | None
-    keeps: str | None
-    warnings: list[str]
 
 class RebuildDocument(TypedDict):
     index: str
@@ -392,7 +383,6 @@ class RotationPage(TypedDict):
     rotated: list[RotationDocument]
 
 class RunbookAnswer(TypedDict):
-    ignored_fields: NotRequired[list[str]]
     actions: list[ActionDocument]
 
 class SnapshotDocument(TypedDict):
@@ -823,7 +813,6 @@ class TaskDocument(TypedDict):
     ref: str | None
 
 class UpgradeCheckAnswer(TypedDict):
-    ignored_fields: NotRequired[list[str]]
     snapshot_warnings: list[str]
     cluster_id: str
     image_id: str
@@ -1103,7 +1092,6 @@ class MemberDocument(TypedDict):
     route: UpgradePathDocument
 
 class StartedGroupDocument(TypedDict):
-    ignored_fields: NotRequired[list[str]]
     snapshot_warnings: NotRequired[list[str]]
     group_id: str
     status: str
@@ -1112,7 +1100,6 @@ class StartedGroupDocument(TypedDict):
     findings: list[FindingDocument]
 
 class StartedPathDocument(TypedDict):
-    ignored_fields: NotRequired[list[str]]
     snapshot_warnings: list[str]
     route_id: str
     cluster_id: str
@@ -1133,7 +1120,6 @@ class StartedPathDocument(TypedDict):
     live: LiveDocument | None
 
 class StartedTaskDocument(TypedDict):
-    ignored_fields: NotRequired[list[str]]
     snapshot_warnings: list[str]
     task_id: str
     cluster_id: str
@@ -1200,7 +1186,6 @@ class TaskPage(TypedDict):
     tasks: list[ListedTask]
 
 class UpgradePathReportDocument(TypedDict):
-    ignored_fields: NotRequired[list[str]]
     cluster_id: str
     ok: bool
     hops: list[HopReportDocument]
@@ -1255,7 +1240,6 @@ class ExistingAnswer(TypedDict):
     route: UpgradePathReportDocument | None
 
 class GroupCheckDocument(TypedDict):
-    ignored_fields: NotRequired[list[str]]
     snapshot_warnings: NotRequired[list[str]]
     ok: bool
     summary: SummaryDocument
@@ -1466,7 +1450,7 @@ class Post(Protocol):
         *,
         body: Mapping[str, object] | None = None,
         **query: object,
-    ) -> ProposedPlanDocument: ...
+    ) -> PlanDocument: ...
     @overload
     def __call__(
         self,

@@ -18,7 +18,7 @@ _MIN_GROUP_SIZE = 3  # fewest nodes that share a line
 Check: TypeAlias = "api.CheckAnswer | api.HopReportDocument"
 
 _TARGETS_MAX = 2
-_GROUPING_FIELDS = ("canary", "repair", "elected", "drained", "fresh_data")
+_GROUPING_FIELDS = ("canary", "repair", "elected", "drained", "fresh_data", "from_zone", "to_zone")
 
 
 def add_plan(output: OutputBuffer, check: Check, title: str = "Plan") -> OutputBuffer:
@@ -123,8 +123,8 @@ def _describe_planned_actions(group: Sequence[Document]) -> Iterator[str]:
     yield from describe_copies(
         "rebuilt", "is rebuilt from another node", "are rebuilt from other nodes", "rebuilt_bytes"
     )
-    if zones := sorted({node["to_zone"] for node in group if node.get("to_zone")}):
-        yield f"{each}rejoins in zone {' or '.join(zones)}"
+    if first.get("to_zone"):
+        yield f"{each}changes its zone from {first['from_zone']} to {first['to_zone']}"
     if first["elected"]:
         yield "hands over the master role first"
 

@@ -87,6 +87,7 @@ def _plan_node(node: Node, member: ObservedNode | None, rule_input: RuleInput, *
         moves_last_copies=relocates and has_copies and not drained,
         repair=member is None,
         canary=canary,
+        from_zone=node.zone if node.name in rule_input.to_zones else None,
         to_zone=rule_input.to_zones.get(node.name),
         host=rule_input.new_hosts.get(node.name),
     )

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Annotated
+from typing import Annotated, cast
 
 from fastapi import Depends, Path, Query, Request
+from fastapi.dependencies.utils import get_flat_params
+from fastapi.routing import APIRoute
 from pydantic import Field
 
 from shardlift.access.permissions import AccessLevel, Permission, require_permission
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.model import Task, TaskStatus
 from shardlift.server.auth.callers import Caller, ClusterCaller, authenticate, authorize_route
+from shardlift.server.bodies import make_unknown_field_error, parse_native_body
 from shardlift.server.names import IntegerValidator, PageSize, is_valid_ref
+from shardlift.server.native.schemas.base import RequestBody
 from shardlift.service.home.profile import resolve_default_project
 from shardlift.service.permissions import authorize_check
 from shardlift.store.references import is_id_prefix
@@ -44,7 +48,20 @@ async def authorize_native_caller(
             caller, scope=None if project == ALL_PROJECTS else await caller.service.resolve_project_id(project)
         )
     authorize_route(request)
+    if request.method != "GET":
+        _reject_unread_input(request, caller.body)
     return caller
+
+
+def _reject_unread_input(request: Request, body: bytes) -> None:
+    """Raise UsageError for a parameter that the route does not have, or for a field if it reads no body."""
+    route = cast("APIRoute", request.scope["route"])
+    if request.query_params:
+        known = {parameter.alias for parameter in get_flat_params(route.dependant)}
+        if unknown := sorted(request.query_params.keys() - known):
+            raise make_unknown_field_error(unknown[0], noun="query parameter")
+    if "requestBody" not in (route.openapi_extra or {}):
+        parse_native_body(RequestBody, body)
 
 
 CallerDep = Annotated[Caller, Depends(authorize_native_caller)]

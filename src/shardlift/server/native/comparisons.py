@@ -7,7 +7,7 @@ from dataclasses import asdict
 from typing import Annotated, Literal
 
 from fastapi import APIRouter, Path, Query
-from pydantic import BaseModel, Field, PositiveInt
+from pydantic import Field, PositiveInt
 
 from shardlift.access.permissions import Permission, authorize_as, require_permission
 from shardlift.comparison.gate import list_gate_failures
@@ -35,7 +35,7 @@ WithValues = Annotated[
 ]
 
 
-class SkippedLines(BaseModel):
+class SkippedLines(RequestBody):
     """A group of slow log lines that the client omitted from its sample, all for the same reason."""
 
     reason: Skip = Field(description="Why")
@@ -43,7 +43,7 @@ class SkippedLines(BaseModel):
     names: list[Annotated[str, Field(pattern=r"^[0-9]{1,15}$")]] = Field(max_length=100, description="The first lines")
 
 
-class SamplingBody(BaseModel):
+class SamplingBody(RequestBody):
     """The file that the client read, and the lines that it omitted when it sampled a slow log."""
 
     file: str = Field(default="", max_length=4096, description="Its path on the client, for suggested commands")

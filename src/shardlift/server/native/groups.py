@@ -35,7 +35,7 @@ _CLUSTERS_MAX = 1000
 
 
 class GroupBody(UpgradePathBody):
-    """A request to apply the same upgrade to several clusters of one project. `upgrade_type` is ignored."""
+    """A request to apply the same upgrade to several clusters of one project."""
 
     clusters: list[Annotated[str, Field(min_length=1, max_length=128)]] = Field(
         min_length=1, max_length=_CLUSTERS_MAX, description="Names or IDs, in upgrade order"
@@ -102,7 +102,7 @@ async def check_group(caller: CallerDep) -> GroupCheckDocument:
     result = {"ok": all(check.is_ready for check in checks), "summary": summary, "clusters": clusters}
     ready = {check.cluster.name: check.hops[0].check for check in checks if check.is_ready}
     result["snapshot_warnings"] = list_snapshot_warnings(ready, snapshot=body.snapshot)
-    return body.add_ignored_fields(GroupCheckDocument.model_validate(result))
+    return GroupCheckDocument.model_validate(result)
 
 
 @router.post(
@@ -121,7 +121,7 @@ async def begin_group(caller: CallerDep) -> StartedGroupDocument:
         await _load_group_fields(caller, started.group_id) | {"findings": started.warnings}
     )
     document.snapshot_warnings = list_snapshot_warnings(started.checks, snapshot=body.snapshot)
-    return body.add_ignored_fields(document)
+    return document
 
 
 @router.get("/{group_id}", summary="A group and the progress of its clusters")

@@ -14,7 +14,7 @@ from shardlift.server.docs import build_body_spec
 from shardlift.server.names import is_valid_ref
 from shardlift.server.native.access import CheckClusterDep, Limit, Start, TaskDep
 from shardlift.server.native.schemas.checks import PlanDocument
-from shardlift.server.native.schemas.requests import UpgradeBody, UpgradeResponse
+from shardlift.server.native.schemas.requests import UpgradeBody
 from shardlift.server.native.schemas.tasks import TaskNodeDocument, TaskNodePage
 from shardlift.server.native.upgrades import build_upgrade_request
 from shardlift.service.service import Service
@@ -22,13 +22,9 @@ from shardlift.service.service import Service
 router = APIRouter(prefix="/api/v1", tags=["native"])
 
 
-class ProposedPlanDocument(PlanDocument, UpgradeResponse):
-    """The plan of an upgrade that has not started."""
-
-
 @router.post("/clusters/{cluster}/plan", summary="The plan of an upgrade", openapi_extra=build_body_spec(UpgradeBody))
 @authorize_as(Service.check)
-async def plan(caller: CheckClusterDep) -> ProposedPlanDocument:
+async def plan(caller: CheckClusterDep) -> PlanDocument:
     """Return the plan for a proposed upgrade, without making changes.
 
     If any findings block the upgrade, the response is an error that lists them. The `checks` endpoint returns more
@@ -41,7 +37,7 @@ async def plan(caller: CheckClusterDep) -> ProposedPlanDocument:
         raise RefusedError(
             f"cluster {caller.cluster.name} cannot be upgraded to this image now", report.blocking, remedy=remedy
         )
-    return body.add_ignored_fields(ProposedPlanDocument.model_validate(report.plan))
+    return PlanDocument.model_validate(report.plan)
 
 
 @router.get("/tasks/{task_id}/plan", summary="The plan of a task")

@@ -66,7 +66,7 @@ async def check_route(caller: CheckClusterDep) -> UpgradePathReportDocument:
     report = await caller.service.upgrades.check(build_upgrade_request(caller, body), kind=UpgradeKind.PATH)
     checks = [hop.check for hop in report.hops]
     summary = await check_loader.summarize_upgrade_check(caller.service, caller.cluster, checks, snapshot=body.snapshot)
-    return body.add_ignored_fields(attach_summary(UpgradePathReportDocument.model_validate(report), summary))
+    return attach_summary(UpgradePathReportDocument.model_validate(report), summary)
 
 
 @router.post("", summary="Starts an upgrade path", status_code=202, openapi_extra=build_body_spec(UpgradePathBody))
@@ -84,7 +84,7 @@ async def begin_route(caller: ClusterDep) -> StartedPathDocument:
         StartedPathDocument, service, await service.upgrade_paths.load_latest(caller.cluster)
     )
     document.snapshot_warnings = list_snapshot_warnings(started.checks, snapshot=body.snapshot)
-    return body.add_ignored_fields(document)
+    return document
 
 
 @router.post("/resume", summary="Tries the next hop now")

@@ -19,7 +19,7 @@ from shardlift.server.native.check_summaries import attach_summary, summarize_re
 from shardlift.server.native.policies import apply_request_policy
 from shardlift.server.native.schemas.base import Document, ImageRef, Text, make_nested_field
 from shardlift.server.native.schemas.checks import ActionDocument, CheckAnswer, RunbookAnswer
-from shardlift.server.native.schemas.requests import CheckBody, StartResponse, UpgradeBody
+from shardlift.server.native.schemas.requests import CheckBody, StartResponse, UpgradeBody, UpgradeOptionsBody
 from shardlift.server.native.schemas.tasks import TaskDocument
 from shardlift.service.service import Service
 from shardlift.service.tasks.upgrades import Upgrades
@@ -72,7 +72,7 @@ async def check(caller: CheckClusterDep) -> UpgradeCheckAnswer:
     answer = attach_summary(UpgradeCheckAnswer.model_validate(report), summary)
     if report.plan is not None:
         answer.snapshot_warnings = list_snapshot_warnings({caller.cluster.name: report}, snapshot=body.snapshot)
-    return body.add_ignored_fields(answer)
+    return answer
 
 
 @router.post("/runbook", summary="An upgrade as commands for an operator", openapi_extra=build_body_spec(UpgradeBody))
@@ -81,7 +81,7 @@ async def write_runbook(caller: ClusterDep) -> RunbookAnswer:
     """Return a runbook with the requests and commands that an upgrade runs, in the same order. Makes no changes."""
     body = parse_native_body(UpgradeBody, caller.body)
     actions = await caller.service.upgrades.build_runbook(build_upgrade_request(caller, body))
-    return body.add_ignored_fields(RunbookAnswer(actions=[ActionDocument.model_validate(action) for action in actions]))
+    return RunbookAnswer(actions=[ActionDocument.model_validate(action) for action in actions])
 
 
 @router.post("/upgrade", summary="Starts an upgrade", status_code=202, openapi_extra=build_body_spec(UpgradeBody))
@@ -114,6 +114,6 @@ async def show_target_state(
     return TargetStateDocument.model_validate(await caller.service.upgrades.read_state(caller.cluster, to))
 
 
-def build_upgrade_request(caller: ClusterCaller, body: UpgradeBody) -> UpgradeRequest:
+def build_upgrade_request(caller: ClusterCaller, body: UpgradeOptionsBody) -> UpgradeRequest:
     canary = get_cluster_type(caller.cluster.driver).has_canary_by_default
     return apply_request_policy(caller, body.build_request(caller.cluster.id), body.policy, canary=canary)

@@ -123,10 +123,10 @@ def _build_migration_intent(cluster: Cluster, request: MigrateRequest) -> Intent
     if migrate_type == AZ_MIGRATE:
         moves: Mapping[str, str] = {node.name: target[0] for node in nodes if node.zone == source[0]}
     else:
-        moves = plan_zone_changes(nodes, target)
+        moves = plan_zone_changes(nodes, source, target)
     if not moves:
         raise UsageError(
-            f"the {request.inst_type} nodes are already in {request.target}",
+            f"the {request.inst_type} nodes of {request.source} are already spread over {request.target}",
             field="target_az",
             value=request.target,
             remedy="choose different zones",

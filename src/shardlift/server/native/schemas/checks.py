@@ -6,13 +6,12 @@ import operator
 from collections.abc import Sequence
 from typing import Annotated, Any, Literal
 
-from pydantic import BeforeValidator, Field
+from pydantic import BaseModel, BeforeValidator, Field
 
 from shardlift.model import Finding, NodePlan, Plan
 from shardlift.model.finding import Timing
 from shardlift.server.css.schemas import ErrorBody
 from shardlift.server.native.schemas.base import Document, Timestamp, make_nested_field
-from shardlift.server.native.schemas.requests import UpgradeResponse
 from shardlift.server.native.schemas.summaries import SummaryDocument
 
 _TIMING_DESCRIPTION = "When to act on it: before the task, afterward, or never, because it is only for information"
@@ -32,7 +31,7 @@ class ActionDocument(Document):
     in_words: bool = Field(description="`command` describes the work, and cannot be run as is")
 
 
-class RunbookAnswer(UpgradeResponse):
+class RunbookAnswer(BaseModel):
     actions: list[ActionDocument] = Field(description="All actions, in their order")
 
 
@@ -80,6 +79,7 @@ class PlannedNode(Document):
     )
     repair: bool = Field(description="Whether it is out of the cluster, and Shardlift repairs it")
     canary: bool = Field(description="Whether it waits for approval, without shards, before the others follow")
+    from_zone: str | None = Field(description="Zone that it leaves; null if the zone is unchanged")
     to_zone: str | None = Field(description="Zone that it rejoins in; null if the zone is unchanged")
     spare: str | None = Field(description="Spare node that joins first; null for none")
     takes_over: bool = Field(description="Whether it takes over the spare node's data directory")
@@ -299,7 +299,7 @@ class HopReportDocument(Document):
     downtime: bool = make_nested_field("check.downtime", "As in a check", default=False)
 
 
-class UpgradePathReportDocument(Document, UpgradeResponse):
+class UpgradePathReportDocument(Document):
     """A possible upgrade path. Nothing was changed."""
 
     cluster_id: str = Field(description="Cluster ID")

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import fields, replace
+from dataclasses import fields
 from functools import cached_property
-from typing import Annotated, Literal, Self, TypeVar
+from typing import Annotated, Literal
 
-from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, model_validator
+from pydantic import BaseModel, BeforeValidator, Field
 
 from shardlift.model import Policy, Strategy
 from shardlift.model.requests import UpgradeRequest
@@ -14,7 +14,6 @@ from shardlift.model.values.gates import normalize_gate_name
 from shardlift.server.css.schemas import LenientBool
 from shardlift.server.names import UPGRADE_TYPES
 from shardlift.server.native.schemas.base import ImageRef, RequestBody, UpgradeType
-from shardlift.server.native.unknown_fields import reject_misplaced_fields
 from shardlift.service.tasks.policies import parse_policy
 
 
@@ -100,17 +99,7 @@ class PolicyChangeBody(RequestBody):
     )
 
 
-class UpgradeResponse(BaseModel):
-    """Base class for responses to an `UpgradeBody` request."""
-
-    ignored_fields: list[str] = Field(
-        default=[],
-        exclude_if=lambda names: not names,
-        description="Fields of the request that had no effect. Absent if there are none",
-    )
-
-
-class StartResponse(UpgradeResponse):
+class StartResponse(BaseModel):
     """Base class for responses to requests that start an upgrade, and to the checks that precede them."""
 
     snapshot_warnings: list[str] = Field(
@@ -122,9 +111,6 @@ class AbortResponse(BaseModel):
     """Base class for responses to an abort."""
 
     canceled: list[str] = Field(default=[], description="The later clusters in the group, which are not upgraded")
-
-
-Response = TypeVar("Response", bound=UpgradeResponse)
 
 
 Via = Annotated[
@@ -139,7 +125,7 @@ IgnoredRules = Annotated[
 ]
 
 
-class RuleOptionsBody(BaseModel):
+class RuleOptionsBody(RequestBody):
     """The request fields for `RuleOptions`, shared by all check and upgrade requests."""
 
     backup_check: LenientBool = Field(
@@ -160,20 +146,11 @@ class RuleOptionsBody(BaseModel):
         return UpgradeRequest(cluster_id, **values | {"via": tuple(values.get("via", ()))})
 
 
-class UpgradeBody(RuleOptionsBody):
-    """A request to start or check an upgrade.
-
-    Unknown fields are ignored. However, the request is rejected if one looks like a misplaced or misspelled safety
-    option or target version.
-    """
-
-    model_config = ConfigDict(extra="allow")
+class UpgradeOptionsBody(RuleOptionsBody):
+    """The request fields that one upgrade and an upgrade path share."""
 
     image: ImageRef = Field(description="Target image: `opensearch:3.4.0` or an image ID")
     strategy: Strategy | None = Field(default=None, description="The strategy; defaults to the cluster's")
-    upgrade_type: UpgradeType | None = Field(
-        default=None, description="Refuse an image that is a different upgrade type"
-    )
     snapshot: LenientBool = Field(
         default=False, description="Take a snapshot first; only supported by `route` and `groups`"
     )
@@ -183,27 +160,19 @@ class UpgradeBody(RuleOptionsBody):
         description="First start a sandboxed copy of each node with the image. By default, only for an upgrade",
     )
 
-    @model_validator(mode="after")
-    def _reject_misplaced_fields(self) -> Self:
-        if self.model_extra:
-            reject_misplaced_fields(
-                self.model_extra, self.model_dump(include={*type(self).model_fields}, exclude_unset=True)
-            )
-        return self
 
-    def add_ignored_fields(self, response: Response) -> Response:
-        """Add the names of the ignored request fields to the response, and return it."""
-        response.ignored_fields = sorted(self._list_ignored_fields())
-        return response
+class UpgradeBody(UpgradeOptionsBody):
+    """A request to start or check an upgrade."""
 
-    def _list_ignored_fields(self) -> list[str]:
-        return list(self.model_extra or ())
+    upgrade_type: UpgradeType | None = Field(
+        default=None, description="Refuse an image that is a different upgrade type"
+    )
 
 
-class UpgradePathBody(UpgradeBody):
-    """A request for a sequence of upgrades (an upgrade path). `upgrade_type` is ignored."""
+class UpgradePathBody(UpgradeOptionsBody):
+    """A request for a sequence of upgrades (an upgrade path)."""
 
-    via: Via = []
+    via: Via = Field(default_factory=list)
     reindex: LenientBool = Field(
         default=False,
         description="Rebuild indices between two hops, if the next version cannot open them; only for administrators",
@@ -212,14 +181,8 @@ class UpgradePathBody(UpgradeBody):
         default=False, description="With `reindex`, also rebuild OpenSearch's system and plugin indices"
     )
 
-    def build_request(self, cluster_id: str) -> UpgradeRequest:
-        return replace(super().build_request(cluster_id), upgrade_type=None)
-
-    def _list_ignored_fields(self) -> list[str]:
-        return [*super()._list_ignored_fields(), *(["upgrade_type"] if self.upgrade_type else [])]
-
 
 class CheckBody(UpgradeBody):
-    """A request to check an upgrade. Unknown fields are handled as in a request to start one."""
+    """A request to check an upgrade."""
 
     image: ImageRef = Field(default="", description="Target image; by default, the latest version within one hop")

@@ -49,15 +49,31 @@ function adapt(old, fresh) {
   for (const { name, value } of fresh.attributes) {
     if (name !== "open" && old.getAttribute(name) !== value) old.setAttribute(name, value);
   }
+  if (old.nodeName === "SELECT") adaptOptions(old, fresh);
+  else adaptChildren(old, fresh);
+}
+
+// The selected option stays selected, even if the server no longer offers it.
+function adaptOptions(old, fresh) {
+  const [chosen] = old.selectedOptions;
+  if (chosen && ![...fresh.options].some((one) => one.value === chosen.value)) fresh.append(chosen.cloneNode(true));
   adaptChildren(old, fresh);
+  if (chosen) old.value = chosen.value;
+}
+
+// An element is never patched into one that submits something else.
+function identify(node) {
+  const isChoice = node.matches?.("option, button, [type=checkbox], [type=radio]");
+  const names = ["id", "name", "action", "formaction", ...(isChoice ? ["value"] : [])];
+  return names.map((name) => node.getAttribute?.(name) ?? "").join(" ").trim();
 }
 
 function adaptChildren(old, fresh) {
-  const key = (node) => `${node.nodeName} ${node.getAttribute?.("id") ?? ""}`;
+  const key = (node) => `${node.nodeName} ${identify(node)}`;
   let next = old.firstChild;
   for (const one of [...fresh.childNodes]) {
     let same = next;
-    if (one.getAttribute?.("id")) while (same && key(same) !== key(one)) same = same.nextSibling;
+    if (identify(one)) while (same && key(same) !== key(one)) same = same.nextSibling;
     if (!same || key(same) !== key(one)) {
       old.insertBefore(one, next);
       continue;
@@ -65,7 +81,7 @@ function adaptChildren(old, fresh) {
     while (next !== same) { // the skipped nodes may match later; moving `same` itself would make it lose focus
       const skipped = next;
       next = next.nextSibling;
-      if (skipped.getAttribute?.("id")) old.append(skipped);
+      if (identify(skipped)) old.append(skipped);
       else skipped.remove();
     }
     next = same.nextSibling;
@@ -119,6 +135,7 @@ window.addEventListener("pagehide", disconnect);
 window.addEventListener("online", connect);
 window.addEventListener("pageshow", () => {
   for (const one of document.querySelectorAll("[data-sent]")) one.removeAttribute("data-sent");
+  markOutdatedPlan(); // the browser may have restored changed options
   connect();
 });
 
@@ -132,6 +149,22 @@ document.addEventListener("submit", (event) => {
   event.target.dataset.sent = "";
   event.submitter?.setAttribute("data-sent", "");
 });
+
+function encodeOptions(form) {
+  return String(new URLSearchParams([...new FormData(form)].filter(([name]) => !["csrf", "planned"].includes(name))));
+}
+
+// A plan is true only of the options that it was made for. Links to its exports follow the form.
+function markOutdatedPlan() {
+  const form = document.querySelector("form[data-planned]");
+  if (!form) return;
+  const planned = form.cloneNode(true);
+  planned.reset();
+  main.classList.toggle("outdated", encodeOptions(form) !== encodeOptions(planned));
+  for (const link of document.querySelectorAll("a[data-options]")) link.search = encodeOptions(form);
+}
+
+document.addEventListener("input", markOutdatedPlan);
 
 async function copy(button) {
   const source = button.dataset.copy ? document.getElementById(button.dataset.copy) : button.parentNode.querySelector("code");

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import asdict, replace
 from urllib.parse import urlencode
@@ -174,9 +175,23 @@ async def show_snapshots(visit: VisitorDep, name: str) -> Response:
     return await serve_live_page(visit, lambda: _render_snapshots(visit, cluster, Form({})))
 
 
-def _make_snapshot_choice(snapshot: ObservedSnapshot) -> tuple[str, str]:
-    note = f" (needs {snapshot.required_version})" if snapshot.required_version else ""
-    return snapshot.name, snapshot.name + note
+def _list_snapshot_choices(snapshots: Iterable[ObservedSnapshot]) -> list[tuple[str, str]]:
+    """Return the names and labels of the restorable snapshots. Those with a flaw come last."""
+    restorable = [snapshot for snapshot in snapshots if snapshot.state in _RESTORABLE]
+    choices = []
+    for snapshot in sorted(restorable, key=lambda snapshot: bool(_describe_flaw(snapshot))):
+        notes = [_describe_flaw(snapshot), f"needs {snapshot.required_version}" if snapshot.required_version else ""]
+        note = ", ".join(filter(None, notes))
+        choices.append((snapshot.name, f"{snapshot.name} ({note})" if note else snapshot.name))
+    return choices
+
+
+def _describe_flaw(snapshot: ObservedSnapshot) -> str:
+    if snapshot.unsafe:
+        return "unsafe after rollback"
+    if snapshot.verification == "failed":
+        return "failed verification"
+    return "incomplete" if snapshot.state is SnapshotState.PARTIAL else ""
 
 
 async def _render_snapshots(
@@ -205,9 +220,7 @@ async def _render_snapshots(
         restore=restore or Form({}),
         notes=[*iter_restore_problems(asdict(report))] if report else (),
         commands=report.commands if report else (),
-        restorable=[
-            _make_snapshot_choice(entry.observed) for entry in snapshots if entry.observed.state in _RESTORABLE
-        ],
+        restorable=_list_snapshot_choices(entry.observed for entry in snapshots),
         targets=[("", cluster.name), *((other.id, other.name) for other in others if other.id != cluster.id)],
         restores=[
             (

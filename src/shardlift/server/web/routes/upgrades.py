@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
-from urllib.parse import urlencode
+from urllib.parse import parse_qsl, urlencode
 
 from fastapi import APIRouter
 from starlette.responses import HTMLResponse, RedirectResponse, Response
@@ -209,26 +209,16 @@ async def show_commands(visit: VisitorDep, name: str) -> HTMLResponse:
 async def begin_upgrade(visit: VisitorDep, name: str) -> Response:
     """Start the upgrade specified in the form.
 
-    If the selected release is not the one in the plan that the user saw, show the new plan instead.
+    If the options are not those of the plan that the user saw, show the new plan instead.
     """
     service = visit.service
     cluster = await visit.load_cluster(name)
     form = build_upgrade_form(cluster, visit.form)
     try:
         request = parse_upgrade_form(service, cluster, form)
-        if visit.form.get("planned", form["image"]) != form["image"]:
-            raise UsageError(
-                "this version differs from the one in the plan", field="other", remedy="review its plan, then start"
-            )
-        if visit.form.get("planned_downtime", "") != form["downtime"]:
-            with_it = "without" if request.policy.downtime else "with"
-            raise UsageError(
-                f"the plan was made {with_it} a full-cluster restart",
-                field="other",
-                remedy="review the new plan, then start",
-            )
-        if visit.form.get("planned_ignore_rules", "") != form["ignore_rules"]:
-            raise UsageError("the plan ignored other rules", field="other", remedy="review the new plan, then start")
+        planned = dict(parse_qsl(visit.form["planned"])) if "planned" in visit.form else visit.form
+        if parse_upgrade_form(service, cluster, build_upgrade_form(cluster, planned)) != request:
+            raise UsageError("your choices no longer match the plan", remedy="review the new plan, then start")
         # The job prepares the hosts itself, so the response is quick unless the request ignores the rehearsal's rule.
         if request.snapshot or (await service.upgrades.resolve(request, visit.user.project_id)).old_indices:
             await service.upgrades.start(request, visit.user.project_id)

@@ -1,0 +1,85 @@
+"""Browser tests that the web UI submits exactly what the user saw and chose."""
+
+from __future__ import annotations
+
+import re
+
+from playwright.sync_api import BrowserContext, Page, expect
+
+from tests.support.browser.site import WebUiServer, click_button, expect_headline
+
+PLAN = "/clusters/books/upgrade?image=opensearch:3.4.0&canary=yes&snapshot=yes"
+
+
+def open_restore_form(site: WebUiServer, context: BrowserContext) -> Page:
+    site.add_default_cluster("books", speed=2000)
+    for name in ("first", "second"):
+        site.run_command("snapshot", "create", "books", "--name", name)
+    return site.sign_in(context, "/clusters/books/snapshots")
+
+
+def test_chosen_snapshot_survives_changes_to_the_list(site: WebUiServer, context: BrowserContext) -> None:
+    page = open_restore_form(site, context)
+    choice = page.locator("select[name=snapshot]")
+    site.run_command("snapshot", "create", "books", "--name", "third")
+    expect(choice.locator("option")).to_have_count(3)
+    expect(choice, "the preselected snapshot stays").to_have_value("second")
+
+    choice.select_option("first")
+    site.run_command("snapshot", "create", "books", "--name", "fourth")
+    expect(choice.locator("option")).to_have_count(4)
+    page.get_by_label("New names").fill("restored-*")
+    click_button(page, "Restore")
+    expect(page.locator("#restores")).to_contain_text("first")
+
+
+def test_deleted_snapshot_is_not_replaced_by_its_neighbor(site: WebUiServer, context: BrowserContext) -> None:
+    page = open_restore_form(site, context)
+    site.run_command("snapshot", "delete", "books", "second")
+    expect(page.locator("#snapshots")).not_to_contain_text("second")
+    page.get_by_label("New names").fill("restored-*")
+    click_button(page, "Restore")
+    expect(page.locator("#restore .error")).to_contain_text("second")
+
+
+def untick_safety_options(page: Page) -> None:
+    expect_headline(page, "can be upgraded")
+    page.get_by_label("wait for my approval").uncheck()
+    page.get_by_label("Take a snapshot first").uncheck()
+
+
+def test_changed_options_need_a_new_plan(site: WebUiServer, context: BrowserContext) -> None:
+    site.add_default_cluster("books")
+    page = site.sign_in(context, PLAN)
+    untick_safety_options(page)
+    expect(page.get_by_role("button", name="Start the upgrade")).to_have_count(0)
+    with page.expect_download() as download:
+        page.get_by_role("link", name="Download the report").click()
+    assert re.findall(r"(Snapshot first|Canary)</dt><dd>(\w+)", download.value.path().read_text()) == [
+        ("Snapshot first", "No"),
+        ("Canary", "None"),
+    ]
+
+    click_button(page, "Plan with the changed options")
+    expect(page.locator("#state")).not_to_contain_text("new snapshot")
+    click_button(page, "Start the upgrade")
+    page.wait_for_url("**/tasks/*")
+    assert site.run_command("task", "show", "books")["policy"]["canary"] is False
+
+
+def test_restored_options_make_the_plan_valid_again(site: WebUiServer, context: BrowserContext) -> None:
+    site.add_default_cluster("books")
+    page = site.sign_in(context, PLAN)
+    untick_safety_options(page)
+    page.get_by_label("wait for my approval").check()
+    page.get_by_label("Take a snapshot first").check()
+    expect(page.get_by_role("button", name="Start the upgrade")).to_be_visible()
+
+
+def test_server_refuses_options_that_were_not_planned(site: WebUiServer, context: BrowserContext) -> None:
+    site.add_default_cluster("books")
+    page = site.sign_in(context, PLAN)
+    untick_safety_options(page)
+    page.locator("#how").evaluate("form => form.requestSubmit()")  # as a browser without scripts would
+    expect(page.locator("main .error")).to_contain_text("no longer match the plan")
+    assert site.call_api("GET", "clusters/books/tasks")["total"] == 0
