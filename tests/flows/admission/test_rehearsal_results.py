@@ -109,3 +109,17 @@ async def test_back_after_a_failed_rehearsal_leads_to_the_same_plan(views: Clust
     assert _FAILED.cause in await views.fetch_page_text(progress)
     (back,) = re.findall(r'href="([^"]*)">Back<', (await views.browser.get(progress)).text)
     assert html.unescape(back) == plan
+
+
+async def test_native_api_rehearses_a_restart_by_default(views: ClusterViews) -> None:
+    set_rehearsal_result(views, _FAILED)
+    response = await views.call("POST", "/api/v1/clusters/lab-1/restart", json={})
+    assert (response.status_code, "path.dta" in response.text) == (412, True)
+
+
+async def test_css_api_rehearses_a_restart_in_its_task(views: ClusterViews) -> None:
+    set_rehearsal_result(views, _FAILED)
+    cluster = views.lab.cluster
+    path = f"/v2.0/{cluster.project_id}/clusters/{cluster.id}/rolling_restart"
+    (await views.call("POST", path, json={"type": "role", "value": "all"})).raise_for_status()
+    assert "the hosts are not ready" in (await views.lab.run_tasks()).fail_message

@@ -125,14 +125,14 @@ def test_live_node_versions_override_stored_versions(shardlift) -> None:
         assert shardlift("upgrade", "books", *TO, "--if-needed", "--by-hand", "--json")[1].get("changed") is not False
 
 
-def test_warns_about_unmanaged_node_with_different_version(shardlift) -> None:
+def test_refuses_unmanaged_node_with_different_version(shardlift) -> None:
     cluster = RestCluster([RestNode(f"data-{at}", "3.4.0") for at in range(3)], http_address="127.0.0.1:9")
     with serve_cluster(cluster) as url:
         assert shardlift("cluster", "adopt", "books", url)[0] == 0
         cluster.members = [*cluster.members, RestNode("data-3", "2.19.4")]
         cluster.__post_init__()
-        code, result, warning = shardlift("upgrade", "books", *TO, "--if-needed", "--by-hand", "--json")
-        assert (code, result["changed"], "data-3" in warning) == (0, False, True)
+        code, _, error = shardlift("upgrade", "books", *TO, "--if-needed", "--by-hand")
+        assert (code, "data-3" in error) == (3, True)
 
 
 def test_group_skips_upgraded_clusters_and_waits_for_running_tasks(books) -> None:

@@ -43,4 +43,5 @@ async def test_only_nodes_of_the_source_zones_move(
 async def test_web_plan_names_both_zones(world: ApiProject) -> None:
     browser = await sign_in_with_token(world.api, world.credentials.token)
     redirect = await browser.submit_form("/clusters/spread/nodes/move/checks", zone="b", target="e,f")
-    assert "b to e" in (await browser.get(redirect.headers["location"])).text
+    page = await browser.get(redirect.headers["location"])
+    assert "From zone b to e: spread-ess-esn-2-1" in page.text

@@ -99,6 +99,7 @@ async def _render_form(
                 "chart": None
                 if report.plan is None
                 else build_plan_chart(report.plan, estimate_batch_durations_s(report.plan, node_s)),
+                "moving_nodes": [node for node in report.plan.nodes if node.to_zone] if report.plan else [],
                 "has_estimate": node_s is not None,
             }
     except ShardliftError as error:

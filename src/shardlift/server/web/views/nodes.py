@@ -132,8 +132,6 @@ def build_plan_chart(plan: Plan, batches_s: Sequence[float]) -> ProgressChart:
 
 
 def _describe_planned_node(node: NodePlan) -> str:
-    if node.to_zone:
-        return text("{} to {}, {}", node.from_zone, node.to_zone, _describe_data_movement(node))
     return text("canary, {}", _describe_data_movement(node)) if node.canary else _describe_data_movement(node)
 
 
