@@ -88,7 +88,7 @@ async def test_rollback_reports_missing_permission_to_repair_repository(
     rollback = await lab.service.store.load_task(started.id)
     assert rollback.status is TaskStatus.SUCCESS
     assert "cluster:admin/repository/put" in rollback.fail_message
-    assert rollback.fail_message == wording
+    assert rollback.fail_message.replace(rollback.id[:8], "ID") == wording
 
 
 @pytest.mark.slow

@@ -80,7 +80,7 @@ async def open_project(home: Path, name: str) -> AsyncIterator[ApiProject]:
 
 @pytest.mark.parametrize("place", ["log", "audit", "notifications", "database"])
 def test_server_leaves_no_password(traces: Traces, place: str) -> None:
-    assert "upgrade" in traces.texts[place]
+    assert "task" in traces.texts[place]
     assert PASSWORD not in traces.texts[place]
 
 

@@ -305,9 +305,10 @@ def test_check_reports_elasticsearch_6_deprecations(site_of: OpenSite) -> None:
         check = ("check", "shop", "--to", "elasticsearch:7.17.29", "--downtime", "--json")
         findings = site.shardlift(*check)[1]["findings"]
 
-        (remedy,) = (finding["remedy"] for finding in findings if finding["rule"] == "date_formats_compatible")
-        dates["_doc"]["properties"]["time"]["format"] = remedy.partition("ssZ with ")[2].split(";")[0]
-        site.app.request_as_admin("PUT _template/events", {"index_patterns": ["events-*"], "mappings": dates})
+        site.assign_roles("superuser")  # the printed role cannot read the whole template
+        blocks = site.shardlift(*check)[1]["findings"]
+        (remedy,) = (finding["remedy"] for finding in blocks if finding["rule"] == "date_formats_compatible")
+        send_remedy_request(site, remedy.partition("; or, if this finding is wrong")[0])
         site.app.request_as_admin("PUT events-1/_doc/1", {"time": "2026-01-05T12:00:00+01:00"})
         assert "date_formats_compatible" not in {finding["rule"] for finding in site.shardlift(*check)[1]["findings"]}
     assert any("TLS v1.0" in finding["reason"] for finding in findings if finding["rule"] == "deprecations_resolved"), (

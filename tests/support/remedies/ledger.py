@@ -149,6 +149,9 @@ LEDGER: dict[str, VerifiedRemedy | UnverifiedRemedy] = {
     "system_indices.describe_system_index_rebuild": UnverifiedRemedy(
         4, _MODULE.format("x-pack-migrate, and securityadmin.sh")
     ),
+    "date_formats._advise_correction": VerifiedRemedy(
+        1, "long/engines/test_application_restores.py::test_check_reports_elasticsearch_6_deprecations"
+    ),
     "templates._PUT_REQUESTS": VerifiedRemedy(
         3, "long/engines/test_template_corrections.py::test_printed_requests_correct_templates_for_target"
     ),

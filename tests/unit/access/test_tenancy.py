@@ -93,10 +93,10 @@ async def test_id_from_other_project_is_treated_as_unknown(fast_home: Path) -> N
     async with open_tenants(fast_home) as tenants:
         templates = await list_resource_endpoints(tenants)
         assert len(templates) > 12
-        query = "?upgrade_type=same&cluster=any"
         unknown_cluster, unknown_task = str(uuid.uuid4()), str(uuid.uuid4())
         for method, template in templates:
             responses, queries = [], []
+            query = "?upgrade_type=same&cluster=any" if method == "GET" else ""
             for cluster, task in ((unknown_cluster, unknown_task), (tenants.cluster_id, tenants.task_id)):
                 path = fill_path_template(template, tenants.me.project_id, cluster, task)
                 response, statements = await tenants.trace_request(tenants.me, method, path + query)

@@ -25,7 +25,23 @@ RELEASED = json.loads((ROOT / "tests/data/offers/7dba942f.json").read_text())
 Interface = Mapping[str, Any]
 
 # The permitted breaks, each with the heading of its upgrade step in CHANGELOG.md.
-BREAKS: dict[str, str] = {}
+BREAKS = {
+    **{
+        f"POST /api/v1/{path} ignores upgrade_type": "Native requests reject unknown fields"
+        for path in ("clusters/{cluster}/route", "clusters/{cluster}/route/checks", "groups", "groups/checks")
+    },
+    # After a rollback, these two lists are now empty, because nothing is left to rotate.
+    **{
+        f"`snapshot rotate blog` has no rotated[].{field}": "A rollback rotates snapshot repositories"
+        for field in ("archive", "location", "repository")
+    },
+    **{
+        f"`check blog --to 3.4 --downtime --backup-check` has no findings[].{field}": (
+            "A rollback rotates snapshot repositories"
+        )
+        for field in ("afterward", "commands", "evidence", "reason", "remedy", "rule", "subject")
+    },
+}
 # The permitted breaks that change no name, each with the tests of its new behavior.
 CHANGED_BEHAVIOR = {
     "More indices are refused by a rebuild": "tests/unit/reindex/test_refused_indices.py",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -44,4 +45,4 @@ async def test_web_plan_names_both_zones(world: ApiProject) -> None:
     browser = await sign_in_with_token(world.api, world.credentials.token)
     redirect = await browser.submit_form("/clusters/spread/nodes/move/checks", zone="b", target="e,f")
     page = await browser.get(redirect.headers["location"])
-    assert "From zone b to e: spread-ess-esn-2-1" in page.text
+    assert "From zone b to e: spread-ess-esn-2-1" in re.sub("<[^>]*>", "", page.text)
