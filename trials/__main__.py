@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import hashlib
 import os
-import re
 import sys
 import tempfile
 import time
@@ -19,7 +18,6 @@ from trials.pool import run_trial, run_trials, silence_logs
 from trials.trial import TrialResult, create_template_database
 
 _SHOWN_MAX = 10
-_RANDOM_ID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -76,7 +74,7 @@ def _run_seeds(seeds: range, jobs: int, digests: TextIO) -> int:
     kills = 0
     with _create_temp_dir() as state_dir:
         for result in run_trials(seeds, state_dir, jobs):
-            transcript = _RANDOM_ID.sub("ID", "\n".join(result.transcript))
+            transcript = "\n".join(result.transcript)
             print(result.seed, hashlib.sha256(transcript.encode()).hexdigest(), file=digests)
             outcomes[result.outcome] += 1
             virtual_s += result.virtual_s

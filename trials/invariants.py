@@ -6,6 +6,7 @@ restarts.
 
 from __future__ import annotations
 
+import re
 import sqlite3
 from collections import Counter
 from collections.abc import Callable
@@ -26,6 +27,8 @@ from trials.virtual_time import VirtualClock
 _FAULT_DETECTION_S = 12.0
 # The time between the last check and SIGTERM. No engine can check and stop a node atomically.
 _RACE_WINDOW_S = 0.5
+# IDs, which do not depend on the seed.
+_RANDOM_ID = re.compile(r"(?<=before-)[0-9a-f]{8}|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _LEFT = "has left the cluster"
 # The number of master-eligible nodes that must remain when several stop together. If one fails, two are a majority.
 _REMAINING_MASTERS_MIN = 3
@@ -73,7 +76,7 @@ class Invariants:
     def log_event(self, line: str) -> None:
         """Add a line to the transcript."""
         if len(self.lines) < _LINES_MAX:
-            self.lines.append(f"{self.clock.elapsed_s():9.2f} {line}")
+            self.lines.append(f"{self.clock.elapsed_s():9.2f} {_RANDOM_ID.sub('ID', line)}")
 
     def log_fault(self, line: str) -> None:
         """Log an injected fault and start a grace period of a few seconds.

@@ -46,12 +46,12 @@ def used(books: Shardlift, monkeypatch: pytest.MonkeyPatch) -> Shardlift:
         "upgrade books --to opensearch:3.4.0 --watch",
         "snapshot create books --name first --description before",
         "cluster create films --image opensearch:2.19.4 --driver sim --data 10MiB --speed 5000",
-        "upgrade films --to opensearch:3.4.0",
         "key create --name robot",
         "agency create night --allow upgrade",
     ):
         code, _, err = books(*command.split())
         assert code == 0, err
+    assert books("upgrade", "films", "--to", "opensearch:3.4.0", submit_only=True)[0] == 0
     assert books("task", "pause", get_latest_task_id(books, "films"))[0] == 0
     return books
 

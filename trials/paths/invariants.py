@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import math
-import re
 from collections.abc import Collection
 from datetime import timedelta
 from itertools import pairwise
@@ -24,7 +23,6 @@ from trials.scenario import has_policy
 from trials.virtual_time import VirtualClock
 
 # Shardlift generates these IDs independently of the seed.
-_ID = re.compile(r"(?<=before-)[0-9a-f]{8}|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _SNAPSHOT_AGE_MAX = timedelta(hours=1)
 _LATEST_TASK_QUERY = "SELECT {} FROM task WHERE kind = 'UPGRADING' ORDER BY sequence DESC LIMIT 1"
 
@@ -53,9 +51,6 @@ class PathInvariants(Invariants):
         self._request = request
         self._staging = staging
         self._documents = dict.fromkeys(staging.world.indices, 0)
-
-    def log_event(self, line: str) -> None:
-        super().log_event(_ID.sub("ID", line))
 
     # Checks after each commit
 

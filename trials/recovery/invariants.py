@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from datetime import datetime
 from pathlib import Path
 
@@ -17,7 +16,6 @@ from trials.process import SimulatedProcess
 from trials.recovery.scenario import RecoveryScenario, RequestedAction
 from trials.virtual_time import VirtualClock
 
-_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")  # generated independently of the seed
 _LATEST_TASK_QUERY = "SELECT {} FROM task ORDER BY sequence DESC LIMIT 1"
 _ACTIONS = {
     TaskKind.UPGRADING: RequestedAction.UPGRADE,
@@ -53,9 +51,6 @@ class RecoveryInvariants(Invariants):
         self._documents_at_stop: dict[ShardId, int] = {}
         self._documents_found: dict[ShardId, int] | None = None
         self._settings_at_stop: dict[tuple[str, str], str] = {}
-
-    def log_event(self, line: str) -> None:
-        super().log_event(_ID.sub("ID", line))
 
     # Checks after each commit
 

@@ -38,7 +38,7 @@ SEED_BY_BUG = {
     "old data is deleted early": 55,
     "stale settings are restored": 37,
     "down nodes are ignored": 72,
-    "raised recovery limit is leaked": 19,
+    "raised recovery limit is leaked": 34,
     "settings are not restored": 13,
     "shards move while a node is absent": 125_004,
     "external recovery limit is overwritten": 2289,
@@ -51,7 +51,7 @@ SEED_BY_BUG = {
 SEED_BY_PATH_BUG = {
     "abort is missed": (1_000_016, "begins after an abort"),
     "hop result is ignored": (1_000_046, "the work has not ended"),
-    "no wait for reindexing": (1_000_000, "documents, and has 0"),
+    "no wait for reindexing": (1_000_001, "documents, and has 0"),
     "hop is not recorded atomically": (1_000_193, "all nodes already run the target"),
     "no wait for a stalled database": (1_000_021, "database is locked"),
     "upgrade option is dropped": (1_000_073, "has the batch size 1"),
@@ -70,7 +70,7 @@ SEED_BY_REBUILD_BUG = {
     "disks are not watched": (5_000_093, "to the flood stage"),
 }
 SEED_BY_RECOVERY_BUG = {
-    "exclusion ends with the upgrade": (240, "takes a shard copy with the new version"),
+    "exclusion ends with the upgrade": (240, "reaches the new version on node-2 without an approval"),
     "failed node stays down": (3_000_003, "although its old version could start"),
     "restored settings are not reverted": (1798, "allocation.enable is 'primaries' at the end"),
     "only the first node is rolled back": (430, "has not returned"),

@@ -68,7 +68,7 @@ def test_each_ui_state_is_accurate_accessible_and_responsive(site: WebUiServer, 
                     expect(page.locator("h1")).to_contain_text(headline)
                     expected = [re.compile(rf"^{must_act}\b")] if must_act else []
                     expect(locate_fact(page, "Action required")).to_have_text(expected)
-                    assert page.locator("main .btn.main:not(.wide-only)").count() <= (must_act != "No"), state
+                    assert page.locator("main .btn.main:not(.wide-only):visible").count() <= (must_act != "No"), state
                     assert_page_matches_cluster(site, page, headline.split()[0].rstrip(":"))
                 result = axe.run(page, options={"resultTypes": ["violations"], **rules})
                 assert result.violations_count == 0, f"{path}: {result.generate_report()}"

@@ -171,7 +171,7 @@ def test_multi_hop_upgrade_takes_snapshot_and_rebuilds_indices(site: WebUiServer
     page = site.sign_in(context, "/clusters/mail/upgrade")
     page.locator("[name=image]").select_option("elasticsearch:9.2.8")
     page.get_by_label("Take a snapshot").check()
-    click_button(page, "Start the upgrade")
+    click_button(page, "Plan with the changed options")
     expect_headline(page, "mail can be upgraded to Elasticsearch 9.2.8 in 2 hops now")
     assert site.call_api("GET", "clusters/mail/tasks")["total"] == 0, "the plan for this release has not been reviewed"
     click_button(page, "Start the upgrade")
@@ -293,7 +293,7 @@ def test_upgrade_can_be_started_and_aborted_without_javascript(site: WebUiServer
         click_button(page, "More")
         page.get_by_label("To confirm").fill("books")
         click_button(page, "Abort the upgrade")
-        assert fetch_displayed_task(site, page)["aborting"]
+        wait_for_condition(lambda: site.call_api("GET", "clusters/books/tasks")["tasks"][0]["kind"] == "REJECTING")
 
 
 def set_tab_visibility(page: Page, *, visible: bool) -> None:
@@ -356,7 +356,8 @@ def test_shared_link_gives_guests_read_only_access_until_revoked(
         assert guest.evaluate("document.documentElement.scrollHeight") == 1080
         assert [cookie["expires"] > 0 for cookie in others.cookies()] == [True], "the cookie must be persistent"
         click_button(page, "Share")
-        page.locator("#links tr", has_text="For colleagues").filter(has_text="1 browser").get_by_role("button").click()
+        page.locator("#links tr", has_text="wall display").filter(has_text="1 browser").wait_for()
+        page.locator("#links tr", has_text="For colleagues").get_by_role("button").last.click()
         expect_headline(page, "Shared links")
         expect(page.locator("#links tr")).to_have_count(3)
         click_button(page, "Revoke all shared links")
