@@ -117,6 +117,8 @@ class TaskLog:
         wait = task.get("waits")
         state = ""
         commands = tuple[str, ...]()
+        if wait and task["aborting"] and wait["kind"] == WaitKind.APPROVAL:
+            wait = None  # it is too late to approve
         if wait and (wait["kind"] != WaitKind.OTHER or task["at_rest"] or task["waiting_for"]):
             # Overrides for other waits, such as --no-windows, are not suggested as the next step.
             if wait["kind"] in {WaitKind.APPROVAL, WaitKind.PAUSE}:

@@ -126,7 +126,7 @@ def _build_migration_intent(cluster: Cluster, request: MigrateRequest) -> Intent
         moves = plan_zone_changes(nodes, source, target)
     if not moves:
         raise UsageError(
-            f"the {request.inst_type} nodes of {request.source} are already spread over {request.target}",
+            f"no node has to move from {request.source} to be spread over {request.target}",
             field="target_az",
             value=request.target,
             remedy="choose different zones",
