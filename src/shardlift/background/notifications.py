@@ -82,8 +82,11 @@ def iter_task_events(task: Task, now: datetime, *, returned: bool = False) -> It
 def _is_progress_expected(task: Task) -> bool:
     """Return whether the task is expected to be making progress.
 
-    This is false right after a long pause or a retry, when the next sub-step has not started yet.
+    This is false right after a long pause or a retry, when the next sub-step has not started yet. It is also false
+    when an abort is about to end a long wait for an operator.
     """
+    if task.waits is not None and task.waits.kind in _OPERATOR_WAITS.values():
+        return False
     rows = [row for row in task.steps if row.begin is not None]
     return not rows or any(row.status is StepStatus.RUNNING for row in rows)
 

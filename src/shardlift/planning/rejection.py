@@ -211,6 +211,6 @@ def describe_rejection(rejection: Task) -> str:
 def advise_held_canary(cluster: Cluster, held: HeldCanary) -> str:
     """Return the commands that decide on a held canary."""
     approve = advise("`shardlift task approve {}` lets it receive shards, which cannot be undone", cluster.name)
-    return (
-        advise("`shardlift task reject {}` reverts it; or {}", cluster.name, approve) if held.is_rejectable else approve
-    )
+    if not held.is_rejectable:
+        return approve
+    return advise("once the other nodes are up, `shardlift task reject {}` reverts it; or {}", cluster.name, approve)

@@ -50,9 +50,12 @@ def describe_held_canary(summary: Summary, cluster_state: ClusterState) -> Summa
         detail += " Rejection reverts it to its old version."
     detail = join_text((detail, describe_point_of_no_return(cluster_state.snapshots, cluster_state.now)))
     if summary.state is SummaryState.TROUBLE:
-        secondary = tuple(replace(action, main=False) for action in actions)
-        step = Step(text("Or decide on the canary {}", name), detail, actions=secondary)
-        return replace(summary, steps=(*summary.steps, step)) if actions else summary
+        rejection = tuple(replace(action, main=False) for action in actions if action.kind is ActionKind.REJECT)
+        if rejection and {*cluster_state.down_nodes} <= {held.node}:  # a rejection needs the other nodes
+            step = Step(text("Or reject the canary {}", name), detail, actions=rejection)
+        else:
+            step = Step(text("Then decide on the canary {}", name), detail)
+        return replace(summary, steps=(*summary.steps, step))
     headline = text("{}: the upgrade has ended, and its canary {} needs a decision", cluster_state.cluster.name, name)
     return replace(summary, state=SummaryState.NEEDS_OPERATOR, sentence=headline, detail=detail, actions=actions)
 

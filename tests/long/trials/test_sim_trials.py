@@ -139,6 +139,9 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
         1_020_321,
         4_020_190,
         1983,
+        4_000_143,
+        4_000_177,
+        4_000_375,
     ],
     ids=[
         "the wait for requests ends",
@@ -166,6 +169,9 @@ def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
         "a shrink replaces an index that is to be rebuilt",
         "the replica of a shrunk index needs another upgraded node",
         "the clock is set back before a crash",
+        "a rejection fails",
+        "an abort ends a long wait",
+        "a node is down beside a held canary",
     ],
 )
 def test_regression_seed_finds_no_violations(seed: int, template: Path) -> None:

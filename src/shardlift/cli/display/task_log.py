@@ -115,10 +115,9 @@ class TaskLog:
 
     def _log_task_state(self, task: api.TaskDocument) -> None:
         wait = task.get("waits")
+        wait = None if wait and task["aborting"] and wait["kind"] == WaitKind.APPROVAL else wait  # too late to approve
         state = ""
         commands = tuple[str, ...]()
-        if wait and task["aborting"] and wait["kind"] == WaitKind.APPROVAL:
-            wait = None  # it is too late to approve
         if wait and (wait["kind"] != WaitKind.OTHER or task["at_rest"] or task["waiting_for"]):
             # Overrides for other waits, such as --no-windows, are not suggested as the next step.
             if wait["kind"] in {WaitKind.APPROVAL, WaitKind.PAUSE}:
