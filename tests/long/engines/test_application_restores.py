@@ -244,7 +244,8 @@ def test_restore_without_restore_role_reports_skipped_objects(site_of: OpenSite,
         for path in (f"{PRODUCTS},orders-000001", "_ingest/pipeline/prices"):
             app.request_as_admin(f"DELETE {path}")
 
-        assert site.restore_snapshot("--indices", PRODUCTS, "--json", code=1)["aliases"] is True
+        code = 1 if site.engine == "opensearch" else 0
+        assert site.restore_snapshot("--indices", PRODUCTS, "--json", code=code)["aliases"] is True
         missing = site.restore_snapshot("--indices", "orders-000001", "--json", code=1)["missing"]
         (alias,) = (candidate for candidate in missing if candidate["kind"] == "alias")
         send_remedy_request(site, alias["remedy"])
